@@ -40,6 +40,7 @@ module "first" {
   nodes           = var.nodes
   instance_types  = var.instance_types
   node_volume     = var.node_volume
+  aurora          = var.aurora
   snapshots_kept  = var.snapshots_kept
 }
 
@@ -68,6 +69,7 @@ module "second" {
   nodes           = var.nodes
   instance_types  = var.instance_types
   node_volume     = var.node_volume
+  aurora          = var.aurora
   snapshots_kept  = var.snapshots_kept
 }
 
@@ -96,6 +98,7 @@ module "third" {
   nodes           = var.nodes
   instance_types  = var.instance_types
   node_volume     = var.node_volume
+  aurora          = var.aurora
   snapshots_kept  = var.snapshots_kept
 }
 

@@ -69,6 +69,17 @@ variable "node_volume" {
   default     = {}
 }
 
+variable "aurora" {
+  description = "Gives each node an Aurora PostgreSQL cluster in place of a data volume; {} for the defaults. Choose before the first apply."
+  type = object({
+    engine_version      = optional(string, "16.8")
+    instance_class      = optional(string, "db.r6g.large")
+    instances           = optional(number, 2)
+    deletion_protection = optional(bool, true)
+  })
+  default = null
+}
+
 variable "snapshots_kept" {
   description = "How many daily snapshots of each data volume to keep; 0 for none."
   type        = number

@@ -30,6 +30,8 @@ POLL_S: Final = 0.1
 DRAIN_MARGIN_S: Final = 1.0
 JOIN_TIMEOUT_S: Final = 150.0
 """A call to a frozen process takes the SDK's read timeout of 60 s, and then a retry."""
+ANY_KEY: Final = ("drill", "drill")
+"""For managers that check no signatures."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +40,7 @@ class WorkloadConfig:
 
     ``visibility_s``: the visibility timeout of every receive. ``wait_s``: its wait time.
     ``forget_share``: the share of received messages that are not deleted.
-    ``send_pause_s``: between two sends of one worker.
+    ``send_pause_s``: between two sends of one worker. ``key``: id and secret of an access key.
     """
 
     endpoints: Mapping[str, str]
@@ -50,16 +52,17 @@ class WorkloadConfig:
     forget_share: float = 0.02
     send_pause_s: float = 0.005
     seed: int = 1
+    key: tuple[str, str] = ANY_KEY
 
 
-def make_client(endpoint: str, session: Any = None, **settings: Any) -> Any:
+def make_client(endpoint: str, session: Any = None, key: tuple[str, str] = ANY_KEY, **settings: Any) -> Any:
     """A boto3 SQS client with the SDK's defaults, except for ``settings`` (of botocore's Config)."""
     return (session or boto3.session.Session()).client(
         "sqs",
         endpoint_url=endpoint,
         region_name="us-east-1",
-        aws_access_key_id="drill",
-        aws_secret_access_key="drill",
+        aws_access_key_id=key[0],
+        aws_secret_access_key=key[1],
         config=Config(**settings),
     )
 
@@ -77,10 +80,10 @@ class Workload:
         self._receivers: list[_Receiver] = []
         for region, endpoint in config.endpoints.items():
             for number in range(config.senders_per_endpoint):
-                client = make_client(endpoint, session)
+                client = make_client(endpoint, session, config.key)
                 self._senders.append(_Sender(f"s{number}-{region}", region, client, config, recorder))
             for number in range(config.receivers_per_endpoint):
-                client = make_client(endpoint, session)
+                client = make_client(endpoint, session, config.key)
                 self._receivers.append(_Receiver(f"r{number}-{region}", region, client, config, recorder))
 
     def start(self) -> None:

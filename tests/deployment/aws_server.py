@@ -1,4 +1,4 @@
-"""AWS, as far as a deployment needs it: ``aws_server.py FOLDER SOURCE PACKAGES AWS ETCD`` (see machine.sh)
+"""AWS, as far as a deployment needs it: ``aws_server.py FOLDER WHEELS AWS ETCD`` (see machine.sh)
 
 moto's server answers AWS's API on port 5000. Three things are added: instances run (machines.py), Route 53's private
 zones answer DNS, and Systems Manager runs shell commands on the machines. One thing is corrected: AWS makes a DNS zone
@@ -127,6 +127,8 @@ def start(folder: Path, installed: list[str]) -> None:
     run("mount", "-t", "cgroup2", "cgroup2", str(groups))
     machines = Machines(folder, installed)
     answer_dns()
+    (folder / "resolv.conf").write_text(f"nameserver {GATEWAY}\n")
+    run("mount", "--bind", str(folder / "resolv.conf"), "/etc/resolv.conf")
     add_run_command(machines)
     Route53._get_bool_param = _is_private
     stopping = threading.Event()

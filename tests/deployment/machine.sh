@@ -1,12 +1,12 @@
 #!/bin/bash
-# Becomes a machine: machine.sh FOLDER ADDRESS GATEWAY SOURCE PACKAGES AWS ETCD. `unshare` has given it its own processes,
+# Becomes a machine: machine.sh FOLDER ADDRESS GATEWAY WHEELS AWS ETCD. `unshare` has given it its own processes,
 # network and mounts.
 #
 # Its disk is this machine's, with what it writes kept apart in memory. systemd starts first-start.service, which runs
-# FOLDER/user-data, as cloud-init does. Four things are installed already: ShadowQ from the folder SOURCE, with Python packages
-# from PACKAGES, the AWS command line from AWS, and etcd from ETCD.
+# FOLDER/user-data, as cloud-init does. The AWS command line from the folder AWS and etcd from ETCD are installed already.
+# pip finds its packages in WHEELS. The Python that the boot script asks dnf for is this machine's.
 set -euo pipefail
-folder=$1 address=$2 gateway=$3 source=$4 packages=$5 aws=$6 etcd=$7
+folder=$1 address=$2 gateway=$3 wheels=$4 aws=$5 etcd=$6
 
 until ip link show eth0 >/dev/null 2>&1; do sleep 0.1; done
 ip link set lo up
@@ -39,20 +39,19 @@ ln -s fd/0 dev/stdin
 rm -f etc/resolv.conf
 echo "nameserver $gateway" >etc/resolv.conf
 install -m 0755 "$etcd/etcd" "$etcd/etcdctl" usr/local/bin/
-mkdir -p opt/shadowq/{bin,source,packages} opt/aws
-mount --bind "$source" opt/shadowq/source
-mount --bind "$packages" opt/shadowq/packages
+ln -sf /bin/true usr/local/bin/dnf
+ln -sf /usr/bin/python3 usr/local/bin/python3.12
+rm -rf etc/xdg/pip root/.config/pip root/.pip
+printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >etc/pip.conf
+mkdir -p srv/wheels opt/aws
+mount --bind "$wheels" srv/wheels
 mount --bind "$aws" opt/aws
 cat >usr/local/bin/aws <<EOF
 #!/bin/sh
 export AWS_ENDPOINT_URL=http://$gateway:5000 AWS_ACCESS_KEY_ID=machine AWS_SECRET_ACCESS_KEY=machine AWS_PAGER=
 PYTHONPATH=/opt/aws exec /usr/bin/python3 -m awscli "\$@"
 EOF
-cat >opt/shadowq/bin/shadowq <<'EOF'
-#!/bin/sh
-PYTHONPATH=/opt/shadowq/source:/opt/shadowq/packages exec /usr/bin/python3 -m distribution_manager "$@"
-EOF
-chmod 0755 opt/shadowq/bin/shadowq usr/local/bin/aws
+chmod 0755 usr/local/bin/aws
 
 install -m 0700 "$folder/user-data" root/user-data
 rm -rf etc/systemd/system/*

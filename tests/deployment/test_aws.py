@@ -13,50 +13,37 @@ import os
 import shutil
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from shadowq.version import VERSION
 from tests.conformance.clients.conftest import Clients
 from tests.conformance.clients.test_terraform import plugins
+from tests.deployment.conftest import NEXT_VERSION, ROOT, pip, wheel_name
+from tests.deployment.load import NO_CONNECTION, parse_key, under_load
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.terraform, pytest.mark.timeout(3000)]
 
-ROOT = Path(__file__).parents[2]
 START_S = 600
 SETTINGS = """
 module "shadowq" {
   managers       = 1
   snapshots_kept = 0 # moto has no lifecycle policies
-  instance_types = { node = "%s" }
 }
 """
-CLIENT = """
-import sys, boto3
-action, endpoint, key, secret = sys.argv[1:]
-credentials = {"aws_access_key_id": key, "aws_secret_access_key": secret}
-sqs = boto3.client("sqs", endpoint_url=endpoint, region_name="us-east-1", **credentials)
-if action == "send":
-    url = sqs.create_queue(QueueName="orders")["QueueUrl"]
-    for number in range(20):
-        sqs.send_message(QueueUrl=url, MessageBody=str(number))
-else:
-    url, found = sqs.get_queue_url(QueueName="orders")["QueueUrl"], set()
-    while messages := sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10, WaitTimeSeconds=2).get("Messages"):
-        found |= {int(message["Body"]) for message in messages}
-    print(sorted(found))
-"""
+REGIONS = ("us-east-1", "us-east-2", "us-west-2")
 
 
 class Deployment:
     """Commands as an operator gives them, in the network of the machines. ``server``: aws_server.py."""
 
     def __init__(self, server: subprocess.Popen[bytes], folder: Path, environment: Mapping[str, str]) -> None:
-        self._enter = ["nsenter", f"--net=/proc/{server.pid}/ns/net"]
+        self._enter = ["nsenter", f"--target={server.pid}", "--net"]
         self._folder = folder
         self._environment = environment
 
@@ -73,9 +60,9 @@ class Deployment:
         assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout[-6000:]}"
         return done.stdout
 
-    def settle(self, node_type: str) -> None:
-        """Writes the settings that the next command of Terraform uses."""
-        (self._folder / "test_override.tf").write_text(SETTINGS % node_type)
+    def write(self, name: str, text: str) -> None:
+        """Writes a file that the next command of Terraform uses."""
+        (self._folder / name).write_text(text)
 
     def instances(self) -> dict[str, dict[str, Any]]:
         """Machine -> its instance, as Terraform knows it."""
@@ -99,15 +86,22 @@ class Deployment:
         done = subprocess.run(command, env=dict(self._environment), capture_output=True, text=True, check=False)
         return str(json.loads(done.stdout)["SecretString"]) if done.returncode == 0 else ""
 
-    def client(self, action: str, region: str) -> str:
-        """Sends or receives through a region's manager."""
-        address = self.instances()[f"manager-1.{region}.shadowq.internal"]["private_ip"]
-        key, secret = (line.partition(" = ")[2] for line in self.secret("access-key").splitlines())
-        return self.run(sys.executable, "-c", CLIENT, action, f"http://{address}:9324", key, secret)
+    def under_load(self, *regions: str) -> AbstractContextManager[None]:
+        """No load balancer runs here, so a region's clients have no connection while its manager is replaced."""
+        endpoints = {region: f"http://manager-1.{region}.shadowq.internal:9324" for region in regions}
+        key, enter = parse_key(self.secret("access-key")), [*self._enter, "--mount"]
+        return under_load(self._folder / "history.jsonl", endpoints, key, enter=enter, allowed=NO_CONNECTION)
+
+    def status(self) -> dict[str, Any]:
+        """Waits until the cluster is complete."""
+        self.write("secret", self.secret("link"))
+        address = self.instances()["manager-1.us-east-1.shadowq.internal"]["private_ip"]
+        options = [f"--manager={address}:9424", "--secret-file=secret", f"--wait-s={START_S}", "--json"]
+        return json.loads(self.run(sys.executable, "-m", "distribution_manager", "status", *options))
 
 
 @pytest.fixture
-def deployment(pytestconfig: pytest.Config, tmp_path: Path) -> Iterator[Deployment]:
+def deployment(pytestconfig: pytest.Config, tmp_path: Path, wheels: Path) -> Iterator[Deployment]:
     found = plugins()
     if os.geteuid() != 0 or shutil.which("mkfs.xfs") is None or shutil.which("nsenter") is None:
         pytest.skip("machines need root, xfsprogs and util-linux")
@@ -128,7 +122,8 @@ def deployment(pytestconfig: pytest.Config, tmp_path: Path) -> Iterator[Deployme
     (tmp_path / "machines").mkdir()
 
     program = [*python, str(ROOT / "tests" / "deployment" / "aws_server.py")]
-    installed = [str(ROOT), sysconfig.get_path("purelib"), packages, str(binaries)]
+    pip("wheel", "--wheel-dir", wheels, f"{wheels / wheel_name(VERSION)}[postgres]")
+    installed = [str(wheels), packages, str(binaries)]
     with (tmp_path / "aws.log").open("wb") as log:
         server = subprocess.Popen(
             ["unshare", "--net", "--mount", *program, str(tmp_path / "machines"), *installed],
@@ -153,37 +148,40 @@ def deployment(pytestconfig: pytest.Config, tmp_path: Path) -> Iterator[Deployme
         server.wait()
 
 
+def options_for(version: str) -> list[str]:
+    return ["-no-color", "-auto-approve", f"-var=package=file:///srv/wheels/{wheel_name(version)}"]
+
+
 def test_apply_upgrade_destroy(deployment: Deployment) -> None:
-    options = ["-no-color", "-auto-approve", "-var=package=shadowq==0.2.0"]
-    deployment.settle("m7i.large")
-    deployment.run("terraform", "apply", *options)
+    deployment.write("test_override.tf", SETTINGS)
+    deployment.run("terraform", "apply", *options_for(VERSION))
     wait_for(lambda: deployment.secret("access-key"), START_S, "the first access key")
-    deployment.client("send", "us-east-1")
+    wait_for(lambda: len(deployment.status()["nodes"]) == len(REGIONS), START_S, "all nodes")
     before, volumes = deployment.instances(), deployment.volumes()
 
     # no secret is in the state, which has the user data, too
     state = deployment.run("terraform", "state", "pull")
-    assert not [name for name in ("link", "encryption", "authority", "access-key") if deployment.secret(name) in state]
+    secrets = [deployment.secret(name).strip() for name in ("link", "encryption")]
+    secrets += [deployment.secret("authority").splitlines()[2], *parse_key(deployment.secret("access-key"))]
+    assert not [secret for secret in secrets if secret in state]
 
-    # `terraform apply` leaves the machines alone, and `upgrade` replaces one after the other
-    deployment.settle("m7i.xlarge")
-    printed = deployment.run(sys.executable, "../../upgrade", *options)
-    assert "machines to replace: 3 of 9" in printed
-    after = deployment.instances()
-    replaced = [name for name, item in after.items() if item["id"] != before[name]["id"]]
-    assert sorted(replaced) == [
-        f"node-1.{region}.shadowq.internal" for region in ("us-east-1", "us-east-2", "us-west-2")
-    ]
-    assert printed.count("ready, and the cluster is complete") == len(before) + len(replaced)
-    assert deployment.volumes() == volumes
+    options = options_for(NEXT_VERSION)
+    with deployment.under_load(*REGIONS):
+        # `terraform apply` leaves the machines alone, and `upgrade` replaces one after the other
+        printed = deployment.run(sys.executable, "../../upgrade", *options)
+        assert "machines to replace: 6 of 9" in printed
+        kept = {name for name, item in deployment.instances().items() if item["id"] == before[name]["id"]}
+        assert kept == {f"etcd.{region}.shadowq.internal" for region in REGIONS}
+        assert printed.count("ready, and the cluster is complete") == 9 + 6
+        assert deployment.volumes() == volumes
+        status = deployment.status()
+        assert [process["version"] for process in status["managers"] + status["nodes"]] == [NEXT_VERSION] * 6
 
-    # a manager is replaced, and a member of etcd that has lost its disk: it joins anew
-    machine = "module.shadowq.module.second.module.machine"
-    lost = [f'{machine}["etcd"].aws_instance.this', f'{machine}["etcd"].aws_ebs_volume.data[0]']
-    replace = [f"-replace={address}" for address in (*lost, f'{machine}["manager-1"].aws_instance.this')]
-    deployment.run("terraform", "apply", *options, *replace)
-    assert "machines to replace: 0 of 9" in deployment.run(sys.executable, "../../upgrade", *options)
-    assert json.loads(deployment.client("receive", "us-east-2")) == list(range(20))
+        # a member of etcd has lost its disk: it joins anew
+        etcd = 'module.shadowq.module.second.module.machine["etcd"]'
+        lost = [f"-replace={etcd}.{part}" for part in ("aws_instance.this", "aws_ebs_volume.data[0]")]
+        deployment.run("terraform", "apply", *options, *lost)
+        assert "machines to replace: 0 of 9" in deployment.run(sys.executable, "../../upgrade", *options)
 
     deployment.run("terraform", "destroy", *options)
     assert deployment.run("terraform", "state", "list") == ""

@@ -11,28 +11,23 @@ terraform {
 }
 
 provider "aws" {
-  alias  = "virginia"
-  region = "us-east-1"
+  alias  = "first"
+  region = var.regions[0]
 }
 
 provider "aws" {
-  alias  = "ohio"
-  region = "us-east-2"
+  alias  = "second"
+  region = var.regions[1]
 }
 
 provider "aws" {
-  alias  = "oregon"
-  region = "us-west-2"
-}
-
-variable "package" {
-  description = "What pip installs, with its version: shadowq==0.2.0, or the URL of a wheel."
-  type        = string
+  alias  = "third"
+  region = var.regions[2]
 }
 
 module "shadowq" {
   source    = "../.."
-  providers = { aws.first = aws.virginia, aws.second = aws.ohio, aws.third = aws.oregon }
+  providers = { aws.first = aws.first, aws.second = aws.second, aws.third = aws.third }
   package   = var.package
 }
 

@@ -33,6 +33,11 @@ variable "kms_key_arns" {
 variable "package" {
   description = "What pip installs, with its version: shadowq==0.2.0, or the URL of a wheel."
   type        = string
+
+  validation {
+    condition     = can(regex("^(shadowq==[0-9][^'* ]*|[^' ]+\\.whl([?#][^' ]*)?)$", var.package))
+    error_message = "package: name one release, as shadowq==0.2.0 or the URL of a wheel. Otherwise each new machine might get another."
+  }
 }
 
 variable "etcd_version" {

@@ -15,7 +15,7 @@ locals {
 
   volumes = {
     manager = null
-    node    = var.node_volume
+    node    = var.aurora == null ? var.node_volume : null
     etcd    = { size_gib = 20, iops = 3000, throughput_mib_s = 125 }
   }
 
@@ -39,6 +39,10 @@ locals {
     }
     node = { PACKAGE = var.cluster.package, MANAGERS = local.managers }
     etcd = { ETCD_VERSION = var.cluster.etcd_version, ETCD = join(",", local.etcd) }
+  }
+  database_settings = {
+    for node, database in aws_rds_cluster.this :
+    node => { DATABASE = database.endpoint, DATABASE_SECRET = database.master_user_secret[0].secret_arn }
   }
 
   units   = "${path.module}/../../../deploy/systemd"
@@ -66,7 +70,7 @@ module "machine" {
   settings = merge(local.common, local.settings[each.value.kind], {
     UNIT  = file("${local.units}/shadowq-${each.value.kind}.service")
     FIRST = each.key == "manager-1" && local.region == var.cluster.home ? "yes" : "" # makes the first access key
-  })
+  }, lookup(local.database_settings, each.key, {}))
   scripts = [file("${local.scripts}/common.sh"), file("${local.scripts}/${each.value.kind}.sh")]
 }
 

@@ -85,6 +85,22 @@ variable "image_id" {
   default     = null
 }
 
+variable "aurora" {
+  description = "Gives each node an Aurora PostgreSQL cluster in place of a data volume; {} for the defaults. Choose before the first apply."
+  type = object({
+    engine_version      = optional(string, "16.8")
+    instance_class      = optional(string, "db.r6g.large")
+    instances           = optional(number, 2)
+    deletion_protection = optional(bool, true)
+  })
+  default = null
+
+  validation {
+    condition     = var.aurora == null ? true : contains(range(1, 17), var.aurora.instances)
+    error_message = "aurora.instances: 1 to 16 are allowed. With 2 or more, Aurora has a standby."
+  }
+}
+
 variable "snapshots_kept" {
   description = "How many daily snapshots of each data volume to keep; 0 for none."
   type        = number

@@ -43,13 +43,14 @@ data_volume() {
   chown shadowq: /var/lib/shadowq
 }
 
+# install_shadowq [REQUIREMENT...]
 install_shadowq() {
   [ -x /opt/shadowq/bin/shadowq ] && return
   dnf install --quiet --assumeyes python3.12
   (
     umask 022
     python3.12 -m venv /opt/shadowq
-    /opt/shadowq/bin/pip install --quiet "$PACKAGE"
+    /opt/shadowq/bin/pip install --quiet "$PACKAGE" "$@"
   )
 }
 

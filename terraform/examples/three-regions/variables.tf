@@ -1,0 +1,17 @@
+# The same in examples/three-regions and examples/local, so one .tfvars file serves both.
+
+variable "package" {
+  description = "What pip installs, with its version: shadowq==0.2.0, or the URL of a wheel."
+  type        = string
+}
+
+variable "regions" {
+  description = "The three regions. Do not change them after the first apply."
+  type        = list(string)
+  default     = ["us-east-1", "us-east-2", "us-west-2"]
+
+  validation {
+    condition     = length(var.regions) == 3 && length(distinct(var.regions)) == 3
+    error_message = "regions: three different ones are needed. For another number see examples/existing-vpcs."
+  }
+}
