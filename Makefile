@@ -21,7 +21,7 @@ RELEASE_READY := .venv-release/.ready
 PYTHON ?= $(firstword $(foreach python,python3 python3.14 python3.13 python3.12 python3.11,$(shell \
 	$(python) -c 'import sys; sys.version_info >= (3, 11) and print("$(python)")' 2>/dev/null)) no-python)
 
-.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-terraform test-deployment lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
+.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-terraform test-chart test-deployment lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
 
 help:
 	@echo "make up        start etcd and three regions here; Ctrl-C stops them (DATA=.shadowq PORT=9324)"
@@ -33,6 +33,7 @@ help:
 	@echo "make test-long        longer drills with real processes"
 	@echo "make sim       simulate clusters under faults, seed after seed (MINUTES=10 JOBS=2, or ARGS='--seeds 1-10000')"
 	@echo "make test-terraform   test Terraform's AWS provider, if it is installed; takes minutes"
+	@echo "make test-chart       lint, install and upgrade the Helm chart, with Kubernetes' own control plane"
 	@echo "make test-deployment  apply, upgrade and destroy terraform/ on machines that run here; takes up to half an hour"
 	@echo "make lint      ruff, mypy --strict, import-linter, terraform fmt"
 	@echo "make format    format the code with ruff and terraform"
@@ -55,7 +56,7 @@ status: $(READY)
 test: test-quick test-cluster test-drills test-clients
 
 test-quick: $(READY)
-	$(BIN)/pytest -n 2 -m "not cluster and not clients and not terraform and not long" $(if $(COVERAGE),--cov --cov-report=term:skip-covered) $(ARGS)
+	$(BIN)/pytest -n 2 -m "not cluster and not clients and not terraform and not chart and not long" $(if $(COVERAGE),--cov --cov-report=term:skip-covered) $(ARGS)
 
 # For a seed that fails, this prints the command to replay it: see docs/simulation.md.
 MINUTES ?= 10
@@ -85,6 +86,17 @@ test-clients: $(READY)
 # Not part of "make test", because it takes minutes. Skipped if Terraform's AWS provider is not installed.
 test-terraform: $(READY)
 	$(BIN)/pytest -m terraform -rs tests/conformance/clients $(ARGS)
+
+# Helm and Kubernetes come from conda-forge if there is micromamba, or else from the PATH. Tests that lack one are skipped.
+test-chart: $(READY)
+	@if [ ! -x .kubernetes/bin/helm ] && command -v micromamba >/dev/null; then \
+		micromamba create --yes --quiet --prefix "$(CURDIR)/.kubernetes" --override-channels --channel conda-forge \
+			kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 || echo "Helm, Kubernetes: not installed"; \
+	fi
+	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! { command -v promtool && command -v ip; } >/dev/null; then \
+		apt-get install --yes --quiet --no-install-recommends prometheus iproute2 || echo "promtool, ip: not installed"; \
+	fi
+	PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH" $(BIN)/pytest -m chart -rs --durations=5 tests/deployment/chart $(ARGS)
 
 # Took 23 minutes on a busy machine, so CI does not run it. Skipped like test-terraform. The machines also need xfsprogs.
 test-deployment: $(READY)
@@ -136,7 +148,7 @@ release: $(RELEASE_READY)
 	@$(RELEASE_BIN)/python tools/release.py
 
 clean:
-	rm -rf .venv .venv-bench .venv-release build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
+	rm -rf .venv .venv-bench .venv-release .kubernetes build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 $(BENCH_READY): pyproject.toml uv.lock

@@ -127,8 +127,6 @@ def start(folder: Path, installed: list[str]) -> None:
     run("mount", "-t", "cgroup2", "cgroup2", str(groups))
     machines = Machines(folder, installed)
     answer_dns()
-    (folder / "resolv.conf").write_text(f"nameserver {GATEWAY}\n")
-    run("mount", "--bind", str(folder / "resolv.conf"), "/etc/resolv.conf")
     add_run_command(machines)
     Route53._get_bool_param = _is_private
     stopping = threading.Event()

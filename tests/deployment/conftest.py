@@ -17,11 +17,22 @@ NEXT_VERSION = f"{VERSION}+next"
 
 
 def pip(*arguments: str | Path) -> None:
-    subprocess.run([sys.executable, "-m", "pip", "--quiet", *arguments], check=True)
+    subprocess.run([sys.executable, "-m", "pip", "-qq", *arguments], check=True)
 
 
 def wheel_name(version: str) -> str:
     return f"shadowq-{version}-py3-none-any.whl"
+
+
+def make_certificate(folder: Path, *names: str) -> None:
+    """Writes ca.crt, tls.crt and tls.key. ``names``: as DNS:example.org or IP:10.0.0.1."""
+    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    for options in (
+        "-subj /CN=authority -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign",
+        "-subj /CN=test -keyout tls.key -out tls.crt -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE "
+        f"-addext subjectAltName={','.join(names)}",
+    ):
+        subprocess.run(f"{new} {options}".split(), cwd=folder, check=True, capture_output=True)
 
 
 @pytest.fixture(scope="session")

@@ -42,10 +42,7 @@ class Machines:
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._loops: dict[tuple[str, str], str] = {}
         """(instance, volume) -> loop device"""
-        run("ip", "link", "set", "lo", "up")
-        run("ip", "link", "add", "bridge", "type", "bridge")
-        run("ip", "addr", "add", f"{GATEWAY}/8", "dev", "bridge")
-        run("ip", "link", "set", "bridge", "up")
+        make_network(folder)
 
     def reconcile(self, wanted: Iterable[Instance]) -> None:
         by_id = {instance.id: instance for instance in wanted}
@@ -129,6 +126,17 @@ class Machines:
             remove_group(self._folder / "cgroup" / name)
             for key in [key for key in self._loops if key[0] == name]:
                 run("losetup", "--detach", self._loops.pop(key))
+
+
+def make_network(folder: Path) -> None:
+    """A bridge with the address GATEWAY, where names are looked up. The process must have its own network and mounts."""
+    run("ip", "link", "set", "lo", "up")
+    # without an address of its own, a bridge takes that of a port, and changes it when ports come and go
+    run("ip", "link", "add", "bridge", "address", "02:00:00:00:00:01", "type", "bridge")
+    run("ip", "addr", "add", f"{GATEWAY}/8", "dev", "bridge")
+    run("ip", "link", "set", "bridge", "up")
+    (folder / "resolv.conf").write_text(f"nameserver {GATEWAY}\n")
+    run("mount", "--bind", str(folder / "resolv.conf"), "/etc/resolv.conf")
 
 
 def remove_group(group: Path) -> None:

@@ -1,0 +1,47 @@
+{{- /* Values that are missing, or do not go together. values.schema.json checks each value by itself. */}}
+{{- with .Values }}
+{{- if not .region }}
+{{- fail "region: name this release's region, such as eu-west-1" }}
+{{- end }}
+{{- if gt (len (print .cluster .region)) 37 }}
+{{- fail "region: with cluster it may have 37 characters, since pods are named after both" }}
+{{- end }}
+{{- if not (and .image.repository .image.tag) }}
+{{- fail "image: give repository and tag of an image that was built from deploy/Containerfile" }}
+{{- end }}
+{{- if not .etcd.endpoints }}
+{{- fail "etcd.endpoints: name the etcd that all regions share, as a list of host:port" }}
+{{- end }}
+{{- if ne (empty .etcd.user) (empty .etcd.passwordSecret) }}
+{{- fail "etcd.user: give both it and etcd.passwordSecret, or neither" }}
+{{- end }}
+{{- if and .links.tlsSecret (ne .links.advertise "dns") }}
+{{- fail "links.tlsSecret: set links.advertise to dns, since a certificate cannot name the addresses of future pods" }}
+{{- end }}
+{{- if and .prometheus.serviceMonitor.enabled .networkPolicy.enabled (not .networkPolicy.monitoring) }}
+{{- fail "networkPolicy.monitoring: name Prometheus' pods or namespace, or it cannot read the metrics" }}
+{{- end }}
+
+{{- with .nodes.postgres.url }}
+{{- if regexMatch "://[^/@]*:[^/@]*@|[?&]password=" . }}
+{{- fail "nodes.postgres.url: it must have no password; put that into the Secret that nodes.postgres.secret names" }}
+{{- end }}
+{{- if and (gt (int $.Values.nodes.replicas) 1) (not (contains "$(POD_INDEX)" .)) }}
+{{- fail "nodes.postgres.url: each node needs a database of its own; put $(POD_INDEX) into the database's name" }}
+{{- end }}
+{{- if or $.Values.backups.enabled $.Values.nodes.autoscaling.enabled }}
+{{- fail "nodes.postgres.url: such nodes have no volumes; turn backups and nodes.autoscaling off" }}
+{{- end }}
+{{- end }}
+
+{{- range $name, $values := dict "managers" .managers "nodes" .nodes }}
+{{- if $values.autoscaling.enabled }}
+{{- if not (and $.Values.prometheus.url $.Values.prometheus.serviceMonitor.enabled) }}
+{{- fail (print $name ".autoscaling: it needs prometheus.url and prometheus.serviceMonitor.enabled") }}
+{{- end }}
+{{- if or (not $values.replicas) (gt (int $values.replicas) (int $values.autoscaling.maxReplicas)) }}
+{{- fail (print $name ".replicas: with autoscaling, 1 to autoscaling.maxReplicas are allowed") }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,130 @@
+# One release is one region. ../README.md says how regions become a cluster.
+
+# Required. Objects, managers and nodes are named CLUSTER-REGION-..., so change neither later.
+region: ""
+cluster: shadowq
+
+# Required: an image of deploy/Containerfile. The tag may end in @sha256:...
+image:
+  repository: ""
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# A Secret with the keys `link` and `encryption`. It must have the same values in all regions.
+secret: shadowq
+
+etcd:
+  # Required, and the same in all regions: host:port, or the name of an SRV record.
+  endpoints: []
+  # A Secret with ca.crt, tls.crt and tls.key turns mutual TLS on.
+  tlsSecret: ""
+  # A user, and a Secret with the key `password`.
+  user: ""
+  passwordSecret: ""
+
+# Between managers and nodes, of all regions.
+links:
+  # How others reach a pod of this region: by its `ip`, or by its name in `dns`, which all regions must then resolve.
+  advertise: ip
+  clusterDomain: cluster.local
+  # A Secret with ca.crt, tls.crt and tls.key turns mutual TLS on. It needs `advertise: dns`.
+  tlsSecret: ""
+
+# The Service for SQS clients.
+endpoint:
+  type: ClusterIP
+  port: 9324
+  annotations: {}
+  # A Secret with tls.crt and tls.key turns HTTPS on.
+  tlsSecret: ""
+
+managers:
+  # With autoscaling: the least number.
+  replicas: 2
+  # For so long a manager that is to stop goes on serving. Load balancers must notice within this time.
+  stopDelaySeconds: 15
+  # More options of `shadowq manager`, such as {public-url: "https://queues.example.org"}.
+  settings: {}
+  resources:
+    requests: {cpu: 1, memory: 1Gi}
+    limits: {memory: 1Gi}
+  # Needs KEDA and `prometheus`.
+  autoscaling:
+    enabled: false
+    maxReplicas: 10
+    # The share of one core that a manager should use.
+    cpuPercent: 60
+    # How far ahead load is forecast; 0 for no forecast.
+    forecastMinutes: 10
+    # After how many days load repeats itself: 1, or 7 if weekends differ.
+    seasonDays: 1
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
+nodes:
+  # With autoscaling: the least number. Before you lower it, run `shadowq evacuate` for the last nodes.
+  replicas: 1
+  # How long a node may take to read its store, before Kubernetes restarts it.
+  startupSeconds: 3600
+  # More options of `shadowq node`.
+  settings: {}
+  resources:
+    requests: {cpu: 1, memory: 4Gi}
+    limits: {memory: 4Gi}
+  volume:
+    size: 100Gi
+    storageClassName: ""
+  # PostgreSQL in place of volumes. Each node needs a database of its own: $(POD_INDEX) in the URL is its number.
+  # No other region may use the same server.
+  postgres:
+    url: ""
+    # A Secret with the key `password`. Its other keys, such as ca.crt, are files in /etc/shadowq/postgres.
+    secret: ""
+  # Adds a node when all disks are fuller than diskPercent, and never removes one. Needs KEDA and `prometheus`.
+  autoscaling:
+    enabled: false
+    maxReplicas: 5
+    diskPercent: 70
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+
+# Pods of one kind are spread over these. With DoNotSchedule, a pod waits rather than join another one.
+topologySpread:
+  topology.kubernetes.io/zone: ScheduleAnyway
+  kubernetes.io/hostname: ScheduleAnyway
+
+# Before and after an upgrade, a Job waits so long for all regions to be complete. Otherwise the upgrade fails.
+completeWaitSeconds: 600
+
+# Who may connect. Each list has NetworkPolicy peers, such as {ipBlock: {cidr: 10.72.0.0/16}}.
+networkPolicy:
+  enabled: true
+  # SQS clients. By default the pods of this namespace.
+  clients: [{podSelector: {}}]
+  # Managers and nodes outside this namespace: the other regions.
+  regions: []
+  # Prometheus, and operators' machines.
+  monitoring: []
+
+prometheus:
+  # Where KEDA asks. This Prometheus must use the ServiceMonitor.
+  url: ""
+  # Needs the Prometheus Operator.
+  serviceMonitor:
+    enabled: false
+    labels: {}
+    interval: 15s
+
+# Snapshots of the nodes' volumes. Needs SnapScheduler, and a CSI driver that takes snapshots.
+backups:
+  enabled: false
+  schedule: "0 3 * * *"
+  kept: 7
+  snapshotClassName: ""

@@ -1,0 +1,99 @@
+"""Helm installs and upgrades the chart, and its pods run the wheel. kubernetes_server.py says what is real."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from shadowq.version import VERSION
+from tests.deployment.chart.conftest import CHART, DOMAIN, Kubernetes, set_options
+from tests.deployment.chart.kubernetes_server import ETCD_WITH_TLS, ZONES
+from tests.deployment.chart.test_rendering import SCALED
+from tests.deployment.conftest import NEXT_VERSION
+from tests.deployment.load import parse_key, under_load
+from tests.waiting import wait_for
+
+pytestmark = [pytest.mark.chart, pytest.mark.timeout(600)]
+
+WAIT_S = 60
+
+
+@pytest.fixture(autouse=True)
+def uninstall(kubernetes: Kubernetes) -> Iterator[None]:
+    yield
+    if releases := kubernetes.run("helm", "list", "--short").split():
+        kubernetes.run("helm", "uninstall", *releases)
+
+
+def wait_for_processes(kubernetes: Kubernetes, release: str, version: str, count: int) -> None:
+    def versions() -> list[str]:
+        status = json.loads(kubernetes.shadowq(release, "status", "--json", f"--wait-s={WAIT_S}"))
+        return [process["version"] for process in status["managers"] + status["nodes"]]
+
+    wait_for(lambda: versions() == [version] * count, WAIT_S, f"{count} processes at {version}")
+
+
+def evict(kubernetes: Kubernetes, pod: str, *, fails: bool = False) -> str:
+    eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
+    path = f"/api/v1/namespaces/default/pods/{pod}/eviction"
+    return kubernetes.run("kubectl", "create", f"--raw={path}", "--filename=-", text=eviction, fails=fails)
+
+
+def test_three_regions_are_upgraded_under_load(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    """With one manager in each region, which is the harder case. No call may fail."""
+    releases = first, second, _ = "live-one", "live-two", "live-three"
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(lambda release: kubernetes.helm("install", release, "managers.replicas=1"), releases))
+    wait_for_processes(kubernetes, first, VERSION, 6)
+    key = parse_key(kubernetes.shadowq(first, "keys", "create", "admin"))
+    endpoints = {release: f"http://{release}-sqs.{DOMAIN}:9324" for release in releases}
+    pods, upgraded = kubernetes.folder / "pods", "managers.replicas=1,image.tag=next"
+
+    with under_load(tmp_path / "history.jsonl", endpoints, key, enter=kubernetes.enter):
+        # while another region's node is away, an upgrade changes nothing
+        kubernetes.run("kubectl", "scale", f"statefulset/{second}-node", "--replicas=0")
+        wait_for((pods / f"{second}-node-0" / "exits").exists, WAIT_S, "the end of the node")
+        assert "pre-upgrade" in kubernetes.helm("upgrade", first, upgraded, "completeWaitSeconds=1", fails=True)
+        assert f"not up: {second}-node-0" in next(pods.glob(f"{first}-complete-*/log")).read_text()
+        assert "shadowq:next" not in json.dumps(kubernetes.get("statefulsets,deployments", first))
+        kubernetes.run("kubectl", "scale", f"statefulset/{second}-node", "--replicas=1")
+
+        for release in releases:
+            kubernetes.helm("upgrade", release, upgraded)
+        wait_for_processes(kubernetes, first, NEXT_VERSION, 6)
+
+    # as process 1, each has ended by SIGTERM, and none by itself
+    exits = [file.read_text() for kind in ("manager", "node") for file in pods.glob(f"live-*-{kind}-*/exits")]
+    assert "".join(exits).split() == ["0"] * 7
+    kubernetes.run("helm", "uninstall", *releases)
+    assert len(kubernetes.get("persistentvolumeclaims", "data-live")) == len(releases)
+
+
+def test_a_region_with_tls_everywhere_is_spread_and_keeps_its_budget(kubernetes: Kubernetes, tmp_path: Path) -> None:
+    release = "tls-one"
+    kubernetes.add_secret("tls", "--from-file=ca.crt,tls.crt,tls.key")
+    tls = [f"{part}.tlsSecret=tls" for part in ("links", "etcd", "endpoint")]
+    kubernetes.helm("install", release, *tls, f"links.advertise=dns,nodes.replicas=2,etcd.endpoints={{{ETCD_WITH_TLS}}}")
+    wait_for_processes(kubernetes, release, VERSION, 4)
+    for kind in ("manager", "node"):
+        assert {pod["spec"]["nodeName"] for pod in kubernetes.get("pods", f"{release}-{kind}").values()} == set(ZONES)
+
+    key = parse_key(kubernetes.shadowq(release, "keys", "create", "admin"))
+    endpoints, enter = {release: f"https://{release}-sqs.{DOMAIN}:9324"}, [*kubernetes.enter, "AWS_CA_BUNDLE=ca.crt"]
+    with under_load(tmp_path / "history.jsonl", endpoints, key, enter=enter):
+        kubernetes.run("kubectl", "cordon", *ZONES)
+        for kind in ("manager", "node"):
+            one, other = kubernetes.get("pods", f"{release}-{kind}")
+            evict(kubernetes, one)
+            assert "disruption budget" in evict(kubernetes, other, fails=True)
+        kubernetes.run("kubectl", "uncordon", *ZONES)
+        kubernetes.run("helm", "test", release)
+
+    # turning autoscaling on leaves the number of nodes as it is
+    options = set_options("cluster=tls,nodes.replicas=1", SCALED)
+    nodes = kubernetes.run("helm", "template", release, CHART, "--dry-run=server", "-s=templates/nodes.yaml", *options)
+    assert "replicas: 2" in nodes
