@@ -1,0 +1,40 @@
+"""What the view ``shadowq.jobs`` needs besides the rows.
+
+Model: the view (jobs.sql) decodes message rows when somebody asks, so it adds nothing to the cost of a message. Only a
+shard's header is decoded here, when it is written.
+Invariant: the node depends on nothing of this.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from shadow_nodes.core.machine.rows import Kind, decode_header
+from shadow_nodes.storage.postgres.connection import Statement
+
+PUT_HEADER = """
+INSERT INTO shadowq.headers VALUES ($1, nullif($2, ''), $3, $4, $5, $6) ON CONFLICT (space) DO UPDATE
+SET queue = excluded.queue, purged_below = $3, unix_offset_ms = $4, now_ms = $5, retention_ms = $6"""
+
+
+class _Queue(msgspec.Struct):
+    """Of the queue's record in etcd."""
+
+    name: str = ""
+
+
+def describe(space: int, kind: int, values: dict[int, bytes]) -> list[Statement]:
+    """What to write together with these rows. A store takes any bytes: the view leaves out what is no header."""
+    if kind != Kind.HEADER or 0 not in values:
+        return []
+    try:
+        header = decode_header(values[0])
+        queue = msgspec.json.decode(header.queue.value or b"{}", type=_Queue)
+    except (msgspec.MsgspecError, ValueError):
+        return []
+    times = header.unix_offset_ms, header.now_ms, header.settings.retention_ms
+    return [(PUT_HEADER, (space, queue.name, header.purged_below, *times))]
+
+
+def forget(space: int) -> Statement:
+    return "DELETE FROM shadowq.headers WHERE space = $1", (space,)

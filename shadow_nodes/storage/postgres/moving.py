@@ -1,0 +1,95 @@
+"""Moves a stopped node's store into PostgreSQL, or out of it. It keeps its incarnation, and so its votes.
+
+Model: the store is copied, and the copy is read back and compared. The mark (mark.py) says which of the two counts:
+the move takes effect when the mark is created, or removed. The former store is kept, but no node starts on it.
+Invariant: at no time could a node start on both. After a crash, the same command finishes the move.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+from shadow_nodes.storage import opening as embedded
+from shadow_nodes.storage.copying import copy_and_compare
+from shadow_nodes.storage.data_directory import DirectoryLock, has_store, move_aside, sync_directory
+from shadow_nodes.storage.log_store import LogStore
+from shadow_nodes.storage.postgres import schema
+from shadow_nodes.storage.postgres.database import Database
+from shadow_nodes.storage.postgres.location import Location
+from shadow_nodes.storage.postgres.mark import MARK_FILE, Mark, read_mark
+from shadow_nodes.storage.postgres.opening import explaining, load, lock_both
+from shadow_nodes.storage.postgres.schema import NodeName
+from shadow_nodes.storage.postgres.tables import Phase
+from shadow_nodes.storage.sqlite import SqliteStore
+from shadowq.protocol.errors import ConfigError
+
+MOVED = "moved"
+"""The former embedded store stays in the directory ``moved-<n>``."""
+
+
+def to_postgresql(location: Location, name: NodeName, path_dir: Path) -> str:
+    """Returns a line for the operator. Raises as opening a store does, and CorruptError."""
+    with ExitStack() as stack, explaining(location):
+        if read_mark(path_dir) is None:
+            _copy_in(location, name, path_dir)
+        database = lock_both(stack, location, path_dir)
+        row = schema.read_store_row(database.lock(), name)
+        if row is not None and row.phase == Phase.MOVED_OUT:
+            raise ConfigError("move-store: a move in the other direction has begun: finish it with to-embedded")
+        with closing(load(database, name, path_dir)) as store:
+            store.set_phase(Phase.IN_USE)
+        kept = f"; the embedded one is in {move_aside(path_dir, MOVED)}" if has_store(path_dir) else ""
+    return f"the store is in {location.url}{kept}: start the node without --move-store"
+
+
+def _copy_in(location: Location, name: NodeName, path_dir: Path) -> None:
+    with ExitStack() as stack:
+        lock = DirectoryLock(path_dir)
+        stack.callback(lock.release)
+        if not has_store(path_dir):
+            raise ConfigError(f"move-store: {path_dir} has no embedded store: check data, or leave move-store out")
+        database = stack.enter_context(closing(Database(location)))
+        row = schema.read_store_row(database.lock(), name)
+        if row is not None and row.phase == Phase.IN_USE:
+            raise ConfigError(
+                f"move-store: {location.url} has a store of this node already: give an empty database, "
+                "or rename the schema shadowq there if the embedded store is the newer one"
+            )
+        source = stack.enter_context(closing(embedded.open_locked(path_dir, lock)))
+        # the count goes on, so that a backup of an earlier store in this database is behind the mark
+        schema.create(database.lock(), name, Phase.MOVING_IN, 0 if row is None else row.writes, schema.DROP)
+        schema.complete(database.lock())
+        with closing(load(database, name, None)) as copy:
+            copy_and_compare(source, copy)
+        Mark(path_dir, database.stamp.writes).close()
+
+
+def to_embedded(location: Location, name: NodeName, path_dir: Path) -> str:
+    """Returns a line for the operator. Raises as opening a store does, and CorruptError."""
+    with ExitStack() as stack, explaining(location):
+        database = lock_both(stack, location, path_dir)
+        row = schema.read_store_row(database.lock(), name)
+        is_marked = read_mark(path_dir) is not None
+        if not is_marked and has_store(path_dir):
+            return f"the store is in {path_dir} already: start the node without --store and --move-store"
+        if row is None or (not is_marked and row.phase != Phase.IN_USE):
+            raise ConfigError(f"move-store: {location.url} has no store that is in use: check store and data")
+        copy_dir = path_dir / embedded.COPYING
+        with closing(load(database, name, path_dir)) as source:
+            source.start_writing()
+            for unfinished in (copy_dir, path_dir / embedded.COMPLETE):
+                shutil.rmtree(unfinished, ignore_errors=True)
+            stack.callback(shutil.rmtree, copy_dir, ignore_errors=True)
+            # until an upgrade is finished, the former release must be able to read the copy
+            copy = LogStore(copy_dir) if (path_dir / embedded.ALLOWED).exists() else SqliteStore(copy_dir)
+            with closing(copy):
+                copy_and_compare(source, copy)
+            source.set_phase(Phase.MOVED_OUT)
+        if has_store(path_dir):
+            move_aside(path_dir, MOVED)
+        embedded.adopt_copy(path_dir)
+        (path_dir / MARK_FILE).unlink()
+        sync_directory(path_dir)
+    return f"the store is in {path_dir}: start the node without --store and --move-store"

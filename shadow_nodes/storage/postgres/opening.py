@@ -1,0 +1,130 @@
+"""Opens a node's store in PostgreSQL, and decides whether it may keep its votes.
+
+Model: a database may lack acknowledged writes: it was restored, or a standby took over. That is certain if it has fewer
+transactions than the mark says. It is possible if its timeline has changed while no node process was there to check.
+Invariant: in both cases the store takes a new incarnation before anybody hears of it. It keeps its data, and the other
+nodes fill it again: see "Disks that were set back" in docs/design/time-and-disks.md.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+import msgspec
+
+from shadow_nodes.core.store_interface import StoreIdentity
+from shadow_nodes.storage.data_directory import DirectoryLock, has_store
+from shadow_nodes.storage.postgres import schema
+from shadow_nodes.storage.postgres.connection import StatementError, UnavailableError
+from shadow_nodes.storage.postgres.database import Database, Stamp
+from shadow_nodes.storage.postgres.location import Location
+from shadow_nodes.storage.postgres.mark import MARK_FILE, read_mark
+from shadow_nodes.storage.postgres.schema import NodeName
+from shadow_nodes.storage.postgres.store import PostgresStore
+from shadow_nodes.storage.postgres.tables import Phase
+from shadowq.protocol.errors import ConfigError, CorruptError
+from shadowq.protocol.node_messages import FormerStore
+
+NO_PRIVILEGE = "42501"
+SET_BACK_WRITES_SKIPPED = 1 << 32
+"""A store that was set back goes on with a count that is so much higher. If its former server returns, that has
+fewer transactions than the mark then says, whatever it has committed that we never heard of."""
+
+log = logging.getLogger(__name__)
+
+
+def open_or_replace(location: Location, name: NodeName, path_dir: Path) -> tuple[PostgresStore, str | None]:
+    """As the function of the embedded store (storage/opening.py). It also raises ConfigError."""
+    with ExitStack() as stack, explaining(location):
+        database = lock_both(stack, location, path_dir)
+        if has_store(path_dir):
+            raise ConfigError(
+                f"store: this node has an embedded store in {path_dir}: "
+                "run this command once with --move-store to-postgresql, or leave store out"
+            )
+        connection, marked = database.lock(), read_mark(path_dir)
+        row = schema.read_store_row(connection, name)
+        if row is None and marked is None:
+            schema.create(connection, name, Phase.IN_USE, 0)
+        elif row is not None and row.phase != Phase.IN_USE:
+            way = "to-postgresql" if row.phase == Phase.MOVING_IN else "to-embedded"
+            raise ConfigError(
+                f"store: the store in {location.url} is {row.phase}: "
+                f"finish that with --move-store {way} and the same data directory, or give another database"
+            )
+        try:
+            store, replaced = load(database, name, path_dir), None
+        except CorruptError as error:
+            aside = schema.replace_damaged(connection, name, (marked or 0) + SET_BACK_WRITES_SKIPPED)
+            store, replaced = load(database, name, path_dir), f"{error} (moved to the schema {aside})"
+        schema.complete(connection)
+        store.resources.push(stack.pop_all())
+        return store, replaced
+
+
+def lock_both(stack: ExitStack, location: Location, path_dir: Path) -> Database:
+    """Locks the data directory and the database until ``stack`` ends."""
+    path_dir.mkdir(parents=True, exist_ok=True)
+    stack.callback(DirectoryLock(path_dir).release)
+    database = stack.enter_context(closing(Database(location)))
+    database.lock()
+    return database
+
+
+def load(database: Database, name: NodeName, mark_dir: Path | None) -> PostgresStore:
+    """It changes nothing. Raises ConfigError, CorruptError, UnreadableError, OSError."""
+    connection = database.lock()
+    row = schema.read_store_row(connection, name)
+    if row is None:
+        raise ConfigError(
+            f"store: {database.location.url} has no store, but this node had one in PostgreSQL: name that database; "
+            f"only if it is lost and all other nodes are healthy, remove {mark_dir}/{MARK_FILE}"
+        )
+    database.stamp = Stamp(row.start_id, row.writes)
+    catalog = schema.read_catalog(connection, row)
+    marked = 0 if mark_dir is None else read_mark(mark_dir) or 0
+    doubt, writes_min = "", 0
+    if row.writes < marked:
+        doubt = "lacks transactions that it has acknowledged"
+    elif row.timeline != database.timeline:
+        doubt = f"has changed its timeline from {row.timeline} to {database.timeline}, and may lack transactions"
+    if doubt:
+        log.warning(
+            "the database %s. This node's replicas have no vote until the other nodes have filled them again. "
+            "You need to do nothing, unless shadowq status names queues that wait for your decision",
+            doubt,
+        )
+        catalog.identity = _set_back(catalog.identity)
+        writes_min = max(row.writes, marked) + SET_BACK_WRITES_SKIPPED
+    return PostgresStore(database, catalog, mark_dir, writes_min=writes_min, size_bytes=row.size_bytes)
+
+
+def _set_back(identity: StoreIdentity) -> StoreIdentity:
+    """The new incarnation begins with the first one, like those that managers give: see TakeIncarnation."""
+    former = FormerStore(identity.incarnation, identity.written_ms, max(identity.written_ms, int(time.time() * 1000)))
+    successor = f"{identity.incarnation.partition('+')[0]}+{secrets.token_hex(8)}"
+    return msgspec.structs.replace(identity, incarnation=successor, former=(*identity.former, former))
+
+
+@contextmanager
+def explaining(location: Location) -> Iterator[None]:
+    """Turns errors that a wrong setting causes into a ConfigError."""
+    try:
+        yield
+    except UnavailableError as error:
+        raise ConfigError(
+            f"store: cannot use {location.url}: {error}; "
+            "check the URL and store-password-file, and that the server runs and is no standby"
+        ) from error
+    except StatementError as error:
+        if error.state != NO_PRIVILEGE:
+            raise
+        raise ConfigError(
+            f"store: cannot use {location.url}: {error}; "
+            "the user needs CREATE on the database, and must own the schema shadowq if that exists"
+        ) from error

@@ -1,0 +1,141 @@
+"""What the tables of schema.sql hold, and how it is read.
+
+Model: log entries, outcomes and the state machine's rows are all values under (space, kind, key). A *space* is a number
+that is used once: for a shard, or for a snapshot that is being copied. A shard's record names its space, and has a
+*floor* for each kind. What is below a floor, or in a space of no shard, is garbage. So a trim, a drop, an erase and an
+install each change one record, however many rows there are.
+Invariant: every value has a checksum that covers its place, and is checked whenever it is read.
+"""
+
+from __future__ import annotations
+
+import enum
+import struct
+from collections.abc import Callable, Iterator
+from importlib import resources
+from typing import NamedTuple, TypeVar
+from zlib import crc32
+
+import msgspec
+
+from shadow_nodes.core.store_interface import ReplicaRecord, Row
+from shadow_nodes.storage.postgres.connection import Rows, Statement
+from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.protocol.limits import MIB
+from shadowq.protocol.node_messages import Position
+
+T = TypeVar("T")
+
+FORMAT = 1
+ENTRIES, OUTCOMES = -1, -2
+"""The kinds in the table ``log``, with a seq as key. It is apart from ``rows``, so that vacuuming it stays cheap."""
+KEY_MIN, KEY_END = -(1 << 63), (1 << 63) - 1
+PAGE_ROWS_MAX = 2_000
+PAGE_BYTES_MAX = 4 * MIB
+"""A page is what one statement reads, or deletes as garbage. It ends with the value that reaches this size."""
+ROW_OVERHEAD_BYTES = 100
+"""What PostgreSQL takes for a value besides its bytes, about: tuple header, other columns and index entry."""
+
+_PLACE = struct.Struct(">qiq")
+_CRC_BYTES = 4
+
+
+class Phase(enum.StrEnum):
+    """A node runs only on a store that is in use. See moving.py for the others."""
+
+    MOVING_IN = "moving in"
+    IN_USE = "in use"
+    MOVED_OUT = "moved out"
+
+
+class Shard(msgspec.Struct, array_like=True, frozen=True):
+    """``epochs``: see ``Store.log_epochs``. ``floors``: it has every kind that was ever written in the space."""
+
+    record: ReplicaRecord
+    space: int
+    epochs: list[Position]
+    floors: dict[int, int]
+
+    def keys(self, kind: int, first: int = KEY_MIN, end: int = KEY_END) -> KeyRange:
+        """That part of a range which is no garbage."""
+        return KeyRange(self.space, kind, max(first, self.floors.get(kind, KEY_END)), min(end, KEY_END))
+
+    @property
+    def row_kinds(self) -> list[int]:
+        return sorted(kind for kind in self.floors if kind >= 0)
+
+
+class KeyRange(NamedTuple):
+    """first <= key < end."""
+
+    space: int
+    kind: int
+    first: int
+    end: int
+
+
+IN_RANGE = "space = $1 AND kind = $2 AND key >= $3 AND key < $4"
+
+
+def table_of(kind: int) -> str:
+    return "shadowq.log" if kind < 0 else "shadowq.rows"
+
+
+def script(name: str) -> list[Statement]:
+    return [(sql, ()) for sql in resources.files(__package__).joinpath(name).read_text("utf-8").split("\n\n")]
+
+
+def value_crc(space: int, kind: int, key: int, value: bytes) -> int:
+    return crc32(value, crc32(_PLACE.pack(space, kind, key)))
+
+
+def seal(record: msgspec.Struct) -> bytes:
+    body = msgspec.msgpack.encode(record)
+    return crc32(body).to_bytes(_CRC_BYTES, "big") + body
+
+
+def crc_of(sealed: bytes) -> int:
+    return int.from_bytes(sealed[:_CRC_BYTES], "big")
+
+
+def unseal(sealed: bytes, kind: type[T], what: str) -> T:
+    """Raises CorruptError, UnreadableError."""
+    if len(sealed) <= _CRC_BYTES or crc32(sealed[_CRC_BYTES:]) != crc_of(sealed):
+        raise CorruptError(f"{what} is damaged")
+    return decode(sealed[_CRC_BYTES:], kind, what)
+
+
+def decode(intact: bytes, kind: type[T], what: str) -> T:
+    """Raises UnreadableError."""
+    try:
+        return msgspec.msgpack.decode(intact, type=kind)
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise UnreadableError(f"{what} cannot be understood: {error}") from error
+
+
+def select_page(columns: str, keys: KeyRange, rows_max: int, bytes_max: int) -> Statement:
+    """The first page of a range. The server knows the length of a large value without reading it."""
+    sql = f"""
+        SELECT {columns} FROM (
+            SELECT *, sum(octet_length(value)) OVER (ORDER BY key ROWS UNBOUNDED PRECEDING) AS total_bytes
+            FROM {table_of(keys.kind)} WHERE {IN_RANGE} ORDER BY key LIMIT $5
+        ) page WHERE total_bytes - octet_length(value) < $6"""
+    return sql, (*keys, rows_max, bytes_max)
+
+
+def scan(
+    read: Callable[[Statement], Rows], keys: KeyRange, rows_max: int = KEY_END, bytes_max: int = KEY_END
+) -> Iterator[Row]:
+    """The values of a range in order, up to the one that reaches a bound. Raises CorruptError."""
+    while keys.first < keys.end and rows_max > 0 and bytes_max > 0:
+        page_rows, page_bytes = min(rows_max, PAGE_ROWS_MAX), min(bytes_max, PAGE_BYTES_MAX)
+        page, size_bytes = sorted(read(select_page("key, crc, value", keys, page_rows, page_bytes))), 0
+        for key, crc, value in page:
+            if crc != value_crc(keys.space, keys.kind, key, value):
+                raise CorruptError(f"{table_of(keys.kind)}: ({keys.space}, {keys.kind}, {key}) is damaged")
+            size_bytes += len(value)
+            yield keys.kind, key, value
+        if len(page) < page_rows and size_bytes < page_bytes:
+            return
+        keys = keys._replace(first=page[-1][0] + 1)
+        rows_max, bytes_max = rows_max - len(page), bytes_max - size_bytes

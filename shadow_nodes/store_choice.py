@@ -1,0 +1,49 @@
+"""Opens or moves the store that a node's settings name.
+
+Invariant: a changed setting never leaves a store behind. A node whose store is elsewhere refuses to start.
+"""
+
+from __future__ import annotations
+
+import importlib
+
+from shadow_nodes.config import NodeSettings
+from shadow_nodes.core.store_interface import Store
+from shadow_nodes.storage.opening import open_or_replace
+from shadow_nodes.storage.postgres.location import Location, NodeName
+from shadow_nodes.storage.postgres.mark import MARK_FILE
+from shadowq.protocol.errors import ConfigError
+
+
+def open_store(settings: NodeSettings) -> tuple[Store, str | None]:
+    """Returns and raises as ``open_or_replace``. It also raises ConfigError."""
+    if settings.store is None:
+        if (settings.data / MARK_FILE).exists():
+            raise ConfigError(
+                f"store: {settings.data / MARK_FILE} says that this node's store is in PostgreSQL: give its URL; "
+                "to leave PostgreSQL, also give --move-store to-embedded once"
+            )
+        return open_or_replace(settings.data)
+    location = _location(settings)
+    from shadow_nodes.storage.postgres import opening  # noqa: PLC0415 - needs the extra
+
+    return opening.open_or_replace(location, NodeName(settings.cluster, settings.node), settings.data)
+
+
+def move_store(settings: NodeSettings) -> str:
+    """Returns a line for the operator. Raises as ``open_store``, and CorruptError."""
+    location = _location(settings)
+    from shadow_nodes.storage.postgres import moving  # noqa: PLC0415 - needs the extra
+
+    move = moving.to_embedded if settings.move_store == "to-embedded" else moving.to_postgresql
+    return move(location, NodeName(settings.cluster, settings.node), settings.data)
+
+
+def _location(settings: NodeSettings) -> Location:
+    """Raises ConfigError if psycopg is not installed."""
+    assert settings.store is not None
+    try:
+        importlib.import_module("psycopg")
+    except ImportError as error:
+        raise ConfigError("store: PostgreSQL needs psycopg: install ShadowQ with its extra, shadowq[postgres]") from error
+    return Location(settings.store, settings.store_password_file, settings.store_is_durable)
