@@ -7,42 +7,54 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, TypeVar
 
 import uvloop
 
-from shadow_nodes.config import NodeSettings, parse_arguments
-from shadow_nodes.core.store_interface import Store
+from shadow_nodes.config import NodeSettings, parse_arguments, with_its_source
 from shadow_nodes.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.memory_meter import watch_loading
 from shadow_nodes.node_name import settle_name
 from shadow_nodes.open_files import allow_open_files
 from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.data_directory import DirectoryInUseError
-from shadow_nodes.storage.opening import open_or_replace
+from shadow_nodes.store_choice import move_store, open_store
 from shadowq.gc_pauses import GcPauses
 from shadowq.logs import log_to_stderr
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError
 from shadowq.version import VERSION
 
+T = TypeVar("T")
+
 log = logging.getLogger("shadow_nodes")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit status. If the node cannot start, one line on stderr says why."""
+    arguments = sys.argv[1:] if arguments is None else arguments
     try:
-        settings = settle_name(parse_arguments(sys.argv[1:] if arguments is None else arguments))
-        as_text = settings.log_format == "text"
-        log_to_stderr(settings.log_level, as_text=as_text, node=settings.node, region=settings.region)
-        allow_open_files()
-        uvloop.run(_serve(settings))
+        settings = parse_arguments(arguments)
+        try:
+            _run(settle_name(settings))
+        except ConfigError as error:
+            raise with_its_source(error, arguments) from None
     except (ConfigError, _CannotStartError) as error:
         print(f"shadowq node: {error}", file=sys.stderr)
         return 1
     return 0
+
+
+def _run(settings: NodeSettings) -> None:
+    as_text = settings.log_format == "text"
+    log_to_stderr(settings.log_level, as_text=as_text, node=settings.node, region=settings.region)
+    allow_open_files()
+    if settings.move_store:
+        print(_with_store(move_store, settings))
+    else:
+        uvloop.run(_serve(settings))
 
 
 class _CannotStartError(Exception):
@@ -58,7 +70,7 @@ async def _serve(settings: NodeSettings) -> None:
     # before the store is loaded, which may take long: without a handler, SIGHUP ends the process
     asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, files.reload)
     loaded = watch_loading(MemoryLimits(settings.memory_max), lambda limit: _end_without_memory(settings.data, limit))
-    store, replaced = _open(settings)
+    store, replaced = _with_store(open_store, settings)
     if replaced:
         log.error("the store was damaged and is replaced by an empty one, with a new incarnation: %s", replaced)
     try:
@@ -68,7 +80,7 @@ async def _serve(settings: NodeSettings) -> None:
         raise
     except Exception as error:
         store.close()
-        raise _refusal(settings.data, error) from error
+        raise _refusal(settings, error) from error
     loaded.set()
     try:
         await server.start()
@@ -103,37 +115,43 @@ def _end_without_memory(data: Path, limit: MemoryLimit) -> NoReturn:
         os._exit(1)
 
 
-def _open(settings: NodeSettings) -> tuple[Store, str | None]:
-    """Raises _CannotStartError."""
+def _with_store(use: Callable[[NodeSettings], T], settings: NodeSettings) -> T:
+    """Raises ConfigError, _CannotStartError."""
     try:
-        return open_or_replace(settings.data)
+        return use(settings)
+    except ConfigError:
+        raise
     except DirectoryInUseError as error:
         raise _CannotStartError(f"data: {error}; stop that process, or give another --data") from error
     except Exception as error:
-        raise _refusal(settings.data, error) from error
+        raise _refusal(settings, error) from error
 
 
-def _refusal(data: Path, error: Exception) -> _CannotStartError:
+def _refusal(settings: NodeSettings, error: Exception) -> _CannotStartError:
     """The error to show for a store that cannot be used. It says why, and what to do.
 
     All nodes may fail at the same time, so the advice must be safe even if it is followed on every node at once.
     """
     log.debug("the store cannot be used", exc_info=error)
-    found = str(error) or repr(error)
+    found, data = str(error) or repr(error), settings.data
+    if settings.move_store:
+        return _CannotStartError(f"move-store: the move is not finished: {found}; mend that, and run it again")
+    setting, place = ("data", str(data)) if settings.store is None else ("store", settings.store)
+    put_aside = "" if settings.store is None else "rename the schema shadowq and "
     if isinstance(error, CorruptError):
         return _CannotStartError(
-            f"data: the store in {data} is damaged: {found}; "
+            f"{setting}: the store in {place} is damaged: {found}; "
             "start this node again: it moves the damaged store aside, and copies its data from the other nodes"
         )
     if isinstance(error, OSError | MemoryError | NoRoomError):
         return _CannotStartError(
-            f"data: cannot open the store in {data}: {found}; its data is unchanged: "
+            f"{setting}: cannot open the store in {place}: {found}; its data is unchanged: "
             "check the disk, its free space, the permissions and the memory, and start this node again"
         )
     return _CannotStartError(
-        f"data: ShadowQ {VERSION} cannot read the store in {data}, and has changed nothing: {found}; "
+        f"{setting}: ShadowQ {VERSION} cannot read the store in {place}, and has changed nothing: {found}; "
         "start the release that wrote it, or restore all its files from one point in time; "
-        f"only if all other nodes are healthy, move all files except name out of {data}: "
+        f"only if all other nodes are healthy, {put_aside}move all files except name out of {data}: "
         "the node then copies its data from them"
     )
 

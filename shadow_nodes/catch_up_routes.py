@@ -134,6 +134,8 @@ class ReplicaRoutes:
             return part
         except KeyError:
             raise web.HTTPNotFound(text="the shard is not in the store (yet, or any more)\n") from None
+        except ConnectionResetError:  # the store's database has failed over: the other node asks again
+            raise
         except Exception as error:
             self._driver.fail(error)
             raise

@@ -13,11 +13,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NoReturn
 
+from shadow_nodes.storage.postgres.location import URL_FORM, parse_store
 from shadowq.logs import FORMATS, LEVELS
 from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers, parse_peer, parse_peers
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import KIB, LOG_RETAINED_BYTES_DEFAULT, MIB
-from shadowq.settings import about, add_settings, option_name, read_settings
+from shadowq.settings import about, add_settings, name_source, option_name, read_settings
 from shadowq.version import PROGRAM
 
 NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -28,6 +29,9 @@ COPY_BYTES_PER_SECOND_MIN: Final = 1 * MIB
 """At a lower rate, the largest part of a copy would take so long that the source gives up: see catch_up_routes.py."""
 MEMORY_MAX_MIN: Final = 256 * MIB
 """A node takes some 70 MiB itself, and keeps a reserve that can hold a large frame: see memory_meter.py."""
+STORE_BYTES_MAX_MIN: Final = 64 * MIB
+"""Room for the log between two checkpoints, and for the checkpoint."""
+MOVES: Final = ("to-postgresql", "to-embedded")
 SIZE_UNITS: Final = {"": 1, "KiB": KIB, "MiB": MIB, "GiB": 1024 * MIB}
 
 
@@ -48,6 +52,33 @@ class NodeSettings:
     node: str = field(
         default="",
         metadata=about("name of this node, unique in the cluster and kept with its data (default: a generated one)"),
+    )
+    store: str | None = field(
+        default=None,
+        metadata=about(
+            f"where the queues are kept: embedded (in the data directory), or {URL_FORM}, "
+            "a database that no other node uses (default: embedded)",
+            parse=parse_store,
+        ),
+    )
+    store_password_file: Path | None = field(
+        default=None, metadata=about("file with the database's password; read again for each connection", parse=Path)
+    )
+    store_bytes_max: int | None = field(
+        default=None,
+        metadata=about(
+            "bound on what this node keeps in the database, such as 100GiB; near it, queues may not grow "
+            "(default: none)",
+            parse=parse_size,
+        ),
+    )
+    store_is_durable: bool = field(
+        default=False,
+        metadata=about("accept a database without fsync or full_page_writes; only if its storage needs neither"),
+    )
+    move_store: str = field(
+        default="",
+        metadata=about(f"{' or '.join(MOVES)}: move this stopped node's queues between data and store, and exit"),
     )
     cluster: str = field(default="shadowq", metadata=about("name of the cluster; other clusters' links are refused"))
     listen: Address = field(
@@ -150,6 +181,14 @@ class NodeSettings:
             "memory-max",
             f"it is less than {MEMORY_MAX_MIN // MIB}MiB, so no queue would have room",
         )
+        for name in ("store_password_file", "store_bytes_max", "store_is_durable", "move_store"):
+            _require(bool(self.store) or not getattr(self, name), option_name(name), f"needs store = {URL_FORM}")
+        _require(self.move_store in ("", *MOVES), "move-store", f"must be {' or '.join(MOVES)}")
+        _require(
+            self.store_bytes_max is None or self.store_bytes_max >= STORE_BYTES_MAX_MIN,
+            "store-bytes-max",
+            f"it is less than {STORE_BYTES_MAX_MIN // MIB}MiB, so no queue would have room",
+        )
         _require((self.tls_cert is None) == (self.tls_key is None), "tls-cert", "goes with tls-key: give both or none")
         _require(self.tls_client_ca is None or self.tls_cert is not None, "tls-client-ca", "needs tls-cert and tls-key")
         _require(self.tls_cert is None or self.tls_ca is not None, "tls-ca", "is needed with tls-cert, to reach nodes")
@@ -166,15 +205,31 @@ class _Parser(argparse.ArgumentParser):
     """Reports errors in one line, like the other ``shadowq`` commands."""
 
     def error(self, message: str) -> NoReturn:
+        message = re.sub(r"://.*", "://...", message, flags=re.DOTALL)  # a URL may have a password
         self.exit(2, f"{self.prog}: {message} (see {self.prog} --help)\n")
 
 
 def parse_arguments(arguments: Sequence[str]) -> NodeSettings:
     """Raises ConfigError. Like argparse, exits the process for --help, --version and unknown options."""
+    return read_settings(NodeSettings, _options(arguments))
+
+
+def with_its_source(error: ConfigError, arguments: Sequence[str]) -> ConfigError:
+    """For a setting that has proved wrong only when it was used: the error also says where it was set."""
+    return name_source(error, NodeSettings, _options(arguments))
+
+
+def _options(arguments: Sequence[str]) -> dict[str, object]:
     parser = _Parser(prog="shadowq node", description="A ShadowQ node: holds replicas of queues.")
+    # or argparse would take this for --store-password-file, and an error would show the password as a file's name
+    parser.add_argument("--store-password", type=_refuse_password, help=argparse.SUPPRESS)
     parser.add_argument("--version", action="version", version=PROGRAM)
     add_settings(parser, NodeSettings)
-    return read_settings(NodeSettings, vars(parser.parse_args(arguments)))
+    return vars(parser.parse_args(arguments))
+
+
+def _refuse_password(_: str) -> NoReturn:
+    raise argparse.ArgumentTypeError("lists of processes would show it: use --store-password-file")
 
 
 def _require(condition: bool, setting: str, problem: str) -> None:

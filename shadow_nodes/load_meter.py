@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import shutil
 import time
+from collections.abc import Callable
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -22,6 +24,26 @@ DISK_LOW_BYTES = 256 * MIB
 """More than a node can write in LOAD_INTERVAL_SECONDS, so it reports a nearly full disk before the disk is full."""
 DISK_LOW_FRACTION = 0.2
 DISK_ROOM_FACTOR = 1.5
+DATABASE_BYTES_MAX = 32 * MIB * MIB
+"""The largest table that PostgreSQL can have."""
+
+
+class DiskSpace(NamedTuple):
+    """In bytes."""
+
+    free: int
+    total: int
+
+
+def space_of_directory(path_dir: Path) -> DiskSpace:
+    usage = shutil.disk_usage(path_dir)
+    return DiskSpace(usage.free, usage.total)
+
+
+def space_of_database(size_bytes: int, bytes_max: int | None) -> DiskSpace:
+    """PostgreSQL does not tell how much of its disk is free, so the operator's bound stands for the disk."""
+    total = bytes_max or DATABASE_BYTES_MAX
+    return DiskSpace(max(0, total - size_bytes), total)
 
 
 class LoadMeter:
@@ -29,8 +51,8 @@ class LoadMeter:
     core.
     """
 
-    def __init__(self, data: Path) -> None:
-        self._data = data
+    def __init__(self, disk_space: Callable[[], DiskSpace]) -> None:
+        self._disk_space = disk_space
         self._wall = time.monotonic()
         self._cpu = time.process_time()
         self._disk_has_room = True
@@ -40,7 +62,7 @@ class LoadMeter:
         wall, cpu = time.monotonic(), time.process_time()
         share = (cpu - self._cpu) / max(wall - self._wall, 1e-6)
         self._wall, self._cpu = wall, cpu
-        disk = shutil.disk_usage(self._data)
+        disk = self._disk_space()
         self._disk_has_room = disk_has_room(disk.free + reusable_bytes, disk.total, self._disk_has_room)
         short_of = "" if self._disk_has_room else "disk"
         free = disk.free / disk.total

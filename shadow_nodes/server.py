@@ -11,6 +11,7 @@ import itertools
 import logging
 import secrets
 import ssl
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -26,7 +27,14 @@ from shadow_nodes.core.store_interface import Store
 from shadow_nodes.driver import NodeDriver
 from shadow_nodes.health import NodeHealth
 from shadow_nodes.joining import Joining
-from shadow_nodes.load_meter import LOAD_INTERVAL_SECONDS, LoadMeter, short_of_memory
+from shadow_nodes.load_meter import (
+    LOAD_INTERVAL_SECONDS,
+    DiskSpace,
+    LoadMeter,
+    short_of_memory,
+    space_of_database,
+    space_of_directory,
+)
 from shadow_nodes.memory_limits import MemoryLimits
 from shadow_nodes.memory_meter import SCARCE_INTERVAL_SECONDS, MemoryMeter
 from shadow_nodes.metrics import NodeMetrics
@@ -53,6 +61,8 @@ from shadowq.version import VERSION
 OPEN_PATHS = frozenset({"/healthz", "/readyz", "/metrics"})
 PROBE_SECONDS = 5.0
 """A link that was idle for this long is probed. It is closed if there is no answer in half that time."""
+JOBS_VIEW_SECONDS = 5.0
+"""In PostgreSQL, shards that have changed get a checkpoint so often: the view ``jobs`` shows their rows."""
 
 assert PROBE_SECONDS * 1000 > SILENCE_BOUND_MS, "a frozen manager must be reported as silent before its link is closed"
 
@@ -104,7 +114,8 @@ class NodeServer:
         self._listener: BoundedRunner | None = None
         self._catch_up: CatchUp | None = None
         self._link_ids = itertools.count(1)
-        self._meter = LoadMeter(settings.data)
+        self._meter = LoadMeter(self._disk_space)
+        self._rows_saved_s = 0.0
         self._may_change_format = False
         self._load_timer: asyncio.TimerHandle | None = None
         self._health: NodeHealth | None = None
@@ -348,7 +359,15 @@ class NodeServer:
             state = "the memory has room again" if memory.has_room else "the memory is nearly full: queues may not grow"
             log.warning("%s; the limit is %s", state, self.memory.limit)
         self.core.measured(load if memory.has_room else short_of_memory(load), memory)
+        if self.settings.store is not None and time.monotonic() - self._rows_saved_s >= JOBS_VIEW_SECONDS:
+            self._rows_saved_s = time.monotonic()
+            self.core.room.checkpoint_all()
         self.driver.wake()
+
+    def _disk_space(self) -> DiskSpace:
+        if self.settings.store is None:
+            return space_of_directory(self.settings.data)
+        return space_of_database(self.core.store.size_bytes(), self.settings.store_bytes_max)
 
     def _learn_version(self, cluster_version: int) -> None:
         """Lets the store have its new format, at once or from the next start, when no older release will use it."""

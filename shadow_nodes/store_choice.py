@@ -45,5 +45,7 @@ def _location(settings: NodeSettings) -> Location:
     try:
         importlib.import_module("psycopg")
     except ImportError as error:
-        raise ConfigError("store: PostgreSQL needs psycopg: install ShadowQ with its extra, shadowq[postgres]") from error
+        raise ConfigError(
+            "store: PostgreSQL needs psycopg: install ShadowQ with its extra, shadowq[postgres]"
+        ) from error
     return Location(settings.store, settings.store_password_file, settings.store_is_durable)

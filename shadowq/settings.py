@@ -61,7 +61,27 @@ def read_settings(kind: type[T], options: Mapping[str, Any], environment: Mappin
 
     Unknown variables are ignored: Kubernetes makes some for each service. An empty variable counts as not set.
     """
-    names = [setting.name for setting in fields(kind)]  # type: ignore[arg-type]
+    values, _ = _gather(kind, options, environment)
+    try:
+        return parse_settings(kind, values)
+    except ConfigError as error:
+        raise name_source(error, kind, options, environment) from error.__cause__
+
+
+def name_source(
+    error: ConfigError, kind: type[Any], options: Mapping[str, Any], environment: Mapping[str, str] = os.environ
+) -> ConfigError:
+    """Adds to the error where its setting was set, unless that was an option. Raises ConfigError."""
+    _, sources = _gather(kind, options, environment)
+    source = sources.get(str(error).partition(":")[0].replace("-", "_"))
+    return error if source is None else ConfigError(f"{error} (set by {source})")
+
+
+def _gather(
+    kind: type[Any], options: Mapping[str, Any], environment: Mapping[str, str]
+) -> tuple[dict[str, str | bool | None], dict[str, str]]:
+    """The values by field name, and where those were set that are no options. Raises ConfigError."""
+    names = [setting.name for setting in fields(kind)]
     path = options.get("config") or environment.get(variable_name("config"))
     values: dict[str, str | bool | None] = {**_read_file(Path(path), names)} if path else {}
     sources = dict.fromkeys(values, str(path))
@@ -71,13 +91,7 @@ def read_settings(kind: type[T], options: Mapping[str, Any], environment: Mappin
         if options.get(name) is not None:
             values[name] = options[name]
             sources.pop(name, None)
-    try:
-        return parse_settings(kind, values)
-    except ConfigError as error:
-        source = sources.get(str(error).partition(":")[0].replace("-", "_"))
-        if source is None:
-            raise
-        raise ConfigError(f"{error} (set by {source})") from error
+    return values, sources
 
 
 def parse_settings(kind: type[T], values: Mapping[str, str | bool | None]) -> T:

@@ -35,6 +35,8 @@ class RoomKeeper:
         """In this order."""
         self._to_trim: dict[ShardKey, Replica] = {}
         """Replicas to checkpoint only to free disk space or memory. They come after ``_checkpoints_due``."""
+        self._to_show: dict[ShardKey, Replica] = {}
+        """Replicas to checkpoint only because people read their rows. They come last."""
         self._contents_limited = False
         """Some shard may keep less than CONTENT_BYTES_MAX of contents in memory."""
         self._reserved: dict[ShardKey, int] = {}
@@ -59,9 +61,14 @@ class RoomKeeper:
         """The shard's replica is gone."""
         self._checkpoints_due.pop(shard, None)
         self._to_trim.pop(shard, None)
+        self._to_show.pop(shard, None)
         self._reserved.pop(shard, None)
 
     # --- checkpoints -----------------------------------------------------------------------------------------------
+
+    def checkpoint_all(self) -> None:
+        """Every shard that has applied entries since its checkpoint gets another one."""
+        self._to_show |= {shard: replica for shard, replica in self._replicas.items() if _rows_are_behind(replica)}
 
     def make_checkpoint(self, store: Store) -> None:
         """Makes one checkpoint at most.
@@ -75,6 +82,8 @@ class RoomKeeper:
         reclaims_first = not self.load.disk_has_room and store.has_space_to_reclaim
         if found is None and self._to_trim and not reclaims_first:
             found = _pop_first(self._to_trim, lambda replica: replica.has_log_to_trim)
+        if found is None and self._to_show:
+            found = _pop_first(self._to_show, _rows_are_behind)
         if found is not None:
             found.make_checkpoint(trim_log=not self.load.disk_has_room)
             self._pending.changed(found)
@@ -124,6 +133,10 @@ class RoomKeeper:
         if needed_bytes:
             self._reserved[shard] = needed_bytes
         return True
+
+
+def _rows_are_behind(replica: Replica) -> bool:
+    return replica.has_log_to_trim and replica.checkpoint.seq < replica.committed.seq
 
 
 def _pop_first(waiting: dict[ShardKey, Replica], wanted: Callable[[Replica], bool]) -> Replica | None:

@@ -82,15 +82,20 @@ def condemn(path_dir: Path, reason: str) -> None:
         write_durably(path_dir / CONDEMNED, reason.encode())
 
 
-def move_aside(path_dir: Path) -> Path:
-    """Moves all files of a condemned store into a new directory ``corrupt-<n>``.
+def has_store(path_dir: Path) -> bool:
+    """Whether the directory has any file of an embedded store."""
+    return any((path_dir / name).exists() for name in FILES) or any(path_dir.glob(SEGMENTS))
+
+
+def move_aside(path_dir: Path, why: str = "corrupt") -> Path:
+    """Moves all files of a store into a new directory ``<why>-<n>``.
 
     The caller must hold the lock. Raises OSError.
     """
     number = 1
-    while (path_dir / f"corrupt-{number}").exists():
+    while (path_dir / f"{why}-{number}").exists():
         number += 1
-    target = path_dir / f"corrupt-{number}"
+    target = path_dir / f"{why}-{number}"
     target.mkdir()
     segments = sorted(path.name for path in path_dir.glob(SEGMENTS))
     for name in (*segments, SEGMENT_MARK, *FILES):

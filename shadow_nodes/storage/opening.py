@@ -73,6 +73,12 @@ def open_or_replace(path_dir: Path | str) -> tuple[SqliteStore | LogStore, str |
         raise
 
 
+def open_locked(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
+    """Opens the store, and leaves it in its place if it is damaged. Raises CorruptError, UnreadableError, OSError."""
+    _take_over(path_dir)
+    return _open(path_dir, lock)
+
+
 def _open(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
     is_new = not any((path_dir / name).exists() for name in FILES)
     if is_new and any(path_dir.glob(SEGMENTS)):
@@ -107,10 +113,15 @@ def in_new_format(store: SqliteStore) -> SqliteStore | LogStore:
         log.warning("the store keeps its former format: the disk has no room for a copy")
         return store
     store.close(keeps_lock=True)
+    adopt_copy(path_dir)
+    return LogStore(path_dir, store.directory_lock)
+
+
+def adopt_copy(path_dir: Path) -> None:
+    """Makes the complete, closed store in COPYING the directory's store. Raises OSError."""
     (path_dir / COPYING).rename(path_dir / COMPLETE)
     sync_directory(path_dir)
     _take_over(path_dir)
-    return LogStore(path_dir, store.directory_lock)
 
 
 def _copy(store: SqliteStore, path_dir: Path) -> None:

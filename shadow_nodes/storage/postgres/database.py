@@ -235,7 +235,7 @@ def _not_ours(known: Stamp, rows: Rows) -> Exception:
     found = Stamp(*rows[0])
     if found.writes < known.writes:
         return NotOursError(
-            f"the database lacks the last {known.writes - found.writes} transactions that it has acknowledged, as after "
-            "a failover to a standby that was behind: start this node again, and the other nodes fill it"
+            f"the database lacks the last {known.writes - found.writes} transactions that it has acknowledged, "
+            "as after a failover to a standby that was behind: start this node again, and the other nodes fill it"
         )
     return NotOursError("another process has written to this node's database: only one may use it")

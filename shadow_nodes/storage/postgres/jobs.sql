@@ -1,5 +1,5 @@
 -- The view "jobs": see jobs.py. An empty line ends a statement.
--- The first fields of a MessagePack array of up to 15, as text. It knows nil, integers and strings, and skips bytes.
+-- The first fields of a MessagePack array of up to 15, as text. It knows nil, integers and strings.
 CREATE FUNCTION shadowq.fields(packed bytea, wanted integer) RETURNS text[]
 LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE AS $$
 DECLARE
@@ -12,8 +12,8 @@ BEGIN
     FOR field IN 1..wanted LOOP
         tag := get_byte(packed, place);
         width := CASE
-            WHEN tag IN (196, 204, 208, 217) THEN 1 WHEN tag IN (197, 205, 209, 218) THEN 2
-            WHEN tag IN (198, 206, 210, 219) THEN 4 WHEN tag IN (207, 211) THEN 8 ELSE 0
+            WHEN tag IN (204, 208, 217) THEN 1 WHEN tag IN (205, 209, 218) THEN 2
+            WHEN tag IN (206, 210, 219) THEN 4 WHEN tag IN (207, 211) THEN 8 ELSE 0
         END;
         number := CASE
             WHEN tag < 128 THEN tag WHEN tag >= 224 THEN tag - 256 WHEN tag BETWEEN 160 AND 191 THEN tag - 160
@@ -25,9 +25,6 @@ BEGIN
         place := place + 1 + width;
         IF tag BETWEEN 160 AND 191 OR tag BETWEEN 217 AND 219 THEN
             fields[field] := convert_from(substr(packed, place + 1, number::integer), 'UTF8');
-            place := place + number;
-        ELSIF tag BETWEEN 196 AND 198 THEN
-            fields[field] := NULL;
             place := place + number;
         ELSE
             fields[field] := number;

@@ -1,4 +1,4 @@
-"""Where a node's database is.
+"""Where a node's database is, and whose it is.
 
 Invariant: a URL that was accepted has no password, so it may be shown. No error repeats a URL that was refused.
 """
@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import unquote
 
 from shadowq.protocol.errors import ConfigError
@@ -30,6 +31,11 @@ def parse_store(text: str) -> str | None:
             "put the password into a file, and name that with store-password-file"
         )
     return text
+
+
+class NodeName(NamedTuple):
+    cluster: str
+    node: str
 
 
 @dataclass(frozen=True)

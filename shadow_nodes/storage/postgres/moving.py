@@ -17,10 +17,9 @@ from shadow_nodes.storage.data_directory import DirectoryLock, has_store, move_a
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.postgres import schema
 from shadow_nodes.storage.postgres.database import Database
-from shadow_nodes.storage.postgres.location import Location
+from shadow_nodes.storage.postgres.location import Location, NodeName
 from shadow_nodes.storage.postgres.mark import MARK_FILE, Mark, read_mark
 from shadow_nodes.storage.postgres.opening import explaining, load, lock_both
-from shadow_nodes.storage.postgres.schema import NodeName
 from shadow_nodes.storage.postgres.tables import Phase
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadowq.protocol.errors import ConfigError

@@ -22,9 +22,8 @@ from shadow_nodes.storage.data_directory import DirectoryLock, has_store
 from shadow_nodes.storage.postgres import schema
 from shadow_nodes.storage.postgres.connection import StatementError, UnavailableError
 from shadow_nodes.storage.postgres.database import Database, Stamp
-from shadow_nodes.storage.postgres.location import Location
+from shadow_nodes.storage.postgres.location import Location, NodeName
 from shadow_nodes.storage.postgres.mark import MARK_FILE, read_mark
-from shadow_nodes.storage.postgres.schema import NodeName
 from shadow_nodes.storage.postgres.store import PostgresStore
 from shadow_nodes.storage.postgres.tables import Phase
 from shadowq.protocol.errors import ConfigError, CorruptError

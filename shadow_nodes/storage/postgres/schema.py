@@ -14,6 +14,7 @@ from typing import NamedTuple
 from shadow_nodes.core.store_interface import StoreIdentity
 from shadow_nodes.storage.postgres.changes import Catalog
 from shadow_nodes.storage.postgres.connection import Connection, Statement, StatementError
+from shadow_nodes.storage.postgres.location import NodeName
 from shadow_nodes.storage.postgres.server_checks import timeline_of
 from shadow_nodes.storage.postgres.tables import (
     FORMAT,
@@ -41,11 +42,6 @@ TUNING = [
 ]
 
 log = logging.getLogger(__name__)
-
-
-class NodeName(NamedTuple):
-    cluster: str
-    node: str
 
 
 class StoreRow(NamedTuple):

@@ -15,7 +15,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from shadow_nodes.core.outcomes import OUTCOME_BYTES_MAX
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, RowLimit, ShardWrite, StoreIdentity
 from shadow_nodes.storage.chunks import in_chunks
 from shadow_nodes.storage.postgres import tables
@@ -277,13 +276,9 @@ class PostgresStore:
             if not self._closed.is_set():
                 self._database.write([("UPDATE shadowq.store SET damage = $1", (reason,))])
 
-    def stop_waiting(self) -> None:
-        """The node stops: a write need not wait for a database that is away."""
-        self._database.stop_waiting()
-
     def close(self) -> None:
         self._closed.set()
-        self.stop_waiting()
+        self._database.stop_waiting()
         if self._housekeeper is not None:
             self._housekeeper.join()
         with self._write_lock:
@@ -294,6 +289,8 @@ def _count(connection: Connection, keys: KeyRange) -> int:
     """By pages, since no statement may take long."""
     total = 0
     while keys.first < keys.end:
-        count, last = connection.run([tables.select_page("count(*), max(key)", keys, tables.PAGE_ROWS_MAX, KEY_END)])[0][0]
+        count, last = connection.run([tables.select_page("count(*), max(key)", keys, tables.PAGE_ROWS_MAX, KEY_END)])[
+            0
+        ][0]
         total, keys = total + count, keys._replace(first=last + 1 if count else keys.end)
     return total

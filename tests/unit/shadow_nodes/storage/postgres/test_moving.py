@@ -1,0 +1,96 @@
+"""A store moves into PostgreSQL and back, also when the move is interrupted."""
+
+from __future__ import annotations
+
+import itertools
+import os
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import replace
+
+import msgspec
+import pytest
+
+from shadow_nodes.config import NodeSettings
+from shadow_nodes.core.store_interface import Checkpoint, RowChanges, ShardWrite
+from shadow_nodes.storage.opening import allow_new_format
+from shadow_nodes.store_choice import move_store, open_store
+from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.node_messages import Position, Token
+from tests.unit.shadow_nodes.storage.postgres.site import NAME, Site
+from tests.unit.shadow_nodes.storage.stored import SHARDS, contents, write_some
+
+pytestmark = pytest.mark.usefixtures("no_housekeeping")
+
+
+class Node:
+    """It begins with an embedded store."""
+
+    def __init__(self, site: Site, *, upgraded: bool) -> None:
+        self.embedded = NodeSettings(region="r", data=site.path_dir, cluster=NAME.cluster, node=NAME.node)
+        self.postgres = replace(self.embedded, store=site.location.url, store_password_file=site.location.password_file)
+        site.path_dir.mkdir()
+        if upgraded:
+            allow_new_format(site.path_dir)
+        with closing(open_store(self.embedded)[0]) as store:
+            for round_ in range(9):
+                write_some(store, round_)
+            outcomes = [(seq, msgspec.msgpack.encode([(seq, [])])) for seq in (23, 25)]
+            store.write([ShardWrite(SHARDS[0], checkpoint=Checkpoint(Position(2, 25, 0), RowChanges(), outcomes))])
+            store.write([ShardWrite("tombstone/0", promised=Token(7, 7), retired=True)])
+
+    def move(self, way: str) -> None:
+        move_store(replace(self.postgres, move_store=way))
+
+    def stores(self) -> dict[str, object]:
+        """All that is in each store on which the node would start."""
+        found: dict[str, object] = {}
+        for settings in (self.embedded, self.postgres):
+            with suppress(ConfigError), closing(open_store(settings)[0]) as store:
+                found[type(store).__name__] = store.identity, contents(store), store.read_outcomes(SHARDS[0], 0, 99)
+        return found
+
+
+@pytest.mark.parametrize(("upgraded", "kind"), [(False, "SqliteStore"), (True, "LogStore")])
+def test_there_and_back(site: Site, upgraded: bool, kind: str) -> None:
+    node = Node(site, upgraded=upgraded)
+    everything = node.stores()[kind]
+    node.move("to-postgresql")
+    assert node.stores() == {"PostgresStore": everything}
+    node.move("to-embedded")
+    assert node.stores() == {kind: everything}
+    site.path_dir /= "another machine"
+    with pytest.raises(ConfigError, match="is moved out"):
+        site.open()
+
+
+def ends_at(step: int, action: Callable[[str], None], way: str) -> bool:
+    """Runs the action in a child, which ends without any cleanup before that fsync. False if it had fewer."""
+    if (pid := os.fork()) == 0:
+        calls = itertools.count()
+        os.fsync = lambda _: os._exit(9) if next(calls) == step else None
+        try:
+            action(way)
+            os._exit(0)
+        finally:
+            os._exit(1)
+    status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    assert status in {0, 9}
+    return status == 9
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_move_that_crashes_at_any_step_is_finished_by_the_same_command(site: Site) -> None:
+    node = Node(site, upgraded=True)
+    everything = node.stores()["LogStore"]
+    for step in itertools.count():
+        crashed = False
+        for way, kind in (("to-postgresql", "PostgresStore"), ("to-embedded", "LogStore")):
+            crashed |= ends_at(step, node.move, way)
+            assert list(node.stores().values()) in ([], [everything])
+            node.move(way)
+            assert node.stores() == {kind: everything}
+        if not crashed:
+            break
+    assert step > 5
