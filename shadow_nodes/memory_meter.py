@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from shadow_nodes import allocators
 from shadow_nodes.config import MEMORY_MAX_MIN
-from shadow_nodes.core.memory_room import NODE_CONTENTS_BYTES_MAX, PLENTY, ROW_MEMORY_BYTES, MemoryRoom
+from shadow_nodes.core.memory_room import NODE_CONTENTS_BYTES_MAX, PLENTY, MemoryRoom
 from shadow_nodes.memory_limits import MemoryLimit, MemoryLimits
 from shadowq.protocol.limits import FRAME_BYTES_MAX, MIB
 
@@ -51,15 +51,6 @@ class MemoryMeter:
 
     def _tightest(self) -> MemoryLimit | None:
         return min(self._limits.read(), key=lambda limit: limit.free_bytes - _reserve_bytes(limit), default=None)
-
-    def contents_to_load(self, rows: int) -> int:
-        """How many bytes of contents to load at the start, if the store has so many rows.
-
-        Everything else must fit as well, so that a node can start again with the memory that it had.
-        """
-        if self.limit is None:
-            return NODE_CONTENTS_BYTES_MAX
-        return _contents_bytes_max(self.limit, self.limit.free_bytes - rows * ROW_MEMORY_BYTES)
 
     def measure(self, contents_bytes: int) -> MemoryRoom:
         """``contents_bytes``: what the contents of messages take now."""

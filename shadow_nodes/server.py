@@ -96,7 +96,6 @@ class NodeServer:
                 settings.cluster,
                 settings.log_retained_bytes,
                 VERSION,
-                self.memory.contents_to_load(store.row_count()),
             ),
             store,
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.rows import READ_ON_DEMAND
 from shadow_nodes.core.store_interface import Row
 from shadowq.protocol.limits import CONTENT_BYTES_MAX, MIB
 
@@ -37,8 +37,8 @@ PLENTY = MemoryRoom()
 
 
 def needed_bytes(rows: Iterable[Row]) -> int:
-    """What these rows of a checkpoint take in memory, about. Contents can stay in the store."""
-    return sum(ROW_MEMORY_BYTES + len(value) for kind, _, value in rows if kind != Kind.CONTENT)
+    """What these rows of a checkpoint take in memory, about. Contents and the tail stay in the store."""
+    return sum(ROW_MEMORY_BYTES + len(value) for kind, _, value in rows if kind not in READ_ON_DEMAND)
 
 
 def even_share(sizes: Collection[int], total_max: int) -> int:

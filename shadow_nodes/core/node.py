@@ -15,7 +15,7 @@ import msgspec
 from shadow_nodes.core.copies import Copies, SnapshotLoad
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
-from shadow_nodes.core.memory_room import NODE_CONTENTS_BYTES_MAX, PLENTY, MemoryRoom
+from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
 from shadow_nodes.core.pending import LinkId, Outgoing, Pending
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.core.room_keeper import RoomKeeper
@@ -24,9 +24,6 @@ from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrit
 from shadowq.now import Now
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.limits import (
-    CONTENT_BYTES_MAX,
-)
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import (
     NO_TOKEN,
@@ -69,8 +66,6 @@ class NodeConfig(msgspec.Struct, frozen=True):
     log_retained_bytes: int
     release: str = ""
     """ShadowQ's version, which the node reports to managers."""
-    contents_bytes_max: int = NODE_CONTENTS_BYTES_MAX
-    """Message contents that the node has in memory after its start."""
 
 
 class NodeBatch(msgspec.Struct):
@@ -102,18 +97,10 @@ class NodeCore:
         self._links = ManagerLinks(self._pending)
         self.copies = Copies(self.replicas, self._pending, self._links)
         self.room = RoomKeeper(self.replicas, self._pending)
-        self._load_replicas(store.read_records())
+        for record in store.read_records():
+            self.replicas[record.shard] = Replica(record, store, config.log_retained_bytes)
         store.start_writing()
         self._clock_ms = 0
-
-    def _load_replicas(self, records: list[ReplicaRecord]) -> None:
-        left_bytes = self.config.contents_bytes_max
-        for record in records:
-            # half of what is left, so that no shard gets nothing
-            replica = Replica(record, self.store, self.config.log_retained_bytes, left_bytes // 2)
-            left_bytes = max(0, left_bytes - replica.machine.contents_bytes)
-            replica.contents_bytes_max = CONTENT_BYTES_MAX
-            self.replicas[record.shard] = replica
 
     # --- links -----------------------------------------------------------------------------------------------------
 

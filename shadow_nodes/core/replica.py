@@ -20,12 +20,12 @@ import msgspec
 
 from shadow_nodes.core.log_index import LogIndex
 from shadow_nodes.core.machine import Machine
-from shadow_nodes.core.machine.checkpoint import LOAD_CONTENTS_BYTES_MAX
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.row_reader import StoredRows
+from shadow_nodes.core.machine.rows import READ_ON_DEMAND
 from shadow_nodes.core.outcomes import OUTCOME_BYTES_MAX, Outcomes, outcomes_between
 from shadow_nodes.core.response_size import first_that_fit, result_bytes
 from shadow_nodes.core.shard_clock import ShardClock
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, RowLimit, ShardWrite, Store
+from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, ShardWrite, Store
 from shadowq.now import Now
 from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Result, decode_entry
 from shadowq.protocol.errors import CorruptError, ProtocolError, UnreadableError
@@ -89,18 +89,12 @@ class TailEntry(msgspec.Struct, frozen=True, gc=False):
 class Replica:
     """Methods are given the time. They collect what must be written until ``take_write``."""
 
-    def __init__(
-        self,
-        record: ReplicaRecord,
-        store: Store,
-        log_retained_bytes: int,
-        contents_bytes_max: int = CONTENT_BYTES_MAX,
-    ) -> None:
+    def __init__(self, record: ReplicaRecord, store: Store, log_retained_bytes: int) -> None:
         """Loads the checkpoint and replays the log up to the recorded commit.
 
         Raises CorruptError, UnreadableError, OSError.
         """
-        self.contents_bytes_max = contents_bytes_max
+        self.contents_bytes_max = 0  # nothing is read ahead while the log is replayed
         """This shard's part of the memory that the node has for contents."""
         self.shard = record.shard
         self.promised = record.promised
@@ -118,6 +112,8 @@ class Replica:
         self.install_number = 0
         self.install_position = LOG_START
         self._load(record)
+        self.contents_bytes_max = CONTENT_BYTES_MAX
+        self.release_contents()
 
     def _load(self, record: ReplicaRecord, machine: Machine | None = None) -> None:
         """``machine``: the state machine of the record's checkpoint, if it has been loaded already."""
@@ -151,10 +147,8 @@ class Replica:
 
         Raises CorruptError, UnreadableError, OSError.
         """
-        # it reads no more contents than it keeps in memory: they are most of the bytes of a deep queue
-        contents = RowLimit(Kind.CONTENT, Kind.MESSAGE, min(LOAD_CONTENTS_BYTES_MAX, self.contents_bytes_max))
-        rows = self._store.read_rows(self.shard, contents) if checkpoint != LOG_START else ()
-        return Machine.load(checkpoint, rows, self._read_content)
+        rows = self._store.read_rows(self.shard, READ_ON_DEMAND) if checkpoint != LOG_START else ()
+        return Machine.load(checkpoint, rows, StoredRows(self._store, self.shard))
 
     def _read_entry(self, item: LogEntry) -> Entry:
         """Decodes an entry of the store's log. Whichever release stored it could decode it."""
@@ -162,12 +156,6 @@ class Replica:
             return decode_entry(item.data)
         except (msgspec.MsgspecError, ValueError) as error:
             raise UnreadableError(f"shard {self.shard}: log entry {item.seq} cannot be understood: {error}") from error
-
-    def _read_content(self, key: int) -> bytes:
-        value = self._store.read_row(self.shard, Kind.CONTENT, key)
-        if value is None:
-            raise UnreadableError(f"shard {self.shard}: the content of message {key} is not in the store")
-        return value
 
     @property
     def time_ms(self) -> int:
@@ -575,6 +563,7 @@ class Replica:
     def checkpoint_written(self) -> None:
         """The checkpoint is on disk: its outcomes, and contents beyond this shard's part, leave the memory."""
         self._outcomes.written()
+        self.machine.checkpoint_written()
         self.release_contents()
 
     def release_contents(self) -> None:

@@ -117,7 +117,7 @@ class RoomKeeper:
         """
         self._reserved.pop(shard, None)
         replica = self._replicas.get(shard)
-        present_bytes = 0 if replica is None else replica.machine.messages() * ROW_MEMORY_BYTES
+        present_bytes = 0 if replica is None else replica.machine.messages_in_memory() * ROW_MEMORY_BYTES
         others_bytes = sum(self._reserved.values())
         if needed_bytes > max(0, self.memory.spare_bytes - others_bytes) + present_bytes:
             return False

@@ -11,7 +11,7 @@ node opens its own in ``shadow_nodes/__main__.py``. Every store has to pass
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Protocol
 
 import msgspec
@@ -77,17 +77,6 @@ class RowChanges(msgspec.Struct, frozen=True):
     in_log: dict[RowKey, int] = {}
 
 
-class RowLimit(msgspec.Struct, frozen=True):
-    """Lets ``read_rows`` leave out rows of ``kind`` whose values would exceed ``bytes_max``.
-
-    Rows of kind ``of`` have the same keys. By counting those, the store still knows that no row is missing.
-    """
-
-    kind: int
-    of: int
-    bytes_max: int
-
-
 class Checkpoint(msgspec.Struct, frozen=True):
     """``outcomes``: (seq, chunk) of the operations' outcomes since the last checkpoint; see outcomes.py.
 
@@ -132,9 +121,6 @@ class Store(Protocol):
     def read_records(self) -> list[ReplicaRecord]:
         """The records of all shards, when the node starts."""
 
-    def row_count(self) -> int:
-        """How many rows the checkpoints of all shards have, perhaps with some deleted ones that still take space."""
-
     def start_writing(self) -> None:
         """Call this once everything in the store has been read and understood. Before, the store changes none of its
         files.
@@ -166,11 +152,20 @@ class Store(Protocol):
     def log_epochs(self, shard: ShardKey) -> list[Position]:
         """The first position of each token in the log, in order. They tell the token of every entry."""
 
-    def read_rows(self, shard: ShardKey, limit: RowLimit | None = None) -> Iterable[Row]:
-        """The rows of the checkpoint, sorted by (kind, key), except those that ``limit`` leaves out."""
+    def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
+        """The rows of the checkpoint, sorted by (kind, key). Raises UnreadableError if one of them is missing.
+
+        ``without``: kinds to leave out. Their rows cost no time, although a deep queue has millions of them.
+        """
 
     def read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
         """One row of the checkpoint."""
+
+    def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
+        """Several rows at once, by key. It stops after the value with which ``limit_bytes`` is reached.
+
+        ``keys`` are sorted, and at most a few hundred. Only ``read_row`` can tell that a row does not exist.
+        """
 
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         """A consistent copy of the checkpoint, in chunks, for another node. The record says which checkpoint it is.

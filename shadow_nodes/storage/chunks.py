@@ -19,3 +19,15 @@ def in_chunks(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
             chunk, size_bytes = [], 0
     if chunk:
         yield chunk
+
+
+def first_values(values: Iterable[tuple[int, bytes | None]], limit_bytes: int) -> dict[int, bytes]:
+    """The values that exist, by key, up to the one with which ``limit_bytes`` is reached."""
+    found: dict[int, bytes] = {}
+    for key, value in values:
+        if value is not None:
+            found[key] = value
+            limit_bytes -= len(value)
+            if limit_bytes <= 0:
+                break
+    return found

@@ -41,7 +41,9 @@ def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> tuple
     for space, body in connection.execute("SELECT space, body FROM shards ORDER BY space").fetchall():
         stored = unseal_shard(space, body)
         if separate_log:
-            state = ShardState(space, stored.record(), [], None, stored.rows, dict(stored.drops), stored.references)
+            state = ShardState(
+                space, stored.record(), [], None, stored.row_counts(), dict(stored.drops), stored.references
+            )
         else:
             state = _load_shard(connection, space, stored, leftovers)
         shards[stored.shard] = state
@@ -74,7 +76,7 @@ def _load_shard(connection: sqlite3.Connection, space: int, stored: StoredShard,
         else:
             spans.append(span)
     tail = _load_tail(connection, space, stored, covered_seq)
-    state = ShardState(space, record, spans, tail, stored.rows, dict(stored.drops))
+    state = ShardState(space, record, spans, tail, stored.row_counts(), dict(stored.drops))
     state.refuse_holes()
     return state
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import enum
 import threading
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -32,11 +32,10 @@ from shadow_nodes.core.store_interface import (
     ReplicaRecord,
     Row,
     RowChanges,
-    RowLimit,
     ShardWrite,
     StoreIdentity,
 )
-from shadow_nodes.storage.chunks import in_chunks
+from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.log_part import PART_BYTES_MIN, LogPart, Place, find
 from shadow_nodes.storage.log_places import LogPlaces, Run
@@ -461,9 +460,6 @@ class LogStore:
         self._database.check_usable()
         return [shard.record for shard in self._shards.values()]
 
-    def row_count(self) -> int:
-        return self._database.row_count() + sum(unfolded.rows for unfolded in list(self._unfolded.values()))
-
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
         self._database.check_usable()
         try:
@@ -505,23 +501,28 @@ class LogStore:
     def read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
         self._database.check_usable()
         with self._log.reading():
-            value = self._read_row(shard, kind, key)
-            if type(value) is LogPart:
-                with self._database.guarding("reading a row"):
-                    return self._log.read_part(value)
-            return value
+            changed = self._unfolded_values(shard, kind, [key])
+            value = changed[key] if changed else self._database.read_row(shard, kind, key)
+            with self._database.guarding("reading a row"):
+                return self._whole(value)
 
-    def _read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
+    def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
+        with self._log.reading():
+            values = self._unfolded_values(shard, kind, keys)
+            values.update(self._database.read_ahead(shard, kind, [k for k in keys if k not in values], limit_bytes))
+            with self._database.guarding("reading rows"):
+                return first_values(((key, self._whole(values.get(key))) for key in keys), limit_bytes)
+
+    def _unfolded_values(self, shard: ShardKey, kind: int, keys: list[int]) -> dict[int, bytes | None]:
         unfolded = self._unfolded.get(shard)
-        if unfolded is not None:
-            value = unfolded.puts.get(kind, {}).get(key)
-            if value is not None or (kind, key) in unfolded.deletes or key < unfolded.drops.get(kind, key):
-                return value
-        return self._database.read_row(shard, kind, key)
+        return {} if unfolded is None else unfolded.values(kind, keys)
 
-    def read_rows(self, shard: ShardKey, limit: RowLimit | None = None) -> Iterable[Row]:
+    def _whole(self, value: bytes | None) -> bytes | None:
+        return self._log.read_part(value) if type(value) is LogPart else value
+
+    def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
         try:
-            return self._scan_rows(shard, limit)[1]
+            return self._scan_rows(shard, without)[1]
         except KeyError:
             return ()
 
@@ -530,11 +531,11 @@ class LogStore:
         record, rows = self._scan_rows(shard)
         return record, in_chunks(rows, chunk_bytes)
 
-    def _scan_rows(self, shard: ShardKey, limit: RowLimit | None = None) -> tuple[ReplicaRecord, Iterator[Row]]:
+    def _scan_rows(self, shard: ShardKey, without: Collection[int] = ()) -> tuple[ReplicaRecord, Iterator[Row]]:
         """Raises KeyError."""
         with self._lock:
             self._fold_rows_of(shard)
-            record, stored = self._database.scan_rows(shard, limit)
+            record, stored = self._database.scan_rows(shard, without)
             rows = self._whole_rows(stored, self._log.newest_segment)
             next(rows)  # from here on, the generator keeps the segments
             return record, rows

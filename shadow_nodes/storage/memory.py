@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 import msgspec
@@ -22,11 +22,10 @@ from shadow_nodes.core.store_interface import (
     Row,
     RowChanges,
     RowKey,
-    RowLimit,
     ShardWrite,
     StoreIdentity,
 )
-from shadow_nodes.storage.chunks import in_chunks
+from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.transitions import after_write, check_erase
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError
@@ -210,10 +209,10 @@ class MemoryStore:
         state = self._shards.get(shard)
         return list(state.epochs) if state else []
 
-    def read_rows(self, shard: ShardKey, limit: RowLimit | None = None) -> Iterable[Row]:
+    def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
         self._check_usable()
         state = self._shards.get(shard)
-        return self._scan_rows(shard, state) if state else []
+        return self._scan_rows(shard, state, without) if state else []
 
     def read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
         self._check_usable()
@@ -222,15 +221,18 @@ class MemoryStore:
             raise self._condemn(f"shard {shard}: row ({kind}, {key}) is damaged")
         return state.rows.get((kind, key)) if state else None
 
+    def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
+        return first_values(((key, self.read_row(shard, kind, key)) for key in keys), limit_bytes)
+
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         """Raises KeyError if the store does not have the shard."""
         self._check_usable()
         state = self._shards[shard]
         return state.record, in_chunks(self._scan_rows(shard, state), chunk_bytes)
 
-    def _scan_rows(self, shard: ShardKey, state: _Shard) -> Iterator[Row]:
+    def _scan_rows(self, shard: ShardKey, state: _Shard, without: Collection[int] = ()) -> Iterator[Row]:
         """The present rows; later writes do not change them."""
-        rows = [(kind, key, state.rows[kind, key]) for kind, key in sorted(state.rows)]
+        rows = [(kind, key, state.rows[kind, key]) for kind, key in sorted(state.rows) if kind not in without]
         return self._unless_damaged(shard, rows, set(state.bad_rows))
 
     def _unless_damaged(self, shard: ShardKey, rows: list[Row], bad: set[RowKey]) -> Iterator[Row]:
@@ -250,10 +252,6 @@ class MemoryStore:
         self._check_usable()
         if shard in self._staged and self._staged[shard][0] == number:
             del self._staged[shard]
-
-    def row_count(self) -> int:
-        self._check_usable()
-        return sum(len(state.rows) for state in self._shards.values())
 
     def size_bytes(self) -> int:
         """The bytes of log entries and row values."""

@@ -54,7 +54,8 @@ class ShardState(msgspec.Struct, frozen=True, gc=False):
     record: ReplicaRecord
     spans: list[Span]
     tail: Span | None
-    rows: int
+    rows: dict[int, int]
+    """How many it has of each kind: see StoredShard."""
     drops: dict[int, int]
     """For some kinds, the key below which rows are deleted, though they may still be in the database."""
     references: dict[int, References] = {}
@@ -77,10 +78,11 @@ class ShardState(msgspec.Struct, frozen=True, gc=False):
             record.log_start,
             record.last,
             self.last_id,
-            self.rows,
+            sum(self.rows.values()),
             list(self.drops.items()),
             record.retired,
             self.references,
+            self.rows,
         )
 
     def _from(self, seq: int) -> Iterator[Span]:

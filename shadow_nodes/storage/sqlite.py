@@ -18,7 +18,7 @@ import sqlite3
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from errno import ENOSPC
 from itertools import islice
@@ -26,14 +26,16 @@ from pathlib import Path
 
 import msgspec
 
-from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, RowLimit, ShardWrite, StoreIdentity
+from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
 from shadow_nodes.storage import sqlite_files
-from shadow_nodes.storage.chunks import in_chunks
+from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn
 from shadow_nodes.storage.loading import load
 from shadow_nodes.storage.log_part import LogPart
 from shadow_nodes.storage.reserve import Reserve
+from shadow_nodes.storage.shard_state import ShardState
 from shadow_nodes.storage.tables import (
+    ANY_KIND,
     FORMAT_VERSION,
     PAGE_BYTES,
     SEPARATE_LOG_VERSION,
@@ -158,10 +160,6 @@ class SqliteStore:
     def read_records(self) -> list[ReplicaRecord]:
         self.check_usable()
         return [state.record for state in self._contents.shards.values()]
-
-    def row_count(self) -> int:
-        self.check_usable()
-        return sum(state.rows for state in self._contents.shards.values())
 
     # --- writing
 
@@ -427,12 +425,25 @@ class SqliteStore:
             found = self._reader.execute(
                 "SELECT crc, value FROM rows WHERE space = ? AND kind = ? AND key = ?", (state.space, kind, key)
             ).fetchone()
-        if found is None:
-            return None
-        value = row_value(state.space, kind, key, *found)
-        if value is None:
-            raise CorruptError(f"shard {shard}: row ({kind}, {key}) is damaged")
-        return value
+        return None if found is None else _checked(state, kind, key, *found)
+
+    def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
+        self.check_usable()
+        state = self._contents.shards.get(shard)
+        if state is None:
+            return {}
+        statement = (
+            "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ?"
+            f" AND key IN ({','.join('?' * len(keys))}) ORDER BY key"
+        )
+        below = state.drops.get(kind, 0)
+        with (
+            self.guarding("reading rows"),
+            self._read_lock,
+            closing(self._reader.execute(statement, [state.space, kind, *keys])) as cursor,
+        ):
+            values = ((key, _checked(state, kind, key, crc, stored)) for key, crc, stored in cursor)
+            return first_values(((key, value) for key, value in values if key >= below), limit_bytes)
 
     def _refuse_hidden_row(self, shard: ShardKey, kind: int, key: int) -> None:
         """Raises CorruptError if the row exists, though the search did not find it.
@@ -448,11 +459,11 @@ class SqliteStore:
         if found is not None:
             raise CorruptError(f"shard {shard}: row ({kind}, {key}) is out of place")
 
-    def read_rows(self, shard: ShardKey, limit: RowLimit | None = None) -> Iterable[Row]:
+    def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
         """Uses a connection of its own. Errors may also be raised while the rows are read."""
         self.check_usable()
         try:
-            _, rows = self.scan_rows(shard, limit)
+            _, rows = self.scan_rows(shard, without)
         except KeyError:
             return
         yield from rows
@@ -463,7 +474,7 @@ class SqliteStore:
         record, rows = self.scan_rows(shard)
         return record, in_chunks(rows, chunk_bytes)
 
-    def scan_rows(self, shard: ShardKey, limit: RowLimit | None = None) -> tuple[ReplicaRecord, Iterator[Row]]:
+    def scan_rows(self, shard: ShardKey, without: Collection[int] = ()) -> tuple[ReplicaRecord, Iterator[Row]]:
         """The shard's record and its rows, from the same state of the database. Raises KeyError."""
         with self.guarding("reading rows"):
             connection = sqlite_files.connect(self.path_dir / DATABASE, writing=False)
@@ -479,7 +490,7 @@ class SqliteStore:
             except BaseException:
                 self._end_row_scan(connection)
                 raise
-        rows = self._rows(connection, *found, limit)
+        rows = self._rows(connection, *found, without)
         next(rows)  # from here on, the generator closes the connection
         return found[1].record(), rows
 
@@ -492,17 +503,11 @@ class SqliteStore:
         return None if found is None else (space, unseal_shard(space, found[0]))
 
     def _rows(
-        self, connection: sqlite3.Connection, space: int, stored: StoredShard, limit: RowLimit | None
+        self, connection: sqlite3.Connection, space: int, stored: StoredShard, without: Collection[int]
     ) -> Iterator[Row]:
-        """Yields an empty row first; see ``scan_rows``.
-
-        While deleted rows are still in the table, their number is unknown, so ``limit`` is ignored and all rows are
-        read.
-        """
+        """Yields an empty row first; see ``scan_rows``."""
         drops = dict(stored.drops)
-        if drops:
-            limit = None
-        count = limited_bytes = 0
+        count = 0
         last: tuple[int, int] | None = None
         try:
             yield 0, 0, b""
@@ -514,12 +519,11 @@ class SqliteStore:
                     if value is None or (last is not None and (kind, key) <= last):
                         raise CorruptError(f"shard {stored.shard}: row ({kind}, {key}) is damaged or out of place")
                     last = (kind, key)
-                    if limit is None or kind != limit.kind:
-                        count += 1 if limit is None or kind != limit.of else 2
-                    else:
-                        limited_bytes += value.size_bytes if type(value) is LogPart else len(value)
-                        if limited_bytes >= limit.bytes_max:
-                            rows = connection.execute(_LATER_ROWS, (space, kind))
+                    if kind in without:
+                        count += _rows_of_kind(connection, space, stored, kind)
+                        rows = connection.execute(_LATER_ROWS, (space, kind))
+                        continue
+                    count += 1
                     if key >= drops.get(kind, key):
                         yield kind, key, value
                 if count != stored.rows:
@@ -632,3 +636,20 @@ class SqliteStore:
         if self._index_descriptor >= 0:
             os.close(self._index_descriptor)
             self._index_descriptor = -1
+
+
+def _checked(state: ShardState, kind: int, key: int, crc: int, stored: bytes) -> bytes:
+    """The value of a row. Raises CorruptError."""
+    value = row_value(state.space, kind, key, crc, stored)
+    if value is None:
+        raise CorruptError(f"shard {state.record.shard}: row ({kind}, {key}) is damaged")
+    return value
+
+
+def _rows_of_kind(connection: sqlite3.Connection, space: int, stored: StoredShard, kind: int) -> int:
+    counts = stored.row_counts()
+    if ANY_KIND not in counts:
+        return counts.get(kind, 0)
+    return int(
+        connection.execute("SELECT count(*) FROM rows WHERE space = ? AND kind = ?", (space, kind)).fetchone()[0]
+    )

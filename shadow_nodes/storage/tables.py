@@ -35,6 +35,8 @@ SEPARATE_LOG_VERSION = 3
 """The format of a database without log entries: see ``log_store``. Its rows may have LogParts as values."""
 IN_LOG = 1 << 32
 """Added to the crc32 of a row whose value is a LogPart."""
+ANY_KIND = -1
+"""Rows that release 0.1 has written are counted under this kind: it knew only their sum."""
 SPAN_ENTRIES_MAX = 100
 """So many row ids fit into a span's cell without an overflow page."""
 SPAN_BYTES_MAX = 1024 * 1024
@@ -115,6 +117,11 @@ class StoredShard(msgspec.Struct, array_like=True, frozen=True):
     retired: bool = False
     references: dict[int, References] = {}
     """By segment. Deleted rows that are still in the table do not count."""
+    rows_by_kind: dict[int, int] | None = None
+    """What ``rows`` is the sum of."""
+
+    def row_counts(self) -> dict[int, int]:
+        return {ANY_KIND: self.rows} if self.rows_by_kind is None else self.rows_by_kind
 
     def record(self) -> ReplicaRecord:
         return ReplicaRecord(
@@ -128,7 +135,8 @@ class Staged(msgspec.Struct, array_like=True, frozen=True):
     shard: str
     number: int
     checkpoint: Position
-    rows: int
+    rows: dict[int, int]
+    """How many it has of each kind."""
 
 
 class StoredSpan(NamedTuple):

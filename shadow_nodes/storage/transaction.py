@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sqlite3
 from array import array
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -220,7 +220,7 @@ class StoreTransaction:
         return space
 
     def _create(self, shard: ShardKey) -> ShardState:
-        return ShardState(self._new_space(1), ReplicaRecord(shard), [], None, 0, {})
+        return ShardState(self._new_space(1), ReplicaRecord(shard), [], None, {}, {})
 
     def _erase(self, shard: ShardKey) -> None:
         self.unstage(shard)
@@ -325,12 +325,12 @@ class StoreTransaction:
                 drops[kind] = max(below, drops.get(kind, below))
             if state.record.shard not in self._leftovers.dropping:
                 self._leftovers.add(self._leftovers.dropping, state.record.shard)
-        rows = state.rows
+        rows = Counter(state.rows)
         if drops:
             hidden = {kind for kind, key, _ in changes.puts if key < drops.get(kind, key)}
             for kind in hidden:  # a new row below that key must not be erased with the old ones
                 drops = dict(drops)
-                rows -= self._connection.execute(
+                rows[kind] -= self._connection.execute(
                     "DELETE FROM rows WHERE space = ? AND kind = ? AND key < ?", (state.space, kind, drops.pop(kind))
                 ).rowcount
         puts: dict[RowKey, bytes] = {(kind, key): value for kind, key, value in changes.puts}
@@ -339,10 +339,11 @@ class StoreTransaction:
         changed = [*puts, *changes.deletes]
         if references:
             self._release_rows(state.space, changed, drops, references)
-        rows -= self._delete_rows(state.space, changed)
+        rows.subtract(self._delete_rows(state.space, changed))
+        rows.update(kind for kind, _ in puts)
         self._insert_rows(state.space, puts)
         refer(references, puts)
-        return replace(state, rows=rows + len(puts), drops=drops, references=references)
+        return replace(state, rows=dict(rows), drops=drops, references=references)
 
     def take_in(self, shard: ShardKey, segment: int, read: Callable[[LogPart], bytes]) -> None:
         """Copies the values that the shard's rows have in this segment of the log into the rows."""
@@ -393,13 +394,13 @@ class StoreTransaction:
             condition = f"space = ? AND kind = ? AND key IN ({placeholders})"
             release(references, self._parts(condition, [space, kind, *numbers], drops).values())
 
-    def _delete_rows(self, space: int, keys: list[RowKey]) -> int:
-        """Returns how many existed."""
-        deleted = 0
+    def _delete_rows(self, space: int, keys: list[RowKey]) -> Counter[int]:
+        """Returns how many of each kind existed."""
+        deleted: Counter[int] = Counter()
         for kind, numbers in _by_kind(keys):
             placeholders = ",".join("?" * len(numbers))
             statement = f"DELETE FROM rows WHERE space = ? AND kind = ? AND key IN ({placeholders})"
-            deleted += self._connection.execute(statement, [space, kind, *numbers]).rowcount
+            deleted[kind] += self._connection.execute(statement, [space, kind, *numbers]).rowcount
         return deleted
 
     def _insert_rows(self, space: int, rows: dict[RowKey, bytes]) -> None:
@@ -418,11 +419,12 @@ class StoreTransaction:
         space, staged = self._staged(shard)
         if staged is None or staged.number != number:
             self.unstage(shard)
-            space, staged = self._new_space(0), Staged(shard, number, checkpoint, 0)
+            space, staged = self._new_space(0), Staged(shard, number, checkpoint, {})
         chunk = {(kind, key): value for kind, key, value in rows}
         replaced = self._delete_rows(space, list(chunk))
         self._insert_rows(space, chunk)
-        staged = Staged(shard, number, checkpoint, staged.rows - replaced + len(chunk))
+        counts = Counter(staged.rows) + Counter(kind for kind, _ in chunk) - replaced
+        staged = Staged(shard, number, checkpoint, dict(counts))
         self._connection.execute("INSERT OR REPLACE INTO staged VALUES (?, ?)", (space, seal_staged(space, staged)))
         self.staged[shard] = (space, staged)
 
@@ -521,7 +523,7 @@ class StoreTransaction:
         drops = state.drops
         if end is None:
             drops = {other: mark for other, mark in drops.items() if other != kind}
-        self.shards[shard] = replace(state, rows=state.rows - deleted, drops=drops)
+        self.shards[shard] = replace(state, rows=state.rows | {kind: state.rows.get(kind, 0) - deleted}, drops=drops)
 
 
 def _by_kind(keys: list[RowKey]) -> Iterator[tuple[int, list[int]]]:

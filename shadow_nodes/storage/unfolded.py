@@ -47,6 +47,11 @@ class Unfolded:
         self.outcomes += checkpoint.outcomes
         return size_bytes + CHANGE_BYTES * (self.rows + len(self.deletes))
 
+    def values(self, kind: int, keys: list[int]) -> dict[int, bytes | None]:
+        """The new values of those of these rows that have changed. None: the row is deleted."""
+        puts, below = self.puts.get(kind, {}), self.drops.get(kind, 0)
+        return {key: puts.get(key) for key in keys if key in puts or key < below or (kind, key) in self.deletes}
+
     @property
     def rows(self) -> int:
         return sum(len(rows) for rows in list(self.puts.values()))

@@ -10,7 +10,7 @@ from distribution_manager.core.cluster import failure_detector
 from distribution_manager.core.placement import repair
 from distribution_manager.core.shard import leader, replication, sequencer, takeover
 from shadow_nodes.core import replica
-from shadow_nodes.core.machine import machine, state
+from shadow_nodes.core.machine import machine, paged_queue, state, window
 
 PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
@@ -21,6 +21,9 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "expire_per_entry": [(machine, "EXPIRE_PER_ENTRY_MAX")],
     "window_ms": [(state, "DEDUPLICATION_WINDOW_MS"), (state, "RECEIVE_ATTEMPT_WINDOW_MS")],
     "content_bytes": [(replica, "CONTENT_BYTES_MAX")],
+    "window_messages": [(window, "FIFO_WINDOW_MESSAGES"), (window, "STANDARD_WINDOW_MESSAGES")],
+    "refill_messages": [(window, "REFILL_MESSAGES")],
+    "page_messages": [(paged_queue, "PAGE_MESSAGES")],
     "learner_timeout_ms": [(repair, "LEARNER_TIMEOUT_MS")],
     "commit_notice_ms": [(leader, "COMMIT_NOTICE_MS")],
     "first_links_ms": [(failure_detector, "FIRST_LINKS_MS")],

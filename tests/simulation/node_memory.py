@@ -23,7 +23,7 @@ class NodeMemory(MemoryLimits):
     def used_bytes(self) -> int:
         if self.core is None:
             return 0
-        messages = sum(replica.machine.messages() for replica in self.core.replicas.values())
+        messages = sum(replica.machine.messages_in_memory() for replica in self.core.replicas.values())
         return messages * ROW_MEMORY_BYTES + self.core.room.contents_bytes
 
     def limit(self, more_bytes: int, reserve_bytes: int) -> None:

@@ -6,8 +6,6 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.pending import Outgoing
 from shadow_nodes.storage.memory import MemoryStore
@@ -78,8 +76,6 @@ class NodeProcess(Node):
     def _load_store(self) -> NodeCore:
         self.room.core = None
         self._meter = SimulatedMeter(self.room)
-        contents_bytes = self._meter.contents_to_load(self.store.row_count())
-        self.config = msgspec.structs.replace(self.config, contents_bytes_max=contents_bytes)
         return super().open_store()
 
     def measure(self) -> None:

@@ -190,6 +190,7 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
         chunk_us=20 * MS,
         bounds={
             **_bounds(random),
+            **_depth(Random(f"depth {seed}")),
             "learner_timeout_ms": healing.choice((1_000, 3_000)),
             "learners": healing.choice((1, 4)),
         },
@@ -295,6 +296,17 @@ def _bounds(random: Random) -> dict[str, int]:
         "expire_per_entry": random.choice((2, 20, 1_000)),
         "window_ms": random.choice((3_000, 10_000, 300_000)),
         "content_bytes": random.choice((10, 1 << 28)),
+    }
+
+
+def _depth(random: Random) -> dict[str, int]:
+    """In every other run, a few messages make a queue deep."""
+    if random.random() < 0.5:
+        return {}
+    return {
+        "window_messages": random.choice((2, 4, 10)),
+        "refill_messages": random.choice((1, 3)),
+        "page_messages": random.choice((1, 2, 5)),
     }
 
 

@@ -1,4 +1,4 @@
-"""The queue state machine: pure, deterministic and in memory. Begin with ``machine.py``."""
+"""The queue state machine: pure and deterministic. Begin with ``machine.py``."""
 
 from shadow_nodes.core.machine.machine import Machine
 from shadow_nodes.core.machine.rows import Kind

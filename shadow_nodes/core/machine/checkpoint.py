@@ -8,13 +8,15 @@ deleted but are still in the store do not change it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import msgspec
 
 from shadow_nodes.core.machine.dedup_window import Attempt, Duplicate
 from shadow_nodes.core.machine.outbox import Outbox
+from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import (
+    READ_ON_DEMAND,
     AcceptedRow,
     HeaderRow,
     KeptBatch,
@@ -34,13 +36,10 @@ from shadow_nodes.core.machine.rows import (
 )
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tail import Tail
 from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol.commands import Batch, OutboxMessage, Received, Result
 from shadowq.protocol.errors import UnreadableError
-from shadowq.protocol.limits import MIB
-
-LOAD_CONTENTS_BYTES_MAX = 64 * MIB
-"""Loading keeps this many bytes of contents in memory. The others are read from their rows when received."""
 
 _decode_outbox_message = msgspec.msgpack.Decoder(OutboxMessage).decode
 _decode_duplicate = msgspec.msgpack.Decoder(Duplicate).decode
@@ -53,6 +52,7 @@ _decode_attempt = msgspec.msgpack.Decoder(Attempt).decode
 def changed_rows(state: State) -> int:
     return (
         state.table.changed_rows()
+        + state.tail.changed_rows()
         + state.sessions.changed_rows()
         + state.outbox.changed_rows()
         + state.duplicates.changed_rows()
@@ -66,6 +66,7 @@ def take_changes(state: State) -> RowChanges:
     changes = RowChanges([(Kind.HEADER, 0, encode(_header(state)))], [], [], {})
     _take_sessions(state, changes)
     _take_messages(state, changes)
+    state.tail.take_changes(changes)
     _take_turns(state, changes)
     _take_outbox(state, changes)
     _take_dedup_windows(state, changes)
@@ -89,6 +90,7 @@ def _header(state: State) -> HeaderRow:
         state.outbox.id,
         state.unix_offset_ms,
         state.queue,
+        state.tail.row(),
     )
 
 
@@ -103,13 +105,16 @@ def _take_messages(state: State, changes: RowChanges) -> None:
         deletes.append((Kind.MESSAGE, key))
         deletes.append((Kind.CONTENT, key))
     for key in sorted(table.changed):
-        puts.append((Kind.MESSAGE, key, encode(message_row(table.messages[key]))))
-    arrivals = table.arrivals()
-    for message, seq in table.entries_of(arrivals):
-        puts.append((Kind.MESSAGE, message.key, encode(message_row(message))))
-        puts.append((Kind.CONTENT, message.key, encode(message.content)))
-        changes.in_log[Kind.CONTENT, message.key] = seq
-    table.checkpointed(arrivals)
+        if key in table.messages:
+            puts.append((Kind.MESSAGE, key, encode(message_row(table.messages[key]))))
+        else:
+            deletes.append((Kind.MESSAGE, key))
+    for key, content, seq in table.arrivals():
+        if key in table.messages:
+            puts.append((Kind.MESSAGE, key, encode(message_row(table.messages[key]))))
+        puts.append((Kind.CONTENT, key, encode(content)))
+        changes.in_log[Kind.CONTENT, key] = seq
+    table.checkpointed()
 
 
 def _take_turns(state: State, changes: RowChanges) -> None:
@@ -173,12 +178,15 @@ def _stored_result(state: State, result: Result | None) -> KeptResult | None:
 # --- from rows -----------------------------------------------------------------------------------------------------
 
 
-def load(rows: Iterable[Row], read_content: Callable[[int], bytes] | None) -> State:
+def load(rows: Iterable[Row], reader: RowReader) -> State:
     """Raises UnreadableError on rows that this release would not have written."""
-    state = State(read_content)
+    state = State(reader)
     for kind, key, value in rows:
         try:
-            _load_row(state, kind, key, value)
+            if kind == Kind.HEADER:
+                _load_header(state, decode_header(value), reader)
+            elif kind not in READ_ON_DEMAND:
+                _load_row(state, kind, key, value)
         except (msgspec.MsgspecError, ValueError, LookupError) as error:
             raise UnreadableError(f"row ({kind}, {key}) cannot be understood: {error!r}") from error
     state.mix_scopes()
@@ -191,9 +199,7 @@ def load(rows: Iterable[Row], read_content: Callable[[int], bytes] | None) -> St
 
 def _load_row(state: State, kind: int, key: int, value: bytes) -> None:
     table = state.table
-    if kind == Kind.CONTENT:
-        table.load_content(key, value, LOAD_CONTENTS_BYTES_MAX)
-    elif kind == Kind.MESSAGE:
+    if kind == Kind.MESSAGE:
         if key >= table.purged_below:
             table.load(message_from(key, decode_message(value)))
     elif kind == Kind.DUPLICATE:
@@ -211,13 +217,11 @@ def _load_row(state: State, kind: int, key: int, value: bytes) -> None:
         row = decode_accepted(value)
         state.accepted.last[row.source] = row.last
         state.accepted.numbers[row.source] = key
-    elif kind == Kind.HEADER:
-        _load_header(state, decode_header(value))
     else:
         raise UnreadableError(f"row ({kind}, {key}) is of an unknown kind")
 
 
-def _load_header(state: State, row: HeaderRow) -> None:
+def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
     check_version(row.version)
     state.version = row.version
     state.now_ms = row.now_ms
@@ -232,6 +236,7 @@ def _load_header(state: State, row: HeaderRow) -> None:
     table = state.table
     table.next_key = table.checkpoint_key = row.next_key
     table.purged_below = table.purged_checkpoint = row.purged_below
+    state.tail = Tail(reader, row.tail)
     state.outbox = Outbox(row.outbox_first, row.outbox_id)
     state.outbox.next = state.outbox.checkpoint_next = row.outbox_next
 
@@ -270,7 +275,7 @@ def _received(state: State, one: KeptReceived) -> Received:
         one.key,
         one.delivery,
         (message.session, message.counter, message.index),
-        state.table.content(message),
+        state.table.content(message, read_ahead=False),
         one.sent_ms or message.sent_ms,
         one.delivery + receives_before,
         one.first_received_ms,

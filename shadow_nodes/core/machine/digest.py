@@ -2,11 +2,13 @@
 
 Invariant: two digests are equal exactly if the logical states are. Indexes, ended records that are not deleted yet, and
 whether contents are in memory make no difference. Neither does the order in which things happened.
+Of a long tail, it covers only the length and the front. A difference further back shows when it gets there.
 """
 
 from __future__ import annotations
 
 import hashlib
+from itertools import chain, islice
 
 from msgspec.structs import astuple
 
@@ -14,6 +16,8 @@ from shadow_nodes.core.machine.rows import encode, message_row
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.node_messages import Position
 
+TAIL_MESSAGES_MAX = 10_000
+"""The node does nothing else while it computes a digest, and a whole tail could take minutes."""
 ROW_FIELDS_OF_VERSION_1 = 10
 """Later fields of a message's row are not in the digests of version 1."""
 OUTBOX_FIELDS_OF_VERSION_1 = 7
@@ -21,7 +25,7 @@ OUTBOX_FIELDS_OF_VERSION_1 = 7
 
 
 def digest(state: State, applied: Position) -> str:
-    """Slow: it reads all contents."""
+    """Slow: it reads the contents."""
     total = hashlib.sha256()
 
     def add(part: object) -> None:
@@ -38,10 +42,12 @@ def digest(state: State, applied: Position) -> str:
         add(list(state.turns.groups.items()))
     add(state.replica_set)
     add(len(table.messages))
-    for message in table.messages.values():
+    if state.tail.count:
+        add(state.tail.row())
+    for message in chain(table.by_key(), islice(state.tail, TAIL_MESSAGES_MAX)):
         row = message_row(message)
         add((message.key, row if newer else astuple(row)[:ROW_FIELDS_OF_VERSION_1]))
-        add(table.content(message))
+        add(table.content(message, read_ahead=False))
     add([message if newer else astuple(message)[:OUTBOX_FIELDS_OF_VERSION_1] for message in outbox.messages])
     add(sorted(state.accepted.last.items()))
     add(state.next_attempt)

@@ -163,7 +163,7 @@ class FifoOrder(Order):
         else:
             self._end_flight(message, now_ms)
 
-    def advance(self, now_ms: int) -> None:
+    def advance(self, now_ms: int) -> list[Message]:
         for message in self.timers.pop_due(now_ms):
             if message.delivery.number:
                 self._end_flight(message, now_ms)
@@ -172,6 +172,7 @@ class FifoOrder(Order):
             group = self._groups[message.group_id]
             if not group.open:
                 self._update(group, now_ms)
+        return []
 
     def outbox_changed(self, group_id: str, now_ms: int) -> None:
         group = self._groups.get(group_id)

@@ -1,7 +1,7 @@
 """The queue state machine: it applies log entries and returns the results of their operations.
 
 Model: only ``apply`` changes the state, and the change depends only on the state and the entry. There is no clock, no
-randomness and no I/O, except reading contents that were released from memory.
+randomness and no I/O, except reading contents and pages of the tail from its own checkpoint.
 Invariant: two machines that have applied the same entries have the same state (``digest``). That also holds if one of
 them was saved to rows and loaded in between.
 A command checks everything before it changes anything. A state that should be impossible raises an AssertionError, and
@@ -10,10 +10,11 @@ the caller quarantines the replica.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
-from shadow_nodes.core.machine import checkpoint, maintenance, receipt_handles, receiving, sending
+from shadow_nodes.core.machine import checkpoint, maintenance, receipt_handles, receiving, sending, window
 from shadow_nodes.core.machine.digest import digest
+from shadow_nodes.core.machine.row_reader import NoRows, RowReader
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.store_interface import Row, RowChanges
@@ -57,13 +58,12 @@ _SESSION_PASSED = Refused(Refusal.SESSION_PASSED)
 class Machine:
     """The state of one shard. ``applied`` is the position of the last applied entry.
 
-    ``read_content(key)`` returns the stored content row of a message. It is needed once contents have been released
-    from memory.
+    ``reader`` reads the rows of its checkpoints. A machine that makes none needs no reader.
     """
 
     __slots__ = ("_applied_since_checkpoint", "_state", "applied", "dead_letters", "extra_outcomes", "upgraded")
 
-    def __init__(self, read_content: Callable[[int], bytes] | None = None) -> None:
+    def __init__(self, reader: RowReader | None = None) -> None:
         self.applied: Position = LOG_START
         self.extra_outcomes: list[tuple[Command, OperationOutcome]] = []
         """Outcomes of the last entry's operations that say more than their results. Only for people who read the
@@ -73,7 +73,7 @@ class Machine:
         self._applied_since_checkpoint = False
         self.upgraded = False
         """It went over to newer rules after the last checkpoint. So the log begins at older ones."""
-        self._state = State(read_content)
+        self._state = State(reader or NoRows())
 
     @property
     def now_ms(self) -> int:
@@ -117,9 +117,11 @@ class Machine:
         assert entry.seq == self.applied.seq + 1, f"entry {entry.seq} after {self.applied.seq}"
         assert entry.epoch >= self.applied.epoch, f"epoch {entry.epoch} after {self.applied.epoch}"
         assert now_ms >= state.now_ms, f"time goes back from {state.now_ms} to {now_ms}"
+        tail_before = state.tail.count
         if now_ms > state.now_ms:
             state.now_ms = now_ms
-            state.order.advance(now_ms)
+            if were_delayed := state.order.advance(now_ms):
+                window.end_delays(state, were_delayed)
         state.unix_offset_ms = entry.unix_offset_ms
         state.budget = EXPIRE_PER_ENTRY_MAX
         if self.applied == LOG_START:
@@ -129,6 +131,9 @@ class Machine:
         state.table.next_entry(entry.seq)
         sessions = [state.sessions.enter(session, now_ms) for session in entry.sessions]
         results = [self._once(sessions[operation.session], operation) for operation in entry.operations]
+        if state.tail.count:
+            # as many may expire as have come, so that no sender is too fast for the retention period
+            maintenance.expire(state, state.tail.count - tail_before)
         made = state.dead_lettered
         if made or self.dead_letters:
             found = [(index, made.get(id(operation.command))) for index, operation in enumerate(entry.operations)]
@@ -211,22 +216,27 @@ class Machine:
             ready += due_in_flight + due_delayed
             in_flight -= due_in_flight
             delayed -= due_delayed
+        if ready:
+            ready += state.tail.count
         if settings.fifo and in_flight >= IN_FLIGHT_MAX_FIFO:
             ready = 0
+        tick_ms = state.next_tick_ms()
+        if delayed and (delays_tick_ms := window.next_tick_ms(state)):
+            tick_ms = min(tick_ms, delays_tick_ms)
         return Summary(
             self.applied.seq,
             ready,
             in_flight,
             delayed,
             next_ready_ms,
-            state.next_tick_ms(),
+            tick_ms,
             state.outbox.next - state.outbox.first,
             settings.version,
             state.sealed,
-            len(state.table.messages),
+            state.message_count,
             state.outbox.id,
             state.table.oldest_ms() or 0,
-            state.table.dead_letters_count,
+            state.table.dead_letters_count + state.tail.dead_letters,
         )
 
     def _due(self, now_ms: int) -> tuple[int, int, int]:
@@ -255,10 +265,15 @@ class Machine:
 
     def browse(self) -> list[Received]:
         """All messages, the oldest first, as a receive would return them. Nothing changes."""
-        return [receiving.received(self._state, message) for message in self._state.table.messages.values()]
+        state = self._state
+        return [receiving.received(state, message) for message in (*state.table.by_key(), *state.tail)]
 
     def messages(self) -> int:
         """How many messages there are, including the outbox."""
+        return self.messages_in_memory() + self._state.tail.count
+
+    def messages_in_memory(self) -> int:
+        """Those of the window and the outbox."""
         return len(self._state.table.messages) + len(self._state.outbox.messages)
 
     def consumption(self, now_ms: int) -> Consumption:
@@ -266,15 +281,12 @@ class Machine:
         state = self._state
         buckets = state.order.timers.buckets.values()
         deliveries = max((message.delivery.number for bucket in buckets for message in bucket.values()), default=0)
-        oldest = next(iter(state.table.messages.values()), None)
+        oldest = state.table.first()
         waited_ms = 0 if oldest is None else max(0, now_ms - oldest.sent_ms)
         return Consumption(deliveries, waited_ms / state.settings.retention_ms)
 
     def digest(self) -> str:
-        """A hexadecimal digest: two machines have the same one exactly if their states are equal.
-
-        Reads all contents.
-        """
+        """A hexadecimal digest of the state, to compare replicas. It is slow: see digest.py."""
         return digest(self._state, self.applied)
 
     # --- checkpoints
@@ -287,6 +299,11 @@ class Machine:
         """The rows that changed since the last call. The caller writes Checkpoint(self.applied, changes)."""
         self._applied_since_checkpoint = self.upgraded = False
         return checkpoint.take_changes(self._state)
+
+    def checkpoint_written(self) -> None:
+        """The store has the last ``take_changes``. Call it before the next one."""
+        self._state.table.checkpoint_written()
+        self._state.tail.checkpoint_written()
 
     def forget_messages(self) -> None:
         """Its messages leave the memory, because another state replaces it. No entry may be applied after this."""
@@ -305,20 +322,17 @@ class Machine:
     def release_contents(self, bytes_max: int) -> int:
         """Releases contents that are in a checkpoint from memory, until at most ``bytes_max`` remain.
 
-        Call it when the changes of the last ``take_changes`` are durable. Returns how many bytes remain, counting a
-        character of a body as one byte.
+        Returns how many bytes remain, counting a character of a body as one byte.
         """
         return self._state.table.release(bytes_max)
 
     @classmethod
-    def load(
-        cls, checkpoint_position: Position, rows: Iterable[Row], read_content: Callable[[int], bytes] | None = None
-    ) -> Machine:
+    def load(cls, checkpoint_position: Position, rows: Iterable[Row], reader: RowReader) -> Machine:
         """Loads the machine from the rows of a checkpoint, which come sorted by (kind, key).
 
         Raises UnreadableError on rows that this release would not have written.
         """
-        machine = cls(read_content)
-        machine._state = checkpoint.load(rows, read_content)
+        machine = cls(reader)
+        machine._state = checkpoint.load(rows, reader)
         machine.applied = checkpoint_position
         return machine

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shadow_nodes.core.machine import window
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import Configure, Settle, Upgrade
 from shadowq.protocol.errors import UnreadableError
@@ -53,7 +54,8 @@ def purge(state: State) -> None:
     Version 1 also keeps the deduplication ids: it takes a message that is sent again after the purge for a duplicate.
     """
     containers = state.order.containers()
-    state.table.purge(containers)
+    state.table.purge(state.message_count, containers)
+    state.tail.clear()
     state.turns.purge()
     state.order = state.new_order()
     _forget_purged(state)
@@ -78,18 +80,21 @@ def tick(state: State) -> None:
     Only messages count against the entry's budget. A machine that was loaded from rows has fewer ended records than one
     that never stopped; if those counted, the two would delete different numbers of messages.
     """
-    table, now_ms = state.table, state.now_ms
-    horizon_ms = now_ms - state.settings.retention_ms
-    while state.budget:
-        message = table.expired_accepted(horizon_ms)
-        if message is None:
-            break
-        state.budget -= 1
-        state.drop(message)
-    for message in table.expired(horizon_ms, state.budget):
-        state.budget -= 1
-        state.drop(message)
+    now_ms = state.now_ms
+    state.budget -= expire(state, state.budget)
     state.duplicates.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
     state.attempts.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
     state.sessions.end_idle(now_ms)
     state.ticked_ms = now_ms
+
+
+def expire(state: State, limit: int) -> int:
+    """Deletes expired messages, ``limit`` at most, and keeps the window filled. Returns how many it has deleted."""
+    horizon_ms = state.now_ms - state.settings.retention_ms
+    count = 0
+    window.refill(state)
+    while count < limit and (message := state.table.expired(horizon_ms)) is not None:
+        state.drop(message)
+        count += 1
+        window.refill(state)
+    return count

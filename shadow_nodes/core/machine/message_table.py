@@ -1,16 +1,16 @@
-"""The messages of a queue, their changes since the last checkpoint, and their retention.
+"""The messages of a queue's window, the contents of all its messages, and their changes since the last checkpoint.
 
-Model: messages by key, sorted by key. Keys rise and are never reused, because receipt handles name them.
+Model: messages by key. Keys rise and are never reused, because receipt handles name them. A message is *made*, may
+*enter* and *leave* the window (window.py), and is *dropped* in the end.
 Invariant: the store has the rows of the last checkpoint. These are all messages below ``checkpoint_key``, apart from
 the changes listed in ``changed`` and ``deleted``, and none from ``checkpoint_key`` on. So a message that comes and goes
-between two checkpoints is never written as a row.
+between two checkpoints is never written as a row. Until the store has a content, it is in ``_new`` or ``_writing``.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from typing import Any
 
@@ -18,7 +18,10 @@ import msgspec
 
 from shadow_nodes.core.machine.message import Delivery, Message, Past, content_bytes
 from shadow_nodes.core.machine.order import Container
+from shadow_nodes.core.machine.row_reader import RowReader
+from shadow_nodes.core.machine.rows import Kind
 from shadowq.protocol.commands import Content
+from shadowq.protocol.limits import CONTENT_BYTES_MAX
 
 _KEY_BITS = 64
 _KEY_MASK = (1 << _KEY_BITS) - 1
@@ -26,6 +29,8 @@ SHARED_SENDERS_MAX = 1_000
 """Sender ids that are remembered, so that messages can share the strings."""
 GARBAGE_FREED_PER_ENTRY_MAX = 2_000
 """After a purge, each entry frees the memory of at most this many objects."""
+READ_AHEAD_KEYS = 64
+"""When a content is read, those of the window's messages with so many following keys are read, too."""
 STALE_MAX = 1_000
 """An index is rebuilt once it has more than twice as many keys as there are messages, plus this many."""
 
@@ -35,13 +40,16 @@ decode_content = msgspec.msgpack.Decoder(Content).decode
 class MessageTable:
     __slots__ = (
         "_accepted",
+        "_contents_bytes_max",
         "_entries",
         "_garbage",
-        "_in_order",
-        "_read_content",
+        "_keys",
+        "_new",
+        "_purged",
         "_resident",
+        "_rows",
         "_senders",
-        "arrived",
+        "_writing",
         "changed",
         "checkpoint_key",
         "contents_bytes",
@@ -54,21 +62,29 @@ class MessageTable:
         "purged_checkpoint",
     )
 
-    def __init__(self, read_content: Callable[[int], bytes] | None) -> None:
-        self._read_content = read_content
+    def __init__(self, rows: RowReader) -> None:
+        self._rows = rows
         self.messages: dict[int, Message] = {}
+        """The window, in no particular order."""
         self.next_key = 1
         self.purged_below = 1
         """Messages with a smaller key were deleted by a purge."""
         self.purged_checkpoint = 1
         """``purged_below`` as of the last checkpoint."""
+        self._purged = 0
+        """How many messages purges have deleted since the last checkpoint."""
         self.contents_bytes = 0
+        """Of the contents in ``_new``, and of those that older messages of the window hold."""
+        self._contents_bytes_max = CONTENT_BYTES_MAX
         self.checkpoint_key = 1
-        self.arrived = 0
-        """How many messages came after the last checkpoint."""
+        self._new: dict[int, Content] = {}
+        """The contents of the messages that came after the last checkpoint, sorted by key."""
+        self._writing: dict[int, Content] = {}
+        """Those of the checkpoint that is being written."""
         self._entries: list[tuple[int, int]] = []
         """(first key, seq) of the entries since the last checkpoint, except those that have added no message."""
         self.changed: set[int] = set()
+        """Messages that have another delivery now, or have entered or left the window."""
         self.deleted: list[int] = []
         self._accepted: list[int] = []
         """Heap of (sent_ms, key) as one integer. Messages from other queues can be older than the messages before
@@ -77,11 +93,10 @@ class MessageTable:
         """Keys of messages that were dead-lettered from another queue, sorted; some are deleted."""
         self.dead_letters_count = 0
         """How many of them are not deleted."""
-        self._in_order: deque[int] = deque()
-        """Keys of all messages, sorted; some are deleted. To find the first message in ``messages`` itself takes long
-        after many were deleted."""
+        self._keys: list[int] = []
+        """Heap of the keys in the window, and of some that have left it."""
         self._resident: list[int] = []
-        """Keys of messages whose contents are in the store and in memory, sorted; some are deleted or released."""
+        """Keys of messages whose contents are in the store and in memory; some are deleted or released."""
         self._senders: dict[str, str] = {}
         self._garbage: list[Any] = []
 
@@ -100,7 +115,7 @@ class MessageTable:
         self.next_key = key + 1
         return key
 
-    def put(
+    def make(
         self,
         content: Content,
         message_id: tuple[int, int, int],
@@ -110,20 +125,34 @@ class MessageTable:
         *,
         past: Past | None = None,
     ) -> Message:
-        """Adds a message with the next key."""
+        """A message with the next key. The caller adds it to the window or the tail."""
         session, counter, index = message_id
         key = self.next_key
         self.next_key = key + 1
         if content.sender_id:
             self._share_sender(content)
-        message = Message(key, content, session, counter, index, sent_ms, content.group_id, source, delivery, past)
-        self.messages[key] = message
-        self._in_order.append(key)
-        self.arrived += 1
+        self._new[key] = content
         self.contents_bytes += len(content.body) + len(content.attributes)
-        if source is not None:
+        return Message(key, content, session, counter, index, sent_ms, content.group_id, source, delivery, past)
+
+    def enter(self, message: Message) -> None:
+        """Adds a message to the window. Dead letters must come in the order of their keys."""
+        key = message.key
+        self.messages[key] = message
+        heappush(self._keys, key)
+        if key < self.checkpoint_key:
+            self.changed.add(key)
+        if message.source is not None:
             self._index_accepted(message)
-        return message
+
+    def leave(self, message: Message) -> None:
+        """A message that a client has sent goes from the window to the tail."""
+        assert message.source is None
+        del self.messages[message.key]
+        if message.key < self.checkpoint_key:
+            self.changed.add(message.key)
+            if message.content is not None:
+                self.contents_bytes -= content_bytes(message.content)
 
     def _index_accepted(self, message: Message) -> None:
         heappush(self._accepted, message.sent_ms << _KEY_BITS | message.key)
@@ -132,45 +161,61 @@ class MessageTable:
             self.dead_letters_count += 1
 
     def drop(self, message: Message) -> None:
+        """Deletes a message of the window, or one that was taken out of the tail."""
         key = message.key
-        del self.messages[key]
+        if self.messages.pop(key, None) is not None and message.source:
+            self.dead_letters_count -= 1
         if key < self.checkpoint_key:
             self.changed.discard(key)
             self.deleted.append(key)
+            content = message.content
         else:
-            self.arrived -= 1
-        if message.source:
-            self.dead_letters_count -= 1
-        content = message.content
+            content = self._new.pop(key)
         if content is not None:
             self.contents_bytes -= len(content.body) + len(content.attributes)
 
-    def content(self, message: Message) -> Content:
-        """The message's content; read from its row if it was released from memory."""
-        if message.content is not None:
-            return message.content
-        assert self._read_content is not None, "contents were released without a way to read them"
-        return decode_content(self._read_content(message.key))
+    def content(self, message: Message, *, read_ahead: bool = True) -> Content:
+        """The message's content; read from its row if it is not in memory."""
+        key = message.key
+        content = message.content or self._new.get(key) or self._writing.get(key)
+        if content is None and read_ahead and key in self.messages and self.contents_bytes < self._contents_bytes_max:
+            self._read_ahead(key)
+            content = message.content
+        return content or decode_content(self._rows.read(Kind.CONTENT, key))
 
-    def purge(self, containers: list[Container]) -> None:
-        """Deletes all messages. Their memory and that of ``containers`` is freed later, in steps."""
+    def _read_ahead(self, first_key: int) -> None:
+        messages = self.messages
+        keys = range(first_key, min(first_key + READ_AHEAD_KEYS, self.checkpoint_key))
+        wanted = [key for key in keys if key in messages and messages[key].content is None]
+        for key, data in self._rows.read_ahead(Kind.CONTENT, wanted).items():
+            content = messages[key].content = decode_content(data)
+            self.contents_bytes += content_bytes(content)
+            self._resident.append(key)
+
+    def by_key(self) -> list[Message]:
+        """The window, sorted."""
+        return [self.messages[key] for key in sorted(self.messages)]
+
+    def purge(self, count: int, containers: list[Container]) -> None:
+        """Deletes all ``count`` messages. Their memory and that of ``containers`` is freed later, in steps."""
+        self._purged += count - len(self._new)
         self._garbage += [
             *containers,
             self._resident,
             self._accepted,
-            self._in_order,
+            self._keys,
             self.dead_letters,
             self.messages,
         ]
         self.messages = {}
         self._resident = []
         self._accepted = []
-        self._in_order = deque()
+        self._keys = []
         self.dead_letters = []
         self.dead_letters_count = 0
         self.changed.clear()
         self.deleted.clear()
-        self.arrived = 0
+        self._new = {}
         self.contents_bytes = 0
         self.purged_below = self.next_key
 
@@ -217,89 +262,83 @@ class MessageTable:
 
     # --- retention
 
+    def first(self) -> Message | None:
+        """The message with the smallest key. Only messages of other queues can be older."""
+        messages, keys = self.messages, self._keys
+        while keys and keys[0] not in messages:
+            heappop(keys)
+        return messages[keys[0]] if keys else None
+
     def oldest_ms(self) -> int | None:
         """When the oldest message was sent; None: there is no message."""
-        messages, arrivals, accepted = self.messages, self._in_order, self._accepted
-        while arrivals and arrivals[0] not in messages:
-            arrivals.popleft()
-        if not arrivals:
+        messages, accepted, first = self.messages, self._accepted, self.first()
+        if first is None:
             return None
-        oldest_ms = messages[arrivals[0]].sent_ms
+        oldest_ms = first.sent_ms
         while accepted and accepted[0] & _KEY_MASK not in messages:
             heappop(accepted)
         return min(oldest_ms, accepted[0] >> _KEY_BITS) if accepted else oldest_ms
 
-    def expired_accepted(self, horizon_ms: int) -> Message | None:
-        """A message from another queue that was sent at or before ``horizon_ms``. The caller must delete it."""
+    def expired(self, horizon_ms: int) -> Message | None:
+        """A message that was sent at or before ``horizon_ms``. The caller must delete it."""
         accepted = self._accepted
         while accepted and accepted[0] >> _KEY_BITS <= horizon_ms:
             message = self.messages.get(heappop(accepted) & _KEY_MASK)
             if message is not None:
                 return message
-        return None
-
-    def expired(self, horizon_ms: int, limit: int) -> list[Message]:
-        """The first messages that were sent at or before ``horizon_ms``.
-
-        Apart from messages of other queues, times never decrease with the keys. So the first later message ends the
-        search.
-        """
-        found: list[Message] = []
-        for message in self.messages.values():
-            if len(found) >= limit or message.sent_ms > horizon_ms:
-                break
-            found.append(message)
-        return found
+        message = self.first()
+        return message if message is not None and message.sent_ms <= horizon_ms else None
 
     # --- checkpoints
 
     def changed_rows(self) -> int:
         purged = self.purged_below != self.purged_checkpoint
-        return 2 * self.arrived + len(self.changed) + 2 * len(self.deleted) + purged
+        return 2 * (len(self._new) + len(self.deleted) + self._purged) + len(self.changed) + purged
 
-    def arrivals(self) -> list[Message]:
-        """The messages that came after the last checkpoint, sorted by key."""
-        found: list[Message] = []
-        for message in reversed(self.messages.values()):
-            if message.key < self.checkpoint_key:
-                break
-            found.append(message)
-        found.reverse()
-        return found
-
-    def entries_of(self, arrivals: list[Message]) -> Iterator[tuple[Message, int]]:
-        """Each of these with the seq of the entry that has brought it."""
+    def arrivals(self) -> Iterator[tuple[int, Content, int]]:
+        """(key, content, seq of its entry) of the messages that came after the last checkpoint, sorted by key."""
         entries = self._entries
         place = 0
-        for message in arrivals:
-            while place + 1 < len(entries) and entries[place + 1][0] <= message.key:
+        for key, content in self._new.items():
+            while place + 1 < len(entries) and entries[place + 1][0] <= key:
                 place += 1
-            yield message, entries[place][1]
+            yield key, content, entries[place][1]
 
-    def checkpointed(self, arrivals: list[Message]) -> None:
-        """A checkpoint was taken: from now on, the store has all present messages."""
-        self._resident.extend([message.key for message in arrivals])
+    def checkpointed(self) -> None:
+        """A checkpoint was taken, with all present messages."""
+        for key, content in self._new.items():
+            message = self.messages.get(key)
+            if message is None:
+                self.contents_bytes -= content_bytes(content)
+            else:
+                message.content = content
+                self._resident.append(key)
+        self._writing, self._new = self._new, {}
         if len(self._resident) > 2 * len(self.messages) + STALE_MAX:
             self._resident = [key for key in self._resident if key in self.messages]
         if len(self._accepted) > 2 * len(self.messages) + STALE_MAX:
             self._accepted = [one for one in self._accepted if one & _KEY_MASK in self.messages]
             heapify(self._accepted)
-        if len(self._in_order) > 2 * len(self.messages) + STALE_MAX:
-            self._in_order = deque(self.messages)
+        if len(self._keys) > 2 * len(self.messages) + STALE_MAX:
+            self._keys = sorted(self.messages)
         if len(self.dead_letters) > 2 * len(self.messages) + STALE_MAX:
             self.dead_letters = [key for key in self.dead_letters if key in self.messages]
         self._entries = []
         self.checkpoint_key = self.next_key
         self.purged_checkpoint = self.purged_below
-        self.arrived = 0
+        self._purged = 0
         self.changed.clear()
         self.deleted.clear()
+
+    def checkpoint_written(self) -> None:
+        self._writing = {}
 
     def release(self, bytes_max: int) -> int:
         """Releases contents that are in the store, beginning with the newest messages, which are needed last.
 
         Returns how many bytes remain.
         """
+        self._contents_bytes_max = bytes_max
         resident = self._resident
         while self.contents_bytes > bytes_max and resident:
             message = self.messages.get(resident.pop())
@@ -310,18 +349,5 @@ class MessageTable:
 
     def load(self, message: Message) -> None:
         """Adds a message from the store, without its content. Messages come sorted by key."""
-        self.messages[message.key] = message
-        self._in_order.append(message.key)
-        if message.source is not None:
-            self._index_accepted(message)
-
-    def load_content(self, key: int, data: bytes, bytes_max: int) -> None:
-        """Adds a content from the store, while there are less than ``bytes_max`` bytes of contents in memory."""
-        message = self.messages.get(key)
-        if message is None or (self._read_content is not None and self.contents_bytes >= bytes_max):
-            return
-        content = message.content = decode_content(data)
-        if content.sender_id:
-            self._share_sender(content)
-        self.contents_bytes += content_bytes(content)
-        self._resident.append(key)
+        self.enter(message)
+        self.changed.discard(message.key)

@@ -31,7 +31,7 @@ class Order:
         self.delayed = 0
 
     def add(self, message: Message, now_ms: int) -> None:
-        """Adds a new message, which is visible or delayed."""
+        """Adds a message that was never received. It is visible or delayed."""
         raise NotImplementedError
 
     def restore(self, messages: Iterable[Message], now_ms: int) -> None:
@@ -77,8 +77,11 @@ class Order:
         """
         raise NotImplementedError
 
-    def advance(self, now_ms: int) -> None:
-        """The time is now ``now_ms``: messages whose timeout has ended become visible."""
+    def advance(self, now_ms: int) -> list[Message]:
+        """The time is now ``now_ms``: messages whose timeout has ended become visible.
+
+        A standard queue returns the messages whose delay has ended. They are not in the order any more.
+        """
         raise NotImplementedError
 
     def outbox_changed(self, group_id: str, now_ms: int) -> None:

@@ -7,6 +7,7 @@ return fewer messages than there are.
 
 from __future__ import annotations
 
+from shadow_nodes.core.machine import window
 from shadow_nodes.core.machine.dedup_window import Attempt
 from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
@@ -64,7 +65,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
     first = Delivery(1, now_ms, now_ms, until_ms)
     taken = _give_again(state, again, until_ms) if again else []
     while len(taken) < wanted:
-        message = order.pop(now_ms)
+        message = order.pop(now_ms) or window.pop_from_tail(state)
         if message is None:
             break
         delivery = message.delivery
@@ -184,7 +185,7 @@ def redrive(state: State, command: Redrive) -> Redriven:
     else:
         count, exhausted, through = _redrive_to_sources(state, command)
     order = state.order
-    visible = len(state.table.messages) - order.in_flight - order.delayed
+    visible = state.message_count - order.in_flight - order.delayed
     if exhausted:
         return Redriven(count, visible if state.settings.fifo and _has_blocked(state, command) else 0)
     return Redriven(count, visible, through)
@@ -196,7 +197,7 @@ def _has_blocked(state: State, command: Redrive) -> bool:
     They are in flight, or blocked by others of their group.
     """
     if command.target:
-        return bool(state.outbox.blocked or state.order.in_flight)
+        return bool(state.outbox.blocked or state.order.in_flight or state.tail.count)
     return any(True for _ in state.table.dead_letters_after(0))
 
 
@@ -207,7 +208,7 @@ def _redrive_all(state: State, command: Redrive) -> tuple[int, bool]:
     count = 0
     exhausted = False
     while count < command.max_messages and state.budget:
-        message = order.pop(now_ms)
+        message = order.pop(now_ms) or window.pop_from_tail(state)
         if message is None:
             exhausted = True
             break
@@ -227,19 +228,30 @@ def _redrive_to_sources(state: State, command: Redrive) -> tuple[int, bool, int]
     It examines dead letters only, since any number of other messages may lie between them.
     """
     order, now_ms = state.order, state.now_ms
-    horizon_ms = now_ms - state.settings.retention_ms
     count, through = 0, command.after
     for examined, message in enumerate(state.table.dead_letters_after(command.after)):
         if count >= command.max_messages or not state.budget or examined >= EXAMINED_PER_REDRIVE_MAX:
             return count, False, through
         through = message.key
-        if not order.may_return_to_source(message, now_ms):
-            continue
-        state.budget -= 1
-        if message.sent_ms <= horizon_ms:
-            state.drop(message)
+        if order.may_return_to_source(message, now_ms):
+            count += _return_to_source(state, message)
+    if state.settings.fifo and state.table.dead_letters_count:
+        return count, True, through  # those of the tail may not overtake them
+    while state.tail.dead_letters and count < command.max_messages and state.budget:
+        dead_letter = state.tail.pop_dead_letter()
+        if dead_letter is None:
+            state.budget -= 1
         else:
-            assert message.source, "only dead letters are examined"
-            state.redrive(message, message.source)
-            count += 1
-    return count, True, through
+            count += _return_to_source(state, dead_letter)
+    return count, not state.tail.dead_letters, through or 1  # 0 would tell the task that it has to wait
+
+
+def _return_to_source(state: State, message: Message) -> bool:
+    """Moves a dead letter into the outbox. Returns False if it has expired, and is deleted instead."""
+    assert message.source, "only dead letters have a source"
+    state.budget -= 1
+    if message.sent_ms <= state.now_ms - state.settings.retention_ms:
+        state.drop(message)
+        return False
+    state.redrive(message, message.source)
+    return True

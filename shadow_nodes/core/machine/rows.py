@@ -41,14 +41,30 @@ class Kind(enum.IntEnum):
     ATTEMPT = 4
     """The key is the attempt's number."""
     MESSAGE = 5
-    """The key is the message's. The row has everything except the content, and is rewritten when the delivery
-    changes."""
+    """A message of the window, by its key. The row has everything except the content, and is rewritten when the
+    delivery changes."""
     CONTENT = 6
-    """The key is the message's. The content never changes."""
+    """The key is the message's, which may be in the window or in the tail. The content never changes."""
     SESSION = 7
     """The key is the session's number. Sessions come after messages, because their results refer to messages."""
     TURN = 8
     """The key is a place, the value the id of its message group: see turns.py. Only at version 2."""
+    PAGE = 9
+    """Messages of the tail, which have no MESSAGE rows: see paged_queue.py. Only at version 2."""
+    PASSED_PAGE = 10
+    """The same, for messages that a redrive has passed: see tail.py."""
+
+
+READ_ON_DEMAND = frozenset({Kind.CONTENT, Kind.PAGE, Kind.PASSED_PAGE})
+"""Loading leaves these out: they grow with the backlog."""
+
+
+class TailRow(Value, frozen=True):
+    """A part of the header. ``passed``, ``rest``: the first position of each list, and the one after its last."""
+
+    passed: tuple[int, int] = (0, 0)
+    rest: tuple[int, int] = (0, 0)
+    dead_letters: int = 0
 
 
 class HeaderRow(Value, frozen=True):
@@ -72,6 +88,7 @@ class HeaderRow(Value, frozen=True):
     outbox_id: int = 0
     unix_offset_ms: int = 0
     queue: QueueRecord = NO_QUEUE_RECORD
+    tail: TailRow = TailRow()
 
 
 class AcceptedRow(Value, frozen=True):
@@ -91,6 +108,10 @@ class MessageRow(Value, frozen=True):
     last_ms: int
     until_ms: int
     past: Past | None = None
+
+
+Page = list[tuple[int, MessageRow]]
+"""(key, row) of each message. The first page of a list may begin with messages that have left it."""
 
 
 class KeptReceived(Value, frozen=True):
@@ -127,6 +148,7 @@ encode = msgspec.msgpack.Encoder().encode
 decode_header = msgspec.msgpack.Decoder(HeaderRow).decode
 decode_accepted = msgspec.msgpack.Decoder(AcceptedRow).decode
 decode_message = msgspec.msgpack.Decoder(MessageRow).decode
+decode_page = msgspec.msgpack.Decoder(Page).decode
 decode_group_id = msgspec.msgpack.Decoder(str).decode
 decode_session = msgspec.msgpack.Decoder(SessionRow).decode
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 
+from shadow_nodes.core.machine import window
 from shadow_nodes.core.machine.dedup_window import Duplicate
 from shadow_nodes.core.machine.message import FRESH, Delivery, Past
 from shadow_nodes.core.machine.state import State
@@ -25,21 +26,24 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
     """
     if state.settings.fifo:
         return _send_fifo(state, command, session, counter)
-    table, order, now_ms = state.table, state.order, state.now_ms
+    table, now_ms = state.table, state.now_ms
     queue_delay_ms = state.settings.delay_ms
     for index, content in enumerate(command.messages):
         delay_ms = queue_delay_ms if content.delay_ms is None else content.delay_ms
-        delivery = FRESH
-        if delay_ms > 0:
-            delivery = Delivery(0, 0, 0, now_ms + min(delay_ms, VISIBILITY_TIMEOUT_MAX_MS))
-        order.add(table.put(content, (session, counter, index), now_ms, None, delivery), now_ms)
+        delivery = _delayed(now_ms, delay_ms) if delay_ms > 0 else FRESH
+        window.add(state, table.make(content, (session, counter, index), now_ms, None, delivery))
     return None
+
+
+def _delayed(now_ms: int, delay_ms: int) -> Delivery:
+    return Delivery(0, 0, 0, now_ms + min(delay_ms, VISIBILITY_TIMEOUT_MAX_MS))
 
 
 def _send_fifo(state: State, command: Send, session: int, counter: int) -> Sent:
     """After a change of DeduplicationScope, ids from before still count, in their old scope. Version 1 forgets them."""
     now_ms, settings = state.now_ms, state.settings
     state.duplicates.sweep(now_ms, SWEPT_PER_SEND_MAX)
+    delivery = _delayed(now_ms, settings.delay_ms) if settings.delay_ms > 0 else FRESH
     outcomes: list[tuple[int, tuple[int, int, int]] | Refusal] = []
     for index, content in enumerate(command.messages):
         if not content.group_id:
@@ -59,9 +63,10 @@ def _send_fifo(state: State, command: Send, session: int, counter: int) -> Sent:
             outcomes.append((duplicate.number, (duplicate.session, duplicate.counter, duplicate.index)))
             continue
         message_id = (session, counter, index)
-        key = state.put(content, message_id, now_ms, None, settings.delay_ms)
-        state.duplicates.put(Duplicate(key, scoped, now_ms, session, counter, index))
-        outcomes.append((key, message_id))
+        message = state.table.make(content, message_id, now_ms, None, delivery)
+        window.add(state, message)
+        state.duplicates.put(Duplicate(message.key, scoped, now_ms, session, counter, index))
+        outcomes.append((message.key, message_id))
     return Sent(outcomes)
 
 
@@ -97,7 +102,8 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
         past = None
         if state.version > 1 and message.receives and not message.redriven:
             past = Past(message.receives, message.first_received_ms - ahead_ms, message.sent_ms - ahead_ms)
-        state.put(message.content, message.id_at_target(session, counter, index), sent_ms, source, 0, past=past)
+        message_id = message.id_at_target(session, counter, index)
+        window.add(state, state.table.make(message.content, message_id, sent_ms, source, FRESH, past=past))
         last = message.number
     if last > before:
         state.accepted.take(command.source, last)

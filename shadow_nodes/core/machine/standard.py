@@ -1,7 +1,7 @@
 """The order of a standard queue: the visible message with the smallest key comes first, also if it was received before.
 
-Model: ``_arrived`` has the messages that were visible from the start, sorted by key. ``_returned`` is a heap of the
-keys of messages that became visible later.
+Model: ``_arrived`` has the messages that became visible in the order of their keys. ``_returned`` is a heap of the
+keys of the others.
 Invariant: every visible message is in exactly one of the two. Deleted messages may still be in either, and are skipped.
 So are messages that were visible and then hidden again, without a receive: their keys are in ``_hidden``.
 """
@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 
-from shadow_nodes.core.machine.message import FRESH, GONE, Delivery, Message
+from shadow_nodes.core.machine.message import GONE, Delivery, Message
 from shadow_nodes.core.machine.order import Container, Order
 
 GONE_MAX = 1_000
@@ -34,11 +34,14 @@ class StandardOrder(Order):
         self._popped_visible: list[int] = []
 
     def add(self, message: Message, now_ms: int) -> None:
-        if message.delivery is FRESH or message.delivery.until_ms <= now_ms:
-            self._arrived.append(message)
-        else:
+        arrived = self._arrived
+        if message.delivery.until_ms > now_ms:
             self._count_invisible(message.delivery, 1)
             self.timers.add(message)
+        elif arrived and message.key < arrived[-1].key:
+            heappush(self._returned, message.key)
+        else:
+            arrived.append(message)
 
     def restore(self, messages: Iterable[Message], now_ms: int) -> None:
         for message in messages:
@@ -126,10 +129,15 @@ class StandardOrder(Order):
             self.in_flight -= 1
             self._show(message)
 
-    def advance(self, now_ms: int) -> None:
+    def advance(self, now_ms: int) -> list[Message]:
+        were_delayed = []
         for message in self.timers.pop_due(now_ms):
             self._count_invisible(message.delivery, -1)
-            self._show(message)
+            if message.delivery.number:
+                self._show(message)
+            else:
+                were_delayed.append(message)
+        return were_delayed
 
     def outbox_changed(self, group_id: str, now_ms: int) -> None:
         pass

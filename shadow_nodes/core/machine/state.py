@@ -1,28 +1,29 @@
 """The state of one shard, and the changes that several commands share.
 
 Model: the parts are simple data structures; each has its own invariant in its own file.
-Invariant: a message is in ``table`` exactly if it is in ``order``. The methods below change both together. The hot
-paths in ``sending`` and ``receipt_handles`` do the same without them.
+Invariant: a message is either in ``tail``, or in both ``table`` and ``order``: these two are the window. The methods
+below change both together. ``window`` and ``receipt_handles`` do the same without them.
 """
 
 from __future__ import annotations
-
-from collections.abc import Callable
 
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.dedup_window import Attempt, DedupWindow, Duplicate
 from shadow_nodes.core.machine.fifo import FifoOrder
-from shadow_nodes.core.machine.message import FRESH, Delivery, Message, Past
+from shadow_nodes.core.machine.message import Message, Past
 from shadow_nodes.core.machine.message_table import MessageTable
 from shadow_nodes.core.machine.order import Order
 from shadow_nodes.core.machine.outbox import Accepted, Outbox
+from shadow_nodes.core.machine.row_reader import RowReader
+from shadow_nodes.core.machine.rows import TailRow
 from shadow_nodes.core.machine.sessions import Sessions
 from shadow_nodes.core.machine.standard import StandardOrder
+from shadow_nodes.core.machine.tail import Tail
 from shadow_nodes.core.machine.turns import Turns
-from shadowq.protocol.commands import NO_QUEUE_RECORD, NO_REPLICA_SET, Content, OutboxMessage, Settings
+from shadowq.protocol.commands import NO_QUEUE_RECORD, NO_REPLICA_SET, OutboxMessage, Settings
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, RECEIVE_ATTEMPT_WINDOW_MS, VISIBILITY_TIMEOUT_MAX_MS
+from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, RECEIVE_ATTEMPT_WINDOW_MS
 from shadowq.protocol.versions import OLDEST
 
 TICK_INTERVAL_MS = 60_000
@@ -52,13 +53,14 @@ class State:
         "sessions",
         "settings",
         "table",
+        "tail",
         "ticked_ms",
         "turns",
         "unix_offset_ms",
         "version",
     )
 
-    def __init__(self, read_content: Callable[[int], bytes] | None) -> None:
+    def __init__(self, rows: RowReader) -> None:
         self.version = OLDEST
         self.now_ms = 0
         self.unix_offset_ms = 0
@@ -71,7 +73,8 @@ class State:
         self.budget = 0
         self.dead_lettered: dict[int, int] = {}
         """For each receive of the current entry that made dead letters, by ``id``: the outbox number of the last."""
-        self.table = MessageTable(read_content)
+        self.table = MessageTable(rows)
+        self.tail = Tail(rows, TailRow())
         self.sessions = Sessions()
         self.outbox = Outbox()
         self.accepted = Accepted()
@@ -91,7 +94,7 @@ class State:
     def rebuild_order(self) -> None:
         """Makes the order from the messages: after loading, and if a queue changes between standard and FIFO."""
         self.order = self.new_order()
-        self.order.restore(self.table.messages.values(), self.now_ms)
+        self.order.restore(self.table.by_key(), self.now_ms)
 
     def mix_scopes(self) -> None:
         """After a change of DeduplicationScope, and after loading, since there may have been one shortly before."""
@@ -108,29 +111,16 @@ class State:
 
     # --- messages
 
-    def put(
-        self,
-        content: Content,
-        message_id: tuple[int, int, int],
-        sent_ms: int,
-        source: str | None,
-        delay_ms: int,
-        *,
-        past: Past | None = None,
-    ) -> int:
-        """Adds a message and returns its key."""
-        now_ms = self.now_ms
-        delivery = FRESH
-        if delay_ms > 0:
-            delivery = Delivery(0, 0, 0, now_ms + min(delay_ms, VISIBILITY_TIMEOUT_MAX_MS))
-        message = self.table.put(content, message_id, sent_ms, source, delivery, past=past)
-        self.order.add(message, now_ms)
-        return message.key
+    @property
+    def message_count(self) -> int:
+        return len(self.table.messages) + self.tail.count
 
     def drop(self, message: Message) -> None:
-        """Deletes a message that was not popped."""
+        """Deletes a message that was not popped from the order. It may have been taken out of the tail."""
+        in_window = message.key in self.table.messages
         self.table.drop(message)
-        self.order.remove(message, self.now_ms)
+        if in_window:
+            self.order.remove(message, self.now_ms)
 
     def drop_popped(self, message: Message) -> None:
         """Deletes a popped message."""
@@ -194,4 +184,6 @@ class State:
         if not ends:
             return retention_ms
         window_ms = max(min(ends), self.ticked_ms + TICK_INTERVAL_MS)
+        if 0 < self.duplicates.end_ms() <= self.ticked_ms:
+            window_ms = self.ticked_ms  # the last Tick could not delete all that had ended
         return min(retention_ms, window_ms) if retention_ms else window_ms

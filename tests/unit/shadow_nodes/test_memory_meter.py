@@ -73,11 +73,6 @@ def test_contents_have_a_share_and_make_room_before_sends_are_refused(world: Wor
     assert world.measure(RESERVE, contents=100 * MIB).release_bytes == 100 * MIB
 
 
-def test_a_start_loads_contents_only_where_everything_else_leaves_room(world: World) -> None:
-    assert world.meter.contents_to_load(rows=1_000) == TOTAL // 4
-    assert world.meter.contents_to_load(rows=2_000_000) == 0
-
-
 def test_allocators_are_asked_rarely_if_that_takes_long_and_never_while_there_is_enough(world: World) -> None:
     world.work_s = 0.2
     world.measure(2 * RESERVE)

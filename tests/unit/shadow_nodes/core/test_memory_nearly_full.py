@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import msgspec
 import pytest
 
 from shadow_nodes.core.machine.message_table import GARBAGE_FREED_PER_ENTRY_MAX
@@ -60,15 +59,12 @@ def test_small_shards_leave_their_rest_to_the_others(sizes: list[int], total_max
     assert even_share(sizes, total_max) == share
 
 
-def test_a_start_loads_no_more_contents_than_it_may_keep() -> None:
+def test_a_start_loads_no_contents() -> None:
     node = Node()
     node.send(10)
     node.send(10, OTHER)
     settle(node, SHORT_OF_MEMORY, SCARCE)
-    config = node.core.config
-    assert NodeCore(config, node.store).room.contents_bytes == 20 * len(BODY)
-    config = msgspec.structs.replace(config, contents_bytes_max=8 * len(BODY))
-    assert 0 < NodeCore(config, node.store).room.contents_bytes <= 8 * len(BODY)
+    assert NodeCore(node.core.config, node.store).room.contents_bytes == 0
 
 
 def test_a_node_without_room_takes_no_new_replica_but_fills_those_that_it_has() -> None:

@@ -142,7 +142,12 @@ def assert_same(store: Store, models: dict[str, Model]) -> None:
         assert list(store.read_rows(shard)) == model.sorted_rows()
         for kind, key in [*list(model.rows)[:5], (1, 3), (9, 9)]:
             assert store.read_row(shard, kind, key) == model.rows.get((kind, key))
-    assert store.row_count() >= sum(len(model.rows) for model in models.values())
+        for kind in {kind for kind, _ in model.rows}:
+            assert list(store.read_rows(shard, {kind, 9})) == [row for row in model.sorted_rows() if row[0] != kind]
+            keys = list(range(0, 200, 2))
+            values = {key: model.rows[kind, key] for key in keys if (kind, key) in model.rows}
+            assert store.read_ahead(shard, kind, keys, 1 << 30) == values
+            assert store.read_ahead(shard, kind, keys, 0) == dict(list(values.items())[:1])
     if isinstance(store, LogStore):
         assert_references_are_right(store)
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, RowLimit, ShardWrite
+from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
 from shadow_nodes.storage import shard_state, sqlite
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.storage.transaction import ROWS_ERASED_MAX
@@ -173,29 +173,27 @@ def test_the_log_of_large_entries_is_erased_as_fast_as_it_is_written(
     assert spans[-1] <= spans[5]
 
 
-def test_a_row_limit_leaves_out_rows_and_missing_ones_are_still_noticed(tmp_path: Path) -> None:
+def test_kinds_can_be_left_out_and_missing_rows_are_still_noticed(tmp_path: Path) -> None:
     store = SqliteStore(tmp_path)
     rows = [(kind, key, b"v" * 100) for kind in (1, 2, 3, 4) for key in range(100)]
     store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, RowChanges(puts=rows)))])
-    limit = RowLimit(3, 2, 950)
-    assert list(store.read_rows(A, limit)) == rows[:210] + rows[300:]
-    assert list(store.read_rows(A, RowLimit(3, 2, 1 << 20))) == rows
+    assert list(store.read_rows(A, {3})) == rows[:200] + rows[300:]
     assert list(store.read_rows(A)) == rows
     store._writer.execute("DELETE FROM rows WHERE kind = 2 AND key = 7")
-    with pytest.raises(UnreadableError, match="398 of 400 rows"):
-        list(store.read_rows(A, limit))
+    with pytest.raises(UnreadableError, match="399 of 400 rows"):
+        list(store.read_rows(A, {3}))
     store.close()
     SqliteStore(tmp_path).close()  # not condemned: a wrong count may be a bug that all nodes have
 
 
-def test_a_row_limit_is_ignored_while_dropped_rows_are_in_the_table(tmp_path: Path) -> None:
+def test_kinds_can_be_left_out_while_dropped_rows_are_in_the_table(tmp_path: Path) -> None:
     store = SqliteStore(tmp_path)
     rows = [(kind, key, b"v" * 100) for kind in (2, 3) for key in range(1000)]
     store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, RowChanges(puts=rows)))])
     dropped = RowChanges(drop=[(2, 500), (3, 500)])
     store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, dropped))])
     assert count(store, "rows") > 1000
-    assert list(store.read_rows(A, RowLimit(3, 2, 950))) == rows[500:1000] + rows[1500:]
+    assert list(store.read_rows(A, {3})) == rows[500:1000]
     store.close()
 
 

@@ -51,14 +51,17 @@ class RowStore:
                 del self.rows[row]
         self.pending.clear()
 
-    def read_content(self, key: int) -> bytes:
-        return self.rows[(Kind.CONTENT, key)]
+    def read(self, kind: int, key: int) -> bytes:
+        return self.rows[kind, key]
+
+    def read_ahead(self, kind: int, keys: list[int]) -> dict[int, bytes]:
+        return {key: self.rows[kind, key] for key in keys[:3] if (kind, key) in self.rows}
 
     def sorted_rows(self) -> list[Row]:
         return [(kind, key, value) for (kind, key), value in sorted(self.rows.items())]
 
     def load(self) -> Machine:
-        return Machine.load(self.position, self.sorted_rows(), self.read_content)
+        return Machine.load(self.position, self.sorted_rows(), self)
 
 
 class Shard:
@@ -66,7 +69,7 @@ class Shard:
 
     def __init__(self, store: RowStore | None = None, **settings: Any) -> None:
         self.store = store or RowStore()
-        self.machine = Machine(self.store.read_content)
+        self.machine = Machine(self.store)
         self.now = START_MS
         self.counter = 0
         self.session = 7
@@ -103,6 +106,7 @@ class Shard:
         for kind, key, value in changes.puts:
             assert kind != Kind.CONTENT or value in self.log[changes.in_log[kind, key]], "its entry has the content"
         self.store.write(self.machine.applied, changes)
+        self.machine.checkpoint_written()
         return changes
 
     def restart(self) -> None:

@@ -6,6 +6,7 @@ The real state machine must give the same results.
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -58,6 +59,8 @@ class Held:
     until_ms: int = 0
     past: tuple[int, int, int] | None = None
     """A dead letter's receives in other queues, the time of the first one, and that of its send."""
+    passed: bool = False
+    """A redrive has examined it in the tail."""
 
 
 @dataclass
@@ -66,11 +69,15 @@ class Reference:
     queue.
 
     ``examined_max``: how many dead letters a Redrive without a target examines.
+    ``window``, ``refill``: the bounds of window.py. ``held`` is the window.
     """
 
     per_entry: int = 1000
     in_flight_max: int = 20_000
     examined_max: int = 10_000
+    window: int = 10_000
+    refill: int = 64
+    tail: list[Held] = field(default_factory=list)
     now: int = 0
     settings: Settings = field(default_factory=Settings)
     sealed: bool = False
@@ -91,7 +98,12 @@ class Reference:
     queue: QueueRecord = NO_QUEUE_RECORD
 
     def apply(self, entry: Entry) -> list[Any]:
+        tail_before = len(self.tail)
+        were_delayed = [m for m in self.delayed() if m.until_ms <= entry.now_ms and not self.settings.fifo]
         self.now = entry.now_ms
+        self.held = [m for m in self.held if m not in were_delayed]
+        for m in were_delayed:
+            self.place(m)
         self.unix_offset_ms = entry.unix_offset_ms
         self.budget = self.per_entry
         answered_below = {}
@@ -119,11 +131,42 @@ class Reference:
                 )
                 known["last"] = self.now
             result = self.execute(session_id, op.counter, op.command)
-            self.turns = {g: turn for g, turn in self.turns.items() if any(m.content.group_id == g for m in self.held)}
+            self.forget_turns()
             if known:
                 known["results"][op.counter] = result
             results.append(result)
+        if self.tail:
+            self.expire(len(self.tail) - tail_before)
         return results
+
+    def forget_turns(self) -> None:
+        self.turns = {g: turn for g, turn in self.turns.items() if any(m.content.group_id == g for m in self.held)}
+
+    def place(self, m: Held) -> None:
+        fifo = self.settings.fifo
+        full = self.tail or len(self.held if fifo else self.visible()) >= self.window
+        (self.tail if self.version > 1 and full and (fifo or m.until_ms <= self.now) else self.held).append(m)
+        self.held.sort(key=lambda m: m.key)
+
+    def admit(self, count: int) -> list[Held]:
+        admitted, self.tail = self.tail[:count], self.tail[count:]
+        self.held = sorted(self.held + admitted, key=lambda m: m.key)
+        return sorted(admitted, key=lambda m: m.key)
+
+    def expire(self, limit: int) -> int:
+        count = 0
+        while True:
+            self.forget_turns()
+            if self.settings.fifo:
+                self.admit(max(0, self.window - len(self.held)))
+            elif not self.visible():
+                self.admit(self.refill)
+            accepted = sorted((m for m in self.held if m.source is not None), key=lambda m: (m.sent_ms, m.key))
+            expired = [m for m in accepted + self.held[:1] if self.expired(m)]
+            if count >= limit or not expired:
+                return count
+            self.held.remove(expired[0])
+            count += 1
 
     def execute(self, session: int, counter: int, command: Any) -> Any:
         if self.sealed and isinstance(command, Send | Receive | Delete | ChangeVisibility | Purge | Redrive):
@@ -163,8 +206,10 @@ class Reference:
                 runs.append(run)
         return runs
 
-    def runs(self) -> list[list[Held]]:
-        return self.group_runs() if self.settings.fifo else [[m] for m in self.visible()]
+    def runs(self, wants_more: Callable[[], bool]) -> Iterator[list[Held]]:
+        yield from self.group_runs() if self.settings.fifo else [[m] for m in self.visible()]
+        while self.tail and not self.settings.fifo and wants_more():
+            yield from [[m] for m in self.admit(self.refill)]
 
     def expired(self, m: Held) -> bool:
         return m.sent_ms + self.settings.retention_ms <= self.now
@@ -182,7 +227,7 @@ class Reference:
 
     def add(self, content: Content, message_id: Any, sent_ms: int, source: str | None, delay_ms: int) -> int:
         until_ms = self.now + delay_ms if delay_ms > 0 else 0
-        self.held.append(Held(self.next_key, content, message_id, sent_ms, source, until_ms=until_ms))
+        self.place(Held(self.next_key, content, message_id, sent_ms, source, until_ms=until_ms))
         self.next_key += 1
         return self.next_key - 1
 
@@ -263,7 +308,7 @@ class Reference:
                     m.until_ms = until_ms
                     taken.append(self.give(m))
         dead = self.settings.max_receive_count if self.settings.dead_letter_queue else 0
-        for run in self.runs():
+        for run in self.runs(lambda: len(taken) < wanted):
             for m in run:
                 if len(taken) >= wanted:
                     return taken
@@ -355,6 +400,7 @@ class Reference:
 
     def purge(self, *_: Any) -> None:
         self.held.clear()
+        self.tail.clear()
         self.purged_below = self.next_key
         self.forget_purged()
 
@@ -370,14 +416,7 @@ class Reference:
             self.duplicates = [duplicate for duplicate in self.duplicates if duplicate[2] >= self.purged_below]
 
     def tick(self, *_: Any) -> None:
-        late = [m for m in self.held if m.source is not None and self.expired(m)]
-        for m in sorted(late, key=lambda m: (m.sent_ms, m.key)):
-            if self.budget:
-                self.budget -= 1
-                self.held.remove(m)
-        while self.held and self.expired(self.held[0]) and self.budget:
-            self.budget -= 1
-            del self.held[0]
+        self.budget -= self.expire(self.budget)
         for session_id in [s for s, known in self.sessions.items() if known["last"] + MINUTES_2_MS <= self.now]:
             del self.sessions[session_id]
 
@@ -399,7 +438,7 @@ class Reference:
                     self.add(message.content, message.message_id, sent_ms, message.source, 0)
                     if self.version > 1 and message.receives:
                         times = message.first_received_ms - ahead_ms, message.sent_ms - ahead_ms
-                        self.held[-1].past = (message.receives, *times)
+                        (self.tail or self.held)[-1].past = (message.receives, *times)
                 self.accepted[command.source] = message.number
 
     def settle(self, command: Settle, *_: Any) -> None:
@@ -416,7 +455,7 @@ class Reference:
             return self.send_back(command)
         count = 0
         ended = True
-        for run in self.runs():
+        for run in self.runs(lambda: count < command.max_messages and self.budget > 0):  # noqa: B023
             for m in run:
                 if count >= command.max_messages or not self.budget:
                     ended = False
@@ -431,12 +470,12 @@ class Reference:
         return self.moved(count, 0, ended)
 
     def moved(self, count: int, through: int, ended: bool) -> Redriven:
-        return self.moved_until(count, through, ended, bool(self.outbox or self.in_flight()))
+        return self.moved_until(count, through, ended, bool(self.outbox or self.in_flight() or self.tail))
 
     def moved_until(self, count: int, through: int, ended: bool, waits: bool) -> Redriven:
         if ended and not (self.settings.fifo and waits):
             return Redriven(count, 0)
-        return Redriven(count, len(self.visible()), 0 if ended else through)
+        return Redriven(count, len(self.visible()) + len(self.tail), 0 if ended else through)
 
     def send_back(self, command: Redrive) -> Redriven:
         count = 0
@@ -454,4 +493,16 @@ class Reference:
             if not self.expired(m):
                 self.move_to_outbox(m, m.source or "", m.source or "", True)
                 count += 1
-        return self.moved_until(count, through, True, any(m.source for m in self.held))
+        if self.settings.fifo and any(m.source for m in self.held):
+            return self.moved_until(count, through, True, True)
+        for m in [m for m in self.tail if not m.passed]:
+            if count >= command.max_messages or not self.budget or not any(m.source for m in self.tail):
+                break
+            self.budget -= 1
+            m.passed = True
+            if m.source:
+                self.tail.remove(m)
+                if not self.expired(m):
+                    self.move_to_outbox(m, m.source, m.source, True)
+                    count += 1
+        return self.moved_until(count, through or 1, not any(m.source for m in self.tail), False)

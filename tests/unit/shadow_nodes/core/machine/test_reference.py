@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from shadow_nodes.core.machine import Machine, machine, receiving
+from shadow_nodes.core.machine import Kind, Machine, machine, paged_queue, receiving, window
 from shadowq.protocol.commands import (
     Batch,
     Configure,
@@ -95,7 +95,7 @@ def check_summary(subject: Machine, model: machine_reference.Reference, now_ms: 
     summary = subject.summary(now_ms)
     room = len(model.in_flight()) < IN_FLIGHT_MAX
     if not model.settings.fifo:
-        assert summary.ready == len(model.visible())
+        assert summary.ready == len(model.visible()) + len(model.tail)
     elif now_ms == entry_now:
         assert (summary.ready > 0) == bool(model.group_runs() and room)
     else:
@@ -104,11 +104,12 @@ def check_summary(subject: Machine, model: machine_reference.Reference, now_ms: 
     assert summary.delayed == len(model.delayed())
     assert summary.next_ready_ms == model.next_ready_ms()
     assert summary.outbox == len(model.outbox)
+    assert summary.dead_letters == sum(1 for m in model.held + model.tail if m.source)
     assert summary.sealed == model.sealed
     assert subject.queue == model.queue
     if any(map(model.expired, model.held[:1])) or any(model.expired(m) for m in model.held if m.source is not None):
         assert 0 < summary.next_tick_ms <= now_ms
-    assert subject.messages() == len(model.held) + len(model.outbox)
+    assert subject.messages() == len(model.held) + len(model.tail) + len(model.outbox)
     assert subject.outbox(0, 100) == model.outbox
     model.now = entry_now
 
@@ -128,8 +129,11 @@ def run(fifo: bool, steps: list[Any], lazy: bool, seal: bool, release: int) -> N
     """Compares a machine that never stops, a machine that is restarted, and the reference."""
     seen = Histories(fifo)
     store = machine_driver.RowStore(lazy)
-    steady, restarted = Machine(), Machine(store.read_content)
-    model = machine_reference.Reference(PER_ENTRY, IN_FLIGHT_MAX, EXAMINED_MAX)
+    steady, restarted = Machine(), Machine(store)
+    model = machine_reference.Reference(
+        PER_ENTRY, IN_FLIGHT_MAX, EXAMINED_MAX, window.STANDARD_WINDOW_MESSAGES, window.REFILL_MESSAGES
+    )
+    writing = None
     history: list[Entry] = []
     first = [(0, 0, Configure(seen.settings(0, 0, RETENTION_MS, fifo, False)))]
     last: list[Any] = [(0, [(0, 0, Seal()), *steps[-1][1]], 0, "restart")] if seal else []
@@ -151,8 +155,15 @@ def run(fifo: bool, steps: list[Any], lazy: bool, seal: bool, release: int) -> N
             check_waiting(history, seen, seen.now)
             if summary.next_ready_ms:
                 check_waiting(history, seen, summary.next_ready_ms - 1)
+        if writing is not None:
+            store.write(*writing)
+            restarted.checkpoint_written()
+            writing = None
         if event == "sweep":
             store.sweep()
+        elif event == "slow checkpoint":  # the store has it only after the next entry
+            writing = restarted.applied, restarted.take_changes()
+            restarted.release_contents(release)
         elif event:
             digest = steady.digest()
             assert restarted.digest() == digest
@@ -161,7 +172,9 @@ def run(fifo: bool, steps: list[Any], lazy: bool, seal: bool, release: int) -> N
             assert len(changes.puts) + len(changes.deletes) <= rows + 3 + len(changes.drop)
             assert restarted.changed_rows() == 0
             store.write(restarted.applied, changes)
-            restarted.release_contents(release)
+            restarted.checkpoint_written()
+            assert 0 <= restarted.release_contents(release) <= release
+            assert sum(kind == Kind.CONTENT for kind, _ in store.rows) == summary.held or lazy
             if event == "restart":
                 restarted = store.load()
                 restarted.release_contents(release)
@@ -192,3 +205,22 @@ def test_the_machine_agrees_with_the_reference_on_dense_histories(fifo: bool, se
     if seed % 2:
         steps.insert(chance.randrange(50), (0, [(0, 0, Upgrade(NEWEST))], 0, ""))
     run(fifo, steps, chance.random() < 0.5, chance.random() < 0.1, chance.choice([0, 0, 3]))
+
+
+@pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
+@pytest.mark.parametrize("seed", range(100))
+def test_a_deep_queue_agrees_with_the_reference(fifo: bool, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = random.Random(seed)
+    size = chance.choice([1, 2, 4])
+    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", size)
+    monkeypatch.setattr(window, "FIFO_WINDOW_MESSAGES", size)
+    monkeypatch.setattr(window, "REFILL_MESSAGES", chance.choice([1, 3]))
+    monkeypatch.setattr(paged_queue, "PAGE_MESSAGES", chance.choice([1, 2, 3]))
+    steps = []
+    for number, (dt_ms, ops, answered_step, event) in enumerate(dense_steps(chance, 50)):
+        more = [Content(f"{number}.{i}", b"", chance.choice("gh"), f"{number}.{i}") for i in range(chance.randrange(3))]
+        steps.append(
+            (dt_ms, [*ops, (0, 0, Send(more))], answered_step, event or chance.choice(["", "slow checkpoint"]))
+        )
+    steps.insert(chance.randrange(10), (0, [(0, 0, Upgrade(NEWEST))], 0, ""))
+    run(fifo, steps, chance.random() < 0.5, chance.random() < 0.1, chance.choice([0, 3, 100]))
