@@ -21,7 +21,7 @@ RELEASE_READY := .venv-release/.ready
 PYTHON ?= $(firstword $(foreach python,python3 python3.14 python3.13 python3.12 python3.11,$(shell \
 	$(python) -c 'import sys; sys.version_info >= (3, 11) and print("$(python)")' 2>/dev/null)) no-python)
 
-.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-terraform test-chart test-deployment lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
+.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-terraform chart-programs test-chart test-deployment lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
 
 help:
 	@echo "make up        start etcd and three regions here; Ctrl-C stops them (DATA=.shadowq PORT=9324)"
@@ -34,7 +34,7 @@ help:
 	@echo "make sim       simulate clusters under faults, seed after seed (MINUTES=10 JOBS=2, or ARGS='--seeds 1-10000')"
 	@echo "make test-terraform   test Terraform's AWS provider, if it is installed; takes minutes"
 	@echo "make test-chart       lint, install and upgrade the Helm chart, with Kubernetes' own control plane"
-	@echo "make test-deployment  apply, upgrade and destroy terraform/ on machines that run here; takes up to half an hour"
+	@echo "make test-deployment  apply, upgrade and destroy terraform/ on machines that run here, and more of the chart; 40 minutes"
 	@echo "make lint      ruff, mypy --strict, import-linter, terraform fmt"
 	@echo "make format    format the code with ruff and terraform"
 	@echo "make bench-failover   how long clients have no successful call after a failure (ARGS='--times 5')"
@@ -77,7 +77,7 @@ test-long: $(READY)
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v prometheus-alertmanager >/dev/null; then \
 		apt-get install --yes --quiet --no-install-recommends prometheus prometheus-alertmanager || echo "Prometheus: not installed"; \
 	fi
-	$(BIN)/pytest -m long --durations=12 $(ARGS)
+	$(BIN)/pytest -m "long and not chart" --durations=12 $(ARGS)
 
 # The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
 test-clients: $(READY)
@@ -88,7 +88,8 @@ test-terraform: $(READY)
 	$(BIN)/pytest -m terraform -rs tests/conformance/clients $(ARGS)
 
 # Helm and Kubernetes come from conda-forge if there is micromamba, or else from the PATH. Tests that lack one are skipped.
-test-chart: $(READY)
+CHART_PATH := PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH"
+chart-programs:
 	@if [ ! -x .kubernetes/bin/helm ] && command -v micromamba >/dev/null; then \
 		micromamba create --yes --quiet --prefix "$(CURDIR)/.kubernetes" --override-channels --channel conda-forge \
 			kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 || echo "Helm, Kubernetes: not installed"; \
@@ -96,14 +97,16 @@ test-chart: $(READY)
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! { command -v promtool && command -v ip; } >/dev/null; then \
 		apt-get install --yes --quiet --no-install-recommends prometheus iproute2 || echo "promtool, ip: not installed"; \
 	fi
-	PATH="$(CURDIR)/.kubernetes/bin:$(CURDIR)/$(BIN):$$PATH" $(BIN)/pytest -m chart -rs --durations=5 tests/deployment/chart $(ARGS)
 
-# Took 23 minutes on a busy machine, so CI does not run it. Skipped like test-terraform. The machines also need xfsprogs.
-test-deployment: $(READY)
+test-chart: $(READY) chart-programs
+	$(CHART_PATH) $(BIN)/pytest -m "chart and not long" -rs --durations=3 tests/deployment/chart $(ARGS)
+
+# Takes too long for CI. Skipped like test-terraform and test-chart. The machines also need xfsprogs.
+test-deployment: $(READY) chart-programs
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v mkfs.xfs >/dev/null; then \
 		apt-get install --yes --quiet --no-install-recommends xfsprogs || echo "xfsprogs: not installed"; \
 	fi
-	$(BIN)/pytest -m terraform -rs tests/deployment $(ARGS)
+	$(CHART_PATH) $(BIN)/pytest -m "terraform or long" -rs tests/deployment $(ARGS)
 
 lint: $(READY)
 	$(BIN)/ruff check .

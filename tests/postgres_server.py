@@ -45,10 +45,14 @@ def _command(program: str, *arguments: object) -> list[str]:
 
 
 class PostgresServer:
-    """A new server, or a standby of ``primary``. It runs inside ``with``."""
+    """A new server, or a standby of ``primary``. It runs inside ``with``.
 
-    def __init__(self, primary: PostgresServer | None = None) -> None:
-        self.port = free_ports(1)[0]
+    ``enter``: the command that enters a test's own network. There the server has all addresses, and the usual port.
+    """
+
+    def __init__(self, primary: PostgresServer | None = None, enter: Sequence[str] = ()) -> None:
+        self._enter = enter
+        self._host, self.port = ("0.0.0.0", 5432) if enter else (LOOPBACK, free_ports(1)[0])
         self.folder = Path(tempfile.mkdtemp(prefix="shadowq-pg-"))  # only their owner may enter pytest's folders
         self.data = self.folder / "data"
         self.password_file = self.folder / "password"
@@ -81,8 +85,8 @@ class PostgresServer:
         subprocess.run(command, cwd=self.folder, check=True, stdout=subprocess.DEVNULL)
 
     def start(self) -> None:
-        command = _command("postgres", "-D", self.data, "-h", LOOPBACK, "-p", self.port, "-k", self.folder)
-        self._process = process = spawn(command, self.folder / "log", die_with_parent=True)
+        command = _command("postgres", "-D", self.data, "-h", self._host, "-p", self.port, "-k", self.folder)
+        self._process = process = spawn([*self._enter, *command], self.folder / "log", die_with_parent=True)
 
         def answers() -> bool:
             assert process.poll() is None, (self.folder / "log").read_text()
@@ -113,6 +117,14 @@ class PostgresServer:
         for pid in self.pids():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
+
+    def accept_tls(self, folder: Path) -> None:
+        """Other machines may connect, but only by TLS. ``folder`` has tls.crt and tls.key."""
+        for suffix in ("crt", "key"):
+            shutil.chown(shutil.copy(folder / f"tls.{suffix}", self.data / f"server.{suffix}"), self.data.owner())
+        with (self.data / "pg_hba.conf").open("a") as rules:
+            rules.write("hostssl all all all scram-sha-256\n")
+        self.set("ssl", "on")
 
     def promote(self) -> None:
         assert self.sql("SELECT pg_promote()") == [(True,)]

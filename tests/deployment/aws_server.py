@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from moto.ec2.models import ec2_backends
+from moto.rds.models import DBCluster
 from moto.route53.models import route53_backends
 from moto.route53.responses import Route53
 from moto.server import main
@@ -129,6 +130,7 @@ def start(folder: Path, installed: list[str]) -> None:
     answer_dns()
     add_run_command(machines)
     Route53._get_bool_param = _is_private
+    DBCluster.endpoint = GATEWAY  # where a test runs PostgreSQL in place of Aurora
     stopping = threading.Event()
     reconciler = threading.Thread(target=run_instances, args=(machines, stopping))
     reconciler.start()

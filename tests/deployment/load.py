@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import Recorder, operations, read_history
+from distribution_manager.drills.history import RecordedCall, Recorder, operations, read_history
 from distribution_manager.drills.workload import ANY_KEY, Workload, WorkloadConfig, make_client
 
 QUEUES = ("orders", "steps.fifo")
@@ -50,8 +50,15 @@ def under_load(
     assert verdict.verdict == "valid", f"{verdict}\n(history: {history_file})"
     calls = operations(history)
     assert {call.endpoint for call in calls if call.kind == "send" and call.outcome == "ok"} == set(endpoints)
-    errors = {call.error for call in calls if call.outcome != "ok" and not call.error.startswith(allowed)}
+    failed = [call for call in calls if call.outcome != "ok" and not _was_too_late(call)]
+    errors = {call.error for call in failed if not call.error.startswith(allowed)}
     assert not errors, errors
+
+
+def _was_too_late(call: RecordedCall) -> bool:
+    """FIFO queues rightly refuse a delete after the visibility timeout. An entry of a batch has only the code."""
+    expired = call.error.endswith("handle has expired.") or call.error == "InvalidParameterValue"
+    return call.kind == "delete" and call.queue.endswith(".fifo") and expired
 
 
 def parse_key(printed: str) -> list[str]:

@@ -43,6 +43,7 @@ ln -sf /bin/true usr/local/bin/dnf
 ln -sf /usr/bin/python3 usr/local/bin/python3.12
 rm -rf etc/xdg/pip root/.config/pip root/.pip
 printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >etc/pip.conf
+cp "$folder/../ca.crt" etc/ssl/rds-bundle.pem
 mkdir -p srv/wheels opt/aws
 mount --bind "$wheels" srv/wheels
 mount --bind "$aws" opt/aws

@@ -129,7 +129,7 @@ class Machines:
 
 
 def make_network(folder: Path) -> None:
-    """A bridge with the address GATEWAY, where names are looked up. The process must have its own network and mounts."""
+    """A bridge with the address GATEWAY, where names are looked up. The process needs its own network and mounts."""
     run("ip", "link", "set", "lo", "up")
     # without an address of its own, a bridge takes that of a port, and changes it when ports come and go
     run("ip", "link", "add", "bridge", "address", "02:00:00:00:00:01", "type", "bridge")

@@ -23,8 +23,10 @@ import pytest
 from shadowq.version import VERSION
 from tests.conformance.clients.conftest import Clients
 from tests.conformance.clients.test_terraform import plugins
-from tests.deployment.conftest import NEXT_VERSION, ROOT, pip, wheel_name
+from tests.deployment.conftest import NEXT_VERSION, ROOT, make_certificate, pip, wheel_name
 from tests.deployment.load import NO_CONNECTION, parse_key, under_load
+from tests.deployment.machines import GATEWAY
+from tests.postgres_server import ABSENT, PostgresServer, programs
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.terraform, pytest.mark.timeout(3000)]
@@ -43,13 +45,13 @@ class Deployment:
     """Commands as an operator gives them, in the network of the machines. ``server``: aws_server.py."""
 
     def __init__(self, server: subprocess.Popen[bytes], folder: Path, environment: Mapping[str, str]) -> None:
-        self._enter = ["nsenter", f"--target={server.pid}", "--net"]
+        self.enter = ["nsenter", f"--target={server.pid}", "--net"]
         self._folder = folder
         self._environment = environment
 
-    def run(self, *command: str) -> str:
+    def run(self, *command: str, fails: bool = False) -> str:
         done = subprocess.run(
-            [*self._enter, *command],
+            [*self.enter, *command],
             cwd=self._folder,
             env=dict(self._environment),
             stdout=subprocess.PIPE,
@@ -57,7 +59,7 @@ class Deployment:
             text=True,
             check=False,
         )
-        assert done.returncode == 0, f"{' '.join(command)}\n{done.stdout[-6000:]}"
+        assert bool(done.returncode) == fails, f"{' '.join(command)}\n{done.stdout[-6000:]}"
         return done.stdout
 
     def write(self, name: str, text: str) -> None:
@@ -66,12 +68,12 @@ class Deployment:
 
     def instances(self) -> dict[str, dict[str, Any]]:
         """Machine -> its instance, as Terraform knows it."""
-        return {item["values"]["tags"]["Name"]: item["values"] for item in self._resources("aws_instance")}
+        return {item["values"]["tags"]["Name"]: item["values"] for item in self.resources("aws_instance")}
 
     def volumes(self) -> set[str]:
-        return {item["values"]["id"] for item in self._resources("aws_ebs_volume")}
+        return {item["values"]["id"] for item in self.resources("aws_ebs_volume")}
 
-    def _resources(self, kind: str) -> Iterator[dict[str, Any]]:
+    def resources(self, kind: str) -> Iterator[dict[str, Any]]:
         modules = [json.loads(self.run("terraform", "show", "-json"))["values"]["root_module"]]
         while modules:
             module = modules.pop()
@@ -82,14 +84,14 @@ class Deployment:
 
     def secret(self, name: str) -> str:
         """Its value; "" until some machine has made it."""
-        command = [*self._enter, "aws", "secretsmanager", "get-secret-value", "--secret-id", f"shadowq/{name}"]
+        command = [*self.enter, "aws", "secretsmanager", "get-secret-value", "--secret-id", f"shadowq/{name}"]
         done = subprocess.run(command, env=dict(self._environment), capture_output=True, text=True, check=False)
         return str(json.loads(done.stdout)["SecretString"]) if done.returncode == 0 else ""
 
     def under_load(self, *regions: str) -> AbstractContextManager[None]:
         """No load balancer runs here, so a region's clients have no connection while its manager is replaced."""
         endpoints = {region: f"http://manager-1.{region}.shadowq.internal:9324" for region in regions}
-        key, enter = parse_key(self.secret("access-key")), [*self._enter, "--mount"]
+        key, enter = parse_key(self.secret("access-key")), [*self.enter, "--mount"]
         return under_load(self._folder / "history.jsonl", endpoints, key, enter=enter, allowed=NO_CONNECTION)
 
     def status(self) -> dict[str, Any]:
@@ -117,9 +119,10 @@ def deployment(pytestconfig: pytest.Config, tmp_path: Path, wheels: Path) -> Ite
     (tmp_path / "aws").write_text(f'#!/bin/sh\nPYTHONPATH={packages} exec {" ".join(python)} -m awscli "$@"\n')
     (tmp_path / "aws").chmod(0o755)
     for name in ("terraform", "deploy"):
-        shutil.copytree(ROOT / name, tmp_path / name)
+        shutil.copytree(ROOT / name, tmp_path / name, ignore=shutil.ignore_patterns(".*", "*.tfstate*"))
     example = tmp_path / "terraform" / "examples" / "three-regions"
     (tmp_path / "machines").mkdir()
+    make_certificate(tmp_path / "machines", f"IP:{GATEWAY}")
 
     program = [*python, str(ROOT / "tests" / "deployment" / "aws_server.py")]
     pip("wheel", "--wheel-dir", wheels, f"{wheels / wheel_name(VERSION)}[postgres]")
@@ -184,4 +187,51 @@ def test_apply_upgrade_destroy(deployment: Deployment) -> None:
         assert "machines to replace: 0 of 9" in deployment.run(sys.executable, "../../upgrade", *options)
 
     deployment.run("terraform", "destroy", *options)
+    assert deployment.run("terraform", "state", "list") == ""
+
+
+@pytest.mark.skipif(programs() is None, reason=ABSENT)
+def test_a_region_with_aurora_and_a_name(deployment: Deployment, tmp_path: Path) -> None:
+    """A real PostgreSQL stands in for Aurora. The node has the only replica, so the messages can be nowhere else."""
+    deployment.write("main.tf", Path(__file__).with_name("aurora.tf").read_text())
+    deployment.run("terraform", "get")
+    options = options_for(VERSION)
+    with PostgresServer(enter=deployment.enter) as server:
+        server.accept_tls(tmp_path / "machines")
+        server.sql("CREATE DATABASE shadowq OWNER shadowq")
+        deployment.run("terraform", "apply", *options)
+        records = {item["values"]["set_identifier"] for item in deployment.resources("aws_route53_record")}
+        assert records >= {"us-east-1", "primary", "secondary"}
+        (database,) = deployment.resources("aws_rds_cluster")
+        secret = f"--secret-id={database['values']['master_user_secret'][0]['secret_arn']}"
+
+        def change_password(password: str) -> None:
+            """As RDS does. Returns when the node has connected with the new one."""
+            value = json.dumps({"username": "shadowq", "password": password})
+            deployment.run("aws", "secretsmanager", "put-secret-value", secret, f"--secret-string={value}")
+            server.sql(f"ALTER USER shadowq PASSWORD $${password}$$")
+            server.crash()
+            server.start()
+            wait_for(lambda: server.sql("SELECT FROM pg_stat_activity WHERE usename = 'shadowq'"), START_S, "the node")
+            wait_for(lambda: deployment.status()["nodes"], START_S, "the node in the cluster")
+
+        change_password("it's the $first")
+        key = parse_key(wait_for(lambda: deployment.secret("access-key"), START_S, "the first access key"))
+        address = deployment.instances()["manager-1.us-east-1.shadowq.internal"]["private_ip"]
+        sqs = ["env", f"AWS_ACCESS_KEY_ID={key[0]}", f"AWS_SECRET_ACCESS_KEY={key[1]}", "aws", "sqs"]
+        sqs.append(f"--endpoint-url=http://{address}:9324")
+        queue = "--queue-url=" + json.loads(deployment.run(*sqs, "create-queue", "--queue-name=orders"))["QueueUrl"]
+        deployment.run(*sqs, "send-message", queue, "--message-body=kept in the database")
+
+        assert "would delete" in " ".join(
+            deployment.run("terraform", "apply", *options, "-var=aurora=false", fails=True).split()
+        )
+        deployment.run(
+            "terraform", "apply", *options, '-replace=module.region.module.machine["node-1"].aws_instance.this'
+        )
+        deployment.status()
+        change_password("the second")
+        assert "kept in the database" in deployment.run(*sqs, "receive-message", queue, "--wait-time-seconds=20")
+
+        deployment.run("terraform", "destroy", *options)
     assert deployment.run("terraform", "state", "list") == ""

@@ -78,8 +78,8 @@ nodes:
   volume:
     size: 100Gi
     storageClassName: ""
-  # PostgreSQL in place of volumes. Each node needs a database of its own: $(POD_INDEX) in the URL is its number.
-  # No other region may use the same server.
+  # PostgreSQL as the store. Each node needs a database of its own: $(POD_INDEX) in the URL is its number.
+  # No other region may use the same server. A node still needs its volume, but 1Gi is enough.
   postgres:
     url: ""
     # A Secret with the key `password`. Its other keys, such as ca.crt, are files in /etc/shadowq/postgres.

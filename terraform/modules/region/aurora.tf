@@ -1,4 +1,5 @@
-# With var.aurora, each node keeps its store in an Aurora cluster of its own, and has no data volume.
+# With var.aurora, each node keeps its store in an Aurora cluster of its own. It still has a small data volume, where
+# it counts its transactions: so it notices a database that has lost some.
 # RDS makes the password and keeps it in Secrets Manager, so it is not in the state.
 
 locals {

@@ -15,7 +15,7 @@ locals {
 
   volumes = {
     manager = null
-    node    = var.aurora == null ? var.node_volume : null
+    node    = var.aurora == null ? var.node_volume : { size_gib = 8, iops = 3000, throughput_mib_s = 125 }
     etcd    = { size_gib = 20, iops = 3000, throughput_mib_s = 125 }
   }
 

@@ -86,7 +86,7 @@ variable "image_id" {
 }
 
 variable "aurora" {
-  description = "Gives each node an Aurora PostgreSQL cluster in place of a data volume; {} for the defaults. Choose before the first apply."
+  description = "Each node keeps its messages in an Aurora PostgreSQL cluster; {} for the defaults. Choose before the first apply."
   type = object({
     engine_version      = optional(string, "16.8")
     instance_class      = optional(string, "db.r6g.large")

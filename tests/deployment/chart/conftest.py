@@ -41,7 +41,8 @@ class Kubernetes:
     def __init__(self, server: int, folder: Path) -> None:
         self.folder = folder
         own = [f"PATH={os.environ['PATH']}", f"HOME={folder}", f"KUBECONFIG={folder}/kubeconfig"]
-        self.enter = ["nsenter", f"--target={server}", "--net", "--mount", "--pid", "--wd", "env", "-i", *own]
+        self.enter_network = ["nsenter", f"--target={server}", "--net"]
+        self.enter = [*self.enter_network, "--mount", "--pid", "--wd", "env", "-i", *own]
 
     def run(self, *command: str, text: str = "", fails: bool = False) -> str:
         """Returns the output, or the error of a command that has to fail. ``text``: its input."""
@@ -87,7 +88,9 @@ def kubernetes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPath
             assert server.stdout.readline() == b"started\n", f"(logs: {folder})"
             made = Kubernetes(int(Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text()), folder)
             made.run("kubectl", "label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
-            made.add_secret("shadowq", *(f"--from-literal={key}={secrets.token_hex()}" for key in ("link", "encryption")))
+            made.add_secret(
+                "shadowq", *(f"--from-literal={key}={secrets.token_hex()}" for key in ("link", "encryption"))
+            )
             yield made
         finally:
             server.kill()

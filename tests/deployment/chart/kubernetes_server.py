@@ -1,7 +1,7 @@
 """Kubernetes, as far as the chart needs it: ``python -m tests.deployment.chart.kubernetes_server FOLDER``
 
 The API server, the scheduler and the controllers are the real ones. This program does the rest, by what they decide: it
-runs pods (pods.py), answers DNS for Services as CoreDNS does, and forwards connections to ready pods as kube-proxy does.
+runs pods (pods.py), answers DNS for Services as CoreDNS does, and forwards clients to ready pods as kube-proxy does.
 Nothing enforces network policies. ShadowQ shares Kubernetes' etcd, which has mutual TLS at a second port.
 
 It has to be process 1 with its own network and mounts. So nothing of it is seen elsewhere, and everything ends with it.
@@ -54,7 +54,9 @@ def start_control_plane() -> None:
         "users": [{"name": "test", "user": {"token": TOKEN}}],
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
     }
-    Path("kubeconfig").write_text(json.dumps({"apiVersion": "v1", "kind": "Config", "current-context": "test"} | config))
+    Path("kubeconfig").write_text(
+        json.dumps({"apiVersion": "v1", "kind": "Config", "current-context": "test"} | config)
+    )
     start(
         "etcd",
         f"--unsafe-no-fsync --listen-client-urls=http://{ETCD},https://{ETCD_WITH_TLS} "

@@ -10,11 +10,13 @@ from pathlib import Path
 import pytest
 
 from shadowq.version import VERSION
-from tests.deployment.chart.conftest import CHART, DOMAIN, Kubernetes, set_options
+from tests.deployment.chart.conftest import DOMAIN, Kubernetes
 from tests.deployment.chart.kubernetes_server import ETCD_WITH_TLS, ZONES
 from tests.deployment.chart.test_rendering import SCALED
 from tests.deployment.conftest import NEXT_VERSION
 from tests.deployment.load import parse_key, under_load
+from tests.deployment.machines import GATEWAY
+from tests.postgres_server import ABSENT, PostgresServer, programs
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.chart, pytest.mark.timeout(600)]
@@ -41,6 +43,25 @@ def evict(kubernetes: Kubernetes, pod: str, *, fails: bool = False) -> str:
     eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
     path = f"/api/v1/namespaces/default/pods/{pod}/eviction"
     return kubernetes.run("kubectl", "create", f"--raw={path}", "--filename=-", text=eviction, fails=fails)
+
+
+def add_kind(kubernetes: Kubernetes, kind: str, group: str, version: str) -> None:
+    """The API server then stores such objects. Nothing acts on them."""
+    plural, schema = f"{kind.lower()}s", {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
+    versions = [{"name": version, "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}]
+    definition = {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{group}"},
+        "spec": {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": versions,
+        },
+    }
+    kubernetes.run("kubectl", "create", "--filename=-", text=json.dumps(definition))
+    kubernetes.run("kubectl", "wait", "--for=condition=Established", f"crd/{plural}.{group}")
 
 
 def test_three_regions_are_upgraded_under_load(kubernetes: Kubernetes, tmp_path: Path) -> None:
@@ -73,11 +94,13 @@ def test_three_regions_are_upgraded_under_load(kubernetes: Kubernetes, tmp_path:
     assert len(kubernetes.get("persistentvolumeclaims", "data-live")) == len(releases)
 
 
+@pytest.mark.long
 def test_a_region_with_tls_everywhere_is_spread_and_keeps_its_budget(kubernetes: Kubernetes, tmp_path: Path) -> None:
     release = "tls-one"
     kubernetes.add_secret("tls", "--from-file=ca.crt,tls.crt,tls.key")
-    tls = [f"{part}.tlsSecret=tls" for part in ("links", "etcd", "endpoint")]
-    kubernetes.helm("install", release, *tls, f"links.advertise=dns,nodes.replicas=2,etcd.endpoints={{{ETCD_WITH_TLS}}}")
+    values = [f"{part}.tlsSecret=tls" for part in ("links", "etcd", "endpoint")]
+    values.append(f"links.advertise=dns,nodes.replicas=2,etcd.endpoints={{{ETCD_WITH_TLS}}}")
+    kubernetes.helm("install", release, *values)
     wait_for_processes(kubernetes, release, VERSION, 4)
     for kind in ("manager", "node"):
         assert {pod["spec"]["nodeName"] for pod in kubernetes.get("pods", f"{release}-{kind}").values()} == set(ZONES)
@@ -94,6 +117,28 @@ def test_a_region_with_tls_everywhere_is_spread_and_keeps_its_budget(kubernetes:
         kubernetes.run("helm", "test", release)
 
     # turning autoscaling on leaves the number of nodes as it is
-    options = set_options("cluster=tls,nodes.replicas=1", SCALED)
-    nodes = kubernetes.run("helm", "template", release, CHART, "--dry-run=server", "-s=templates/nodes.yaml", *options)
-    assert "replicas: 2" in nodes
+    for kind, group, version in (
+        ("ScaledObject", "keda.sh", "v1alpha1"),
+        ("ServiceMonitor", "monitoring.coreos.com", "v1"),
+    ):
+        add_kind(kubernetes, kind, group, version)
+    kubernetes.helm("upgrade", release, *values, SCALED, "nodes.replicas=1")
+    assert len(kubernetes.get("pods", f"{release}-node")) == 2
+
+
+@pytest.mark.long
+@pytest.mark.skipif(programs() is None, reason=ABSENT)
+def test_each_node_has_its_own_database(kubernetes: Kubernetes) -> None:
+    with PostgresServer(enter=kubernetes.enter_network) as server:
+        server.accept_tls(kubernetes.folder)
+        for number in range(2):
+            server.sql(f"CREATE DATABASE node_{number} OWNER shadowq")
+        kubernetes.add_secret("database", f"--from-file=ca.crt,{server.password_file}")
+        tls = "sslmode=verify-full&sslrootcert=/etc/shadowq/postgres/ca.crt"
+        url = f"nodes.postgres.url=postgresql://shadowq@{GATEWAY}/node_$(POD_INDEX)?{tls}"
+        kubernetes.helm(
+            "install", "sql-one", url, "nodes.postgres.secret=database,nodes.replicas=2,managers.replicas=1"
+        )
+        wait_for_processes(kubernetes, "sql-one", VERSION, 3)
+        used = server.sql("SELECT DISTINCT datname FROM pg_stat_activity WHERE usename = 'shadowq' ORDER BY 1")
+        assert used == [("node_0",), ("node_1",)]

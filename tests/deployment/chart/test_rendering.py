@@ -85,12 +85,19 @@ def test_settings_become_options(tmp_path: Path) -> None:
     settings = {"request-bytes-max": 16777216, "lease-ttl-s": 2.5, "require-auth": False, "log-level": "debug"}
     (tmp_path / "values").write_text(json.dumps({"managers": {"settings": settings}}))
     options = container(render(*set_options(), f"--values={tmp_path}/values")["Deployment/manager"])["args"]
-    assert options[-4:] == ["--lease-ttl-s=2.5", "--log-level=debug", "--request-bytes-max=16777216", "--no-require-auth"]
+    assert options[-4:] == [
+        "--lease-ttl-s=2.5",
+        "--log-level=debug",
+        "--request-bytes-max=16777216",
+        "--no-require-auth",
+    ]
 
 
 def test_selectors_that_no_controller_here_reads() -> None:
     items = render(*set_options(*EVERYTHING))
-    pods = {name.partition("/")[2]: item["spec"]["template"] for name, item in items.items() if "template" in item["spec"]}
+    pods = {
+        name.partition("/")[2]: item["spec"]["template"] for name, item in items.items() if "template" in item["spec"]
+    }
     for kind in ("manager", "node"):
         policy, monitor = items[f"NetworkPolicy/{kind}"]["spec"], items[f"ServiceMonitor/{kind}"]["spec"]
         service, links = items[f"Service/{kind}"], policy["ingress"][0]
@@ -127,7 +134,7 @@ def test_no_clients_does_not_mean_everybody() -> None:
         (f"{SCALED},managers.replicas=11", "managers.replicas: with autoscaling"),
         ("nodes.postgres.url=postgresql://a:b@c/d", "it must have no password"),
         ("nodes.postgres.url=postgresql://c/d,nodes.replicas=2", "a database of its own"),
-        (f"{POSTGRES},backups.enabled=true", "such nodes have no volumes"),
+        (f"{POSTGRES},backups.enabled=true", "such nodes have no messages on their volumes"),
     ],
 )
 def test_bad_values_are_refused(values: str, message: str) -> None:

@@ -64,9 +64,6 @@ spec:
             - {name: data, mountPath: /var/lib/shadowq}
       volumes:
         {{- include "shadowq.secretVolumes" (append $this $secrets) | nindent 8 }}
-  {{- if $values.postgres.url }}
-        - {name: data, emptyDir: {}}
-  {{- else }}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -78,4 +75,3 @@ spec:
         {{- with $values.volume.storageClassName }}
         storageClassName: {{ quote . }}
         {{- end }}
-  {{- end }}

@@ -30,7 +30,7 @@
 {{- fail "nodes.postgres.url: each node needs a database of its own; put $(POD_INDEX) into the database's name" }}
 {{- end }}
 {{- if or $.Values.backups.enabled $.Values.nodes.autoscaling.enabled }}
-{{- fail "nodes.postgres.url: such nodes have no volumes; turn backups and nodes.autoscaling off" }}
+{{- fail "nodes.postgres.url: such nodes have no messages on their volumes; turn backups and nodes.autoscaling off" }}
 {{- end }}
 {{- end }}
 

@@ -3,17 +3,16 @@ use_aurora() {
   local authorities=/etc/ssl/rds-bundle.pem
   [ -f $authorities ] || curl --silent --fail --retry 5 --output $authorities \
     "https://truststore.pki.rds.amazonaws.com/$REGION/$REGION-bundle.pem"
-  install --directory --owner shadowq --mode 0700 /var/lib/shadowq
   cat >>/etc/shadowq/node.toml <<EOF
 store = "postgresql://shadowq@$DATABASE:5432/shadowq?sslmode=verify-full&sslrootcert=$authorities"
-store-password-file = "/var/lib/shadowq/password"
+store-password-file = "/etc/shadowq/password"
 EOF
   cat >/usr/local/bin/shadowq-password <<EOF
 #!/bin/bash
 set -euo pipefail
 aws secretsmanager get-secret-value --region $REGION --secret-id '$DATABASE_SECRET' --query SecretString --output text |
-  /opt/shadowq/bin/python -c 'import json, sys; print(json.load(sys.stdin)["password"])' >/var/lib/shadowq/password.new
-mv /var/lib/shadowq/password.new /var/lib/shadowq/password
+  /opt/shadowq/bin/python -c 'import json, sys; print(json.load(sys.stdin)["password"])' >/etc/shadowq/password.new
+mv /etc/shadowq/password.new /etc/shadowq/password
 EOF
   cat >/etc/systemd/system/shadowq-password.service <<EOF
 [Unit]
@@ -27,7 +26,7 @@ RestartSec=30
 NoNewPrivileges=yes
 PrivateTmp=yes
 ProtectSystem=strict
-ReadWritePaths=/var/lib/shadowq
+ReadWritePaths=/etc/shadowq
 UMask=0077
 
 [Install]
@@ -36,9 +35,10 @@ EOF
   chmod 0755 /usr/local/bin/shadowq-password
   chmod 0644 $authorities /etc/systemd/system/shadowq-password.service
   systemctl enable --now shadowq-password
-  until [ -s /var/lib/shadowq/password ]; do sleep 1; done
+  until [ -s /etc/shadowq/password ]; do sleep 1; done
 }
 
+data_volume
 secret link openssl rand -hex 32 >/etc/shadowq/secret
 cat >/etc/shadowq/node.toml <<EOF
 node = "$NAME"
@@ -55,6 +55,5 @@ if [ -n "${DATABASE:-}" ]; then
   use_aurora
 else
   install_shadowq
-  data_volume
 fi
 serve node http://127.0.0.1:7601/readyz
