@@ -51,7 +51,7 @@ class PostgresServer:
     """
 
     def __init__(self, primary: PostgresServer | None = None, enter: Sequence[str] = ()) -> None:
-        self._enter = enter
+        self._enter = ["/usr/bin/env", *enter] if enter else []
         self._host, self.port = ("0.0.0.0", 5432) if enter else (LOOPBACK, free_ports(1)[0])
         self.folder = Path(tempfile.mkdtemp(prefix="shadowq-pg-"))  # only their owner may enter pytest's folders
         self.data = self.folder / "data"

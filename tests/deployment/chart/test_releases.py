@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from shadowq.version import VERSION
-from tests.deployment.chart.conftest import DOMAIN, Kubernetes
+from tests.deployment.chart.conftest import DOMAIN, Kubernetes, set_options
 from tests.deployment.chart.kubernetes_server import ETCD_WITH_TLS, ZONES
-from tests.deployment.chart.test_rendering import SCALED
+from tests.deployment.chart.test_rendering import SCALED, each_variant, render
 from tests.deployment.conftest import NEXT_VERSION
 from tests.deployment.load import parse_key, under_load
 from tests.deployment.machines import GATEWAY
@@ -62,6 +62,16 @@ def add_kind(kubernetes: Kubernetes, kind: str, group: str, version: str) -> Non
     }
     kubernetes.run("kubectl", "create", "--filename=-", text=json.dumps(definition))
     kubernetes.run("kubectl", "wait", "--for=condition=Established", f"crd/{plural}.{group}")
+
+
+@each_variant
+def test_the_api_server_accepts_the_objects(kubernetes: Kubernetes, values: tuple[str, ...]) -> None:
+    items = render(*set_options(*values), "--namespace=default").values()
+    own = [item for item in items if item["kind"] not in ("ScaledObject", "ServiceMonitor", "SnapshotSchedule")]
+    options = ["--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=-"]
+    assert len(kubernetes.run("kubectl", "create", *options, text="\n".join(map(json.dumps, own))).splitlines()) == len(
+        own
+    )
 
 
 def test_three_regions_are_upgraded_under_load(kubernetes: Kubernetes, tmp_path: Path) -> None:

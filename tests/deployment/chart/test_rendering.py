@@ -61,6 +61,8 @@ def test_lint(values: tuple[str, ...]) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.long  # the schemas are 17,000 files to install
+@pytest.mark.timeout(900)
 def test_objects_fit_their_schemas(pytestconfig: pytest.Config, tmp_path: Path) -> None:
     items = {json.dumps(item) for values in VARIANTS.values() for item in render(*set_options(*values)).values()}
     (tmp_path / "objects").write_text("\n".join(items))
