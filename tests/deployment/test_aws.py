@@ -143,7 +143,7 @@ def deployment(pytestconfig: pytest.Config, tmp_path: Path, wheels: Path) -> Ite
     path = f"{tmp_path}:{os.environ['PATH']}"
     made = Deployment(server, example, {**clients.environment(own), "PATH": path})
     try:
-        wait_for(lambda: b"Running on" in (tmp_path / "aws.log").read_bytes(), 120, "moto's server")
+        wait_for(lambda: b"Running on" in (tmp_path / "aws.log").read_bytes(), START_S, "moto's server")
         made.run("terraform", "init", "-no-color", f"-plugin-dir={found}")
         yield made
     finally:

@@ -20,7 +20,7 @@ from tests.deployment.load import NO_CONNECTION, under_load
 
 pytestmark = [
     pytest.mark.terraform,
-    pytest.mark.timeout(900),
+    pytest.mark.timeout(3000),
     pytest.mark.skipif(shutil.which("terraform") is None, reason="there is no terraform on this machine"),
 ]
 

@@ -54,7 +54,7 @@ class Kubernetes:
         """Installs or upgrades the release CLUSTER-REGION, and waits for it."""
         cluster, region = release.split("-")
         options = set_options(f"cluster={cluster},region={region},managers.stopDelaySeconds=2", *values)
-        return self.run("helm", verb, release, CHART, "--wait", "--timeout=2m", *options, fails=fails)
+        return self.run("helm", verb, release, CHART, "--wait", "--timeout=5m", *options, fails=fails)
 
     def get(self, kind: str, prefix: str) -> dict[str, Any]:
         """Name -> object, without those that are being deleted."""

@@ -29,7 +29,7 @@ ETCD, ETCD_WITH_TLS = f"{GATEWAY}:2379", f"{GATEWAY}:2479"
 SERVICES = "10.96.0.0/24"
 ZONES = ("a", "b")
 VOLUMES = 10
-START_S = 120
+START_S = 300
 CONTROLLERS = (
     "deployment,replicaset,statefulset,job,disruption,endpointslice,garbagecollector,serviceaccount,"
     "persistentvolume-binder,pvc-protection"

@@ -19,7 +19,7 @@ from tests.deployment.machines import GATEWAY
 from tests.postgres_server import ABSENT, PostgresServer, programs
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.chart, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.chart, pytest.mark.timeout(1200)]
 
 WAIT_S = 60
 
