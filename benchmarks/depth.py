@@ -1,164 +1,186 @@
-"""A queue with 1,000,000 waiting messages: latency compared with 1,000, memory per message, restart time of a node.
+"""Whether a queue's depth matters: latency, memory and restart time, then a copy, expiry, and the disk afterwards.
 
-    python -m benchmarks.depth [--messages 1000000] [--operations 2000] [--body 512] [--data DIR]
+    python -m benchmarks.depth [--messages 10000 1000000 10000000] [--fifo] [--operations 2000] [--body 512]
 
-Starts a local cluster and fills a queue in batches of ten. Measures sends, receives and deletes with 1,000 waiting
-messages, and with all of them. Then kills a node and starts it again.
-Memory per message is the growth of a node's resident memory, without the bodies. A node keeps at most CONTENT_BYTES_MAX
-of bodies in memory.
+Starts a local cluster and fills a queue in batches of ten. At each depth it kills a node and starts it again, and
+compares the queue with a shallow one, in turns. The stores' files are dropped from the page cache before both.
+Ten million messages need some 25 GB of disk.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
+import itertools
+import os
+import shutil
+import statistics
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 import uvloop
 
 from benchmarks.client import SqsClient, send_batch_body
-from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, resident_bytes, run_concurrently, table
+from benchmarks.measuring import Timings, cpu_seconds, resident_bytes, run_concurrently, table
 from distribution_manager.devcluster.cluster import LocalCluster
-from shadowq.protocol.limits import CONTENT_BYTES_MAX
+from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
 
 FILLERS = 16
 BATCH = 10
 SHALLOW = 1_000
 CONCURRENCY = 64
-QUEUE = "deep"
-CATCH_UP_SECONDS_MAX = 120.0
+GROUPS = 1_000
+ROUNDS = 5
+SETTLE_SECONDS = 5.0
+WAIT_SECONDS_MAX = 1_800.0
+MIB = 1 << 20
 
 
-async def fill(client: SqsClient, url: str, count: int, body_bytes: int) -> Timings:
-    """Sends ``count`` messages in batches of ten. Returns the timings of the batches."""
-    body = msgspec.json.encode(send_batch_body(url, ["x" * body_bytes] * BATCH))
+class Bench:
+    def __init__(self, cluster: LocalCluster, client: SqsClient, options: argparse.Namespace) -> None:
+        self.cluster, self.client, self.options = cluster, client, options
+        self.nodes = [name for name in cluster.pids if cluster.member(name).kind == "node"]
+        self.batch_numbers = itertools.count()
 
-    async def send() -> None:
-        answer = await client.call_encoded("SendMessageBatch", body)
-        assert b'"Failed"' not in answer, answer
+    async def create(self, name: str) -> str:
+        if self.options.fifo:
+            return await self.client.create_queue(f"{name}.fifo", FifoQueue="true")
+        return await self.client.create_queue(name)
 
-    return await run_concurrently(FILLERS, send, calls=count // BATCH)
+    async def fill(self, url: str, count: int, callers: int = FILLERS) -> Timings:
+        """Sends ``count`` messages in batches of ten. Returns the timings of the batches."""
+        batch = send_batch_body(url, ["x" * self.options.body] * BATCH)
+
+        async def send() -> None:
+            number = next(self.batch_numbers)
+            for place, entry in enumerate(batch["Entries"] if self.options.fifo else ()):
+                entry |= {"MessageGroupId": f"{number % GROUPS}", "MessageDeduplicationId": f"{number}.{place}"}
+            answer = await self.client.call_encoded("SendMessageBatch", msgspec.json.encode(batch))
+            assert b'"Failed"' not in answer, answer
+
+        return await run_concurrently(callers, send, calls=count // BATCH)
+
+    async def consume(self, url: str, count: int) -> list[float]:
+        """Receives and deletes messages one by one, and sends as many. Returns the seconds of each receive."""
+        seconds = []
+        for _ in range(count):
+            began = time.perf_counter()
+            (message,) = await self.client.receive(url)
+            seconds.append(time.perf_counter() - began)
+            await self.client.delete(url, message["ReceiptHandle"])
+        await self.fill(url, count)
+        return seconds
+
+    async def use_up_window(self, url: str, depth: int) -> None:
+        """So that the measured receives get messages of the tail. A FIFO queue's receives refill its window anyway."""
+        count = min(depth, STANDARD_WINDOW_MESSAGES) // CONCURRENCY // BATCH * BATCH + BATCH
+        await asyncio.gather(*(self.consume(url, count) for _ in range(CONCURRENCY)))
+
+    def messages(self, node: str) -> int:
+        return sum(shard["messages"] for shard in (self.cluster.ask(node, "/inspect", 5.0) or {}).get("shards", []))
+
+    def files(self, node: str) -> list[Path]:
+        return [path for path in (self.options.data / node).iterdir() if path.is_file()]
+
+    def disk_mib(self, node: str) -> float:
+        return sum(path.stat().st_size for path in self.files(node)) / MIB
+
+    def drop_caches(self) -> None:
+        for path in [path for node in self.nodes for path in self.files(node)]:
+            with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    def restart(self, node: str) -> list[str]:
+        """After a kill -9: the seconds until it is ready, and its processor time."""
+        self.cluster.kill(node)
+        self.drop_caches()
+        began = time.perf_counter()
+        self.cluster.restart(node)
+        return [f"{time.perf_counter() - began:.1f}", f"{cpu_seconds(self.cluster.pids[node]):.1f}"]
+
+    async def at_depth(self, deep: str, shallow: str, depth: int) -> list[str]:
+        memory = max(resident_bytes(self.cluster.pids[node]) for node in self.nodes)
+        row = [f"{depth:,}", f"{memory / MIB:.0f}", f"{self.disk_mib(self.nodes[0]):,.0f}"]
+        row += await asyncio.to_thread(self.restart, self.nodes[-1])
+        if depth > 2 * STANDARD_WINDOW_MESSAGES:
+            await self.use_up_window(deep, depth)
+        self.drop_caches()
+        seconds: dict[str, list[float]] = {deep: [], shallow: []}
+        for url in [deep, shallow] * ROUNDS:
+            seconds[url] += await self.consume(url, min(SHALLOW, self.options.operations // ROUNDS))
+        return [*row, percentiles(seconds[deep]), percentiles(seconds[shallow])]
+
+    async def sends_until(self, url: str, done: Callable[[], bool]) -> tuple[float, str]:
+        """One client sends batches meanwhile. Returns how long it took, and their latency."""
+        began, seconds = time.perf_counter(), []
+        while not seconds or not await asyncio.to_thread(done):
+            assert time.perf_counter() - began < WAIT_SECONDS_MAX, "it does not end"
+            seconds += (await self.fill(url, 100 * BATCH, 1)).seconds
+        return time.perf_counter() - began, f"{percentiles(seconds)} ms, at most {max(seconds) * 1000:.0f}"
+
+    async def copy(self, deep: str) -> None:
+        """A node loses its disk, and copies the queue while that is in use."""
+        node, until = self.nodes[-1], time.perf_counter() + 4 * SETTLE_SECONDS
+        _, before = await self.sends_until(deep, lambda: time.perf_counter() > until)
+        self.cluster.kill(node)
+        shutil.rmtree(self.options.data / node)
+        await asyncio.to_thread(self.cluster.restart, node)
+        took, during = await self.sends_until(deep, lambda: self.messages(node) >= self.messages(self.nodes[0]) - BATCH)
+        print(f"copied to an empty node in {took:.0f} s. Sends, p50 / p99: before {before}; meanwhile {during}")
+
+    async def expire(self, deep: str, shallow: str) -> None:
+        """Half the messages expire at once, as far as they are a minute old. The rest is purged."""
+        node = self.nodes[0]
+        before, began = self.messages(node), time.perf_counter()
+        await self.client.call("SetQueueAttributes", {"QueueUrl": deep, "Attributes": {"MessageRetentionPeriod": "60"}})
+        seconds = []
+        while self.messages(node) > before // 2 and time.perf_counter() < began + 6 * SETTLE_SECONDS:
+            seconds += await self.consume(shallow, 5 * BATCH)
+        rate = (before - self.messages(node)) / (time.perf_counter() - began)
+        print(f"expired {rate:,.0f} messages/s. Receives of another queue, p50 / p99: {percentiles(seconds)} ms")
+        await self.client.call("PurgeQueue", {"QueueUrl": deep})
+        await asyncio.sleep(6 * SETTLE_SECONDS)
+        print("MiB on the disks after a purge: " + ", ".join(f"{self.disk_mib(node):,.0f}" for node in self.nodes))
 
 
-async def operations(client: SqsClient, url: str, count: int, body_bytes: int) -> dict[str, Timings]:
-    """Measures one call at a time, then 64 in flight. Deletes as many messages as it sends, to keep the depth."""
-    body = "x" * body_bytes
-    timings: dict[str, Timings] = {}
-    for callers in (1, CONCURRENCY):
-        calls = count if callers > 1 else count // 4
-        handles: list[str] = []
-
-        async def receive(handles: list[str] = handles) -> None:
-            messages = await client.receive(url)
-            assert messages, "the queue has messages, and a receive found none"
-            handles.append(messages[0]["ReceiptHandle"])
-
-        async def delete(handles: list[str] = handles) -> None:
-            await client.delete(url, handles.pop())
-
-        timings[f"send, {callers}"] = await run_concurrently(callers, lambda: client.send(url, body), calls=calls)
-        timings[f"receive, {callers}"] = await run_concurrently(callers, receive, calls=calls)
-        timings[f"delete, {callers}"] = await run_concurrently(callers, delete, calls=len(handles))
-    return timings
+def percentiles(seconds: list[float]) -> str:
+    cuts = statistics.quantiles(seconds, n=100, method="inclusive")
+    return f"{cuts[49] * 1000:.1f} / {cuts[98] * 1000:.1f}"
 
 
-def node_bytes(cluster: LocalCluster) -> dict[str, int]:
-    return {
-        name: resident_bytes(pid) for name, pid in cluster.pids.items() if pid and cluster.member(name).kind == "node"
-    }
-
-
-def node_contents(cluster: LocalCluster, node: str) -> tuple[int, int]:
-    """Applied entries and messages of a node, over all shards. Zeros if the node does not answer."""
-    answer = cluster.ask(node, "/inspect", 5.0)
-    shards = (answer or {}).get("shards", [])
-    return sum(shard["applied_seq"] for shard in shards), sum(shard["messages"] for shard in shards)
-
-
-def restart(cluster: LocalCluster, node: str, healthy_node: str) -> tuple[float, float]:
-    """Kills a node and starts it again. Returns the seconds until it is ready, and until it has caught up."""
-    wanted = node_contents(cluster, healthy_node)[0]
-    cluster.kill(node)
-    began = time.perf_counter()
-    cluster.restart(node)
-    ready = time.perf_counter() - began
-    while node_contents(cluster, node)[0] < wanted and time.perf_counter() - began < CATCH_UP_SECONDS_MAX:
-        time.sleep(0.05)
-    return ready, time.perf_counter() - began
-
-
-async def run(data: Path, messages: int, count: int, body_bytes: int) -> None:
-    with LocalCluster(data, port=0) as cluster:
+async def run(options: argparse.Namespace) -> None:
+    with LocalCluster(options.data, port=0) as cluster:
         async with SqsClient(next(iter(cluster.endpoints.values())), CONCURRENCY) as client:
-            url = await client.create_queue(QUEUE, VisibilityTimeout="3600")
-            await operations(client, url, 2 * CONCURRENCY, body_bytes)
-            await fill(client, url, SHALLOW, body_bytes)
-            spent = [by_kind(cluster, cpu_seconds)]
-            shallow = await operations(client, url, count, body_bytes)
-            spent.append(by_kind(cluster, cpu_seconds))
-            before = node_bytes(cluster)
-            filled = await fill(client, url, messages - SHALLOW, body_bytes)
-            print(
-                f"filled: {messages:,} messages of {body_bytes} bytes, {filled.per_second * BATCH:,.0f}/s,"
-                f" ms per batch p50 {filled.quantile_ms(0.5):.1f} p99 {filled.quantile_ms(0.99):.1f}"
-                f" p99.9 {filled.quantile_ms(0.999):.1f} max {filled.quantile_ms(1):.0f}",
-                flush=True,
-            )
-            after = node_bytes(cluster)
-            spent.append(by_kind(cluster, cpu_seconds))
-            deep = await operations(client, url, count, body_bytes)
-            spent.append(by_kind(cluster, cpu_seconds))
-        report(shallow, deep, messages)
-        for depth, timings, (before_s, after_s) in (
-            (SHALLOW, shallow, spent[:2]),
-            (messages, deep, spent[2:]),
-        ):
-            calls = sum(len(item.seconds) for item in timings.values())
-            each_us = {kind: (after_s[kind] - before_s[kind]) / calls * 1e6 for kind in KINDS}
-            print(f"{depth:,} deep: CPU us per operation: " + ", ".join(f"{k} {us:.0f}" for k, us in each_us.items()))
-        for node in before:
-            grown, added = after[node] - before[node], max(1, messages - SHALLOW)
-            bodies = min(added * body_bytes, CONTENT_BYTES_MAX)
-            print(
-                f"{node}: {after[node] / 2**20:.0f} MiB resident, {grown / added:.0f} bytes per waiting"
-                f" message, {(grown - bodies) / added:.0f} without the bodies in memory"
-            )
-        nodes = list(before)
-        ready, caught_up = await asyncio.to_thread(restart, cluster, nodes[0], nodes[1])
-        print(f"{nodes[0]} killed and started: ready after {ready:.1f} s, caught up after {caught_up:.1f} s")
-        pid = cluster.pids[nodes[0]]
-        assert pid is not None
-        print(
-            f"  resident then: {resident_bytes(pid) / 2**20:.0f} MiB; messages {node_contents(cluster, nodes[0])[1]:,}"
-        )
-
-
-def report(shallow: dict[str, Timings], deep: dict[str, Timings], messages: int) -> None:
-    heads = ["operation, in flight"]
-    for depth in (SHALLOW, messages):
-        heads += [f"{depth:,} deep: p50 ms", "p99", "max", "per s"]
-    rows = []
-    for (name, before), after in zip(shallow.items(), deep.values(), strict=True):
-        row = [name]
-        for timings in (before, after):
-            row += [f"{timings.quantile_ms(share):.2f}" for share in (0.5, 0.99, 1)]
-            row.append(f"{timings.per_second:,.0f}")
-        rows.append(row)
-    print("\n" + table(heads, rows) + "\n")
+            bench = Bench(cluster, client, options)
+            deep, shallow = await bench.create("deep"), await bench.create("shallow")
+            await bench.fill(shallow, SHALLOW)
+            rows = []
+            for before, depth in itertools.pairwise([0, *options.messages]):
+                filled = await bench.fill(deep, depth - before)
+                rows.append([*await bench.at_depth(deep, shallow, depth), f"{filled.per_second * BATCH:,.0f}"])
+                print(*rows[-1], sep=" | ", flush=True)
+            heads = ["waiting", "memory, MiB", "disk, MiB", "ready after kill -9, s", "... processor, s"]
+            print(table([*heads, "receive p50 / p99, ms", "... of a shallow queue", "filled per s"], rows), flush=True)
+            if options.messages[-1] > STANDARD_WINDOW_MESSAGES:
+                await bench.copy(deep)
+                await bench.expire(deep, shallow)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--messages", type=int, default=1_000_000)
-    parser.add_argument("--operations", type=int, default=2_000, help="of each kind, at each depth")
+    parser.add_argument("--messages", type=int, nargs="+", default=[10_000, 1_000_000], help="depths, rising")
+    parser.add_argument("--fifo", action="store_true")
+    parser.add_argument("--operations", type=int, default=2_000, help="receives at each depth")
     parser.add_argument("--body", type=int, default=512, help="bytes")
     parser.add_argument("--data", type=Path, help="the cluster's data directory (default: a temporary one)")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="shadowq-depth-") as folder:
-        uvloop.run(run(options.data or Path(folder), options.messages, options.operations, options.body))
+        options.data = options.data or Path(folder)
+        uvloop.run(run(options))
 
 
 if __name__ == "__main__":

@@ -128,6 +128,7 @@ class ReplicaRoutes:
     async def _next_part(self, thread: ThreadPoolExecutor, reader: _SnapshotReader) -> bytes | None:
         loop = asyncio.get_running_loop()
         began = loop.time()
+        self._driver.core.copies.keep_log(reader.shard)
         try:
             part = await loop.run_in_executor(thread, reader.next_part)
             await asyncio.sleep((loop.time() - began) * REST_PER_READ)
@@ -161,7 +162,7 @@ class _SnapshotReader:
 
     def __init__(self, store: Store, shard: ShardKey) -> None:
         self._store = store
-        self._shard = shard
+        self.shard = shard
         self._parts: Generator[bytes] | None = None
 
     def next_part(self) -> bytes | None:
@@ -171,9 +172,9 @@ class _SnapshotReader:
         return next(self._parts, None)
 
     def _read_parts(self) -> Generator[bytes]:
-        record, chunks = self._store.snapshot(self._shard, SNAPSHOT_CHUNK_BYTES)
+        record, chunks = self._store.snapshot(self.shard, SNAPSHOT_CHUNK_BYTES)
         first = next(chunks, [])
-        yield pack(SnapshotHead(self._shard, record.checkpoint, rows_version(first)))
+        yield pack(SnapshotHead(self.shard, record.checkpoint, rows_version(first)))
         rows = 0
         for chunk in itertools.chain([first] if first else [], chunks):
             rows += len(chunk)

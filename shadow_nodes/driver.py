@@ -2,8 +2,8 @@
 
 Model: every input schedules a turn at the end of the event loop's turn. A turn sends what may be sent at once. Unless a
 write is in progress, it then takes a batch, writes it in one transaction, and sends its answers. Input that arrives
-while the writer's thread is busy goes into the next batch (group commit). When there is nothing to write and the disk
-is nearly full, the store reclaims space.
+while the writer's thread is busy goes into the next batch (group commit). When there is nothing to write, and the
+node is idle or its disk nearly full, the store reclaims space.
 Invariants: a batch's answers are sent only after its write has returned. If the disk has no room for a batch, the same
 batch is tried again until it has; no other is written before. After any other error of core or store nothing is sent
 any more, and ``on_fatal`` is called once, to end the process.
@@ -41,6 +41,8 @@ not measured."""
 SMOOTHING = 0.1
 """The weight of the newest write in the smoothed duration."""
 
+IDLE_SECONDS = 0.5
+"""After so long without a write, the store reclaims space."""
 ROOM_RETRY_SECONDS = 0.25
 """If the disk had no room for a batch, it is tried again after this time."""
 
@@ -111,6 +113,7 @@ class NodeDriver:
         self._turn_scheduled = False
         self._write_in_progress: asyncio.Future[Any] | None = None
         self._write_began_s = 0.0
+        self._idle_from_s = 0.0
         self._retry_timer: asyncio.TimerHandle | None = None
         self._stopped = False
         self._tick_timer = self._loop.call_later(HEARTBEAT_INTERVAL_MS / 1000, self._tick)
@@ -193,7 +196,8 @@ class NodeDriver:
         self._retry_timer = None
         if not batch.must_be_written:
             self._send(batch.sends)
-            if self.core.store.has_space_to_reclaim and not self.core.room.load.disk_has_room:
+            due = not self.core.room.load.disk_has_room or self._loop.time() >= self._idle_from_s
+            if due and self.core.store.has_space_to_reclaim:
                 self._begin_write(self.core.store.reclaim_space).add_done_callback(self._space_reclaimed)
         elif self.snapshots_copying or not self.write_scheduler.inline or self._is_long(batch.writes):
             done = self._begin_write(self._timed_write, batch)
@@ -230,11 +234,13 @@ class NodeDriver:
         """
         self._write_in_progress = None
         error = done.exception()
-        if error is None:
-            if done.result():
-                self.wake()
-        elif not isinstance(error, NoRoomError):
+        if error is not None and not isinstance(error, NoRoomError):
             self.fail(error)
+        elif error is None and done.result():
+            self.wake()
+        elif self.core.room.load.disk_has_room:
+            self._idle_from_s = self._loop.time() + IDLE_SECONDS
+            self.wake()
 
     def _timed_write(self, batch: NodeBatch) -> float:
         start = time.perf_counter()
@@ -259,6 +265,7 @@ class NodeDriver:
             log.warning("the disk has room again")
             self.core.out_of_room = False
             self.wake()
+        self._idle_from_s = self._loop.time() + IDLE_SECONDS
         self._metrics.written(batch.writes, seconds, inline=inline)
         self._send(batch.sends)
         former = self.core.written(batch)
@@ -268,7 +275,7 @@ class NodeDriver:
             self._read_snapshot(reading)
 
     def _read_snapshot(self, reading: SnapshotLoad) -> None:
-        """Loads an installed snapshot in a thread: a deep queue takes seconds, and the loop must not block."""
+        """Loads an installed snapshot in a thread: that may take a second, and the loop must not block."""
         done = self._loop.run_in_executor(self._reader, reading.read)
         done.add_done_callback(lambda done: self._snapshot_read(reading, done))
 

@@ -1,4 +1,4 @@
-"""How many files this process may have open: a node's log has one for every 16 MiB, and each link is one, too."""
+"""How many files this process may have open: each link and each copy is one, besides those of the store."""
 
 from __future__ import annotations
 

@@ -106,6 +106,14 @@ FORWARD_HOPS_MAX = 2
 """How often managers may forward an operation."""
 LEARN_RETRY_MS = 2_000
 """If a replica that was asked to copy the shard has not answered for this long, it is asked again."""
+EXPIRY_LATE_MS = 1_000
+"""If a message should have expired this long ago, Ticks follow each other at EXPIRY_PACE_MS."""
+EXPIRY_PACE_MS = 20
+TICKS_UNDER_WAY_MAX = 5
+"""The quick pace pauses while so many Ticks are not applied: clients' operations wait behind them."""
+TAKEN_WITHOUT_MEMORY_MAX = 1_000
+"""While nodes are short of memory, receives of a deep queue are refused if so many of its messages are in flight or in
+the outbox. Each of those has come from the disk into memory."""
 DEAD_LETTER_WAIT_MS = 400
 """A receive that made dead letters is answered once they are in their queue, and after this long at the latest. It is
 less than the shortest visibility timeout, since the receive's messages are in flight already."""

@@ -18,6 +18,9 @@ from shadow_nodes.core.store_interface import LogEntry
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Appended, Learn, Position, Quarantined, Token
 
+LOG_KEPT_MS = 60_000
+"""A log is kept for a copy until the other node has read nothing for this long."""
+
 
 class Pull(msgspec.Struct, frozen=True):
     """For the driver: copy the shard's committed log after ``after_seq``, or a snapshot, from the node at ``source``.
@@ -39,7 +42,7 @@ class SnapshotLoad(msgspec.Struct, frozen=True):
     position: Position
 
     def read(self) -> Machine:
-        """Takes seconds for a deep queue. Raises CorruptError, UnreadableError, OSError."""
+        """May take a second. Raises CorruptError, UnreadableError, OSError."""
         return self.replica.read_machine(self.position)
 
 
@@ -63,6 +66,8 @@ class Copies:
         self._requests: dict[ShardKey, _LearnRequest] = {}
         self._started = 0
         self._loads: list[SnapshotLoad] = []
+        self._now_ms = 0
+        self._logs_kept_until_ms: dict[Replica, int] = {}
 
     def take_pulls(self) -> list[Pull]:
         pulls, self._pulls = self._pulls, []
@@ -76,8 +81,9 @@ class Copies:
             # the last committed entry is copied again: a difference shows that the source has another history
             after_seq = max(replica.committed.seq - 1, 0)
             self._pulls.append(Pull(message.shard, message.source, after_seq, self._started))
-        copy_number = self._started if running is None else running.copy_number
-        self._requests[message.shard] = _LearnRequest(link, message.token, message.source, copy_number)
+            self._requests[message.shard] = _LearnRequest(link, message.token, message.source, self._started)
+        else:
+            running.link, running.token = link, message.token  # the source stays: it keeps its log for this copy
 
     def forget(self, shard: ShardKey) -> None:
         """The shard's replica is gone, or begins anew."""
@@ -172,3 +178,22 @@ class Copies:
         request = self._requests.get(replica.shard)
         if request is not None:
             self._pulls.append(Pull(replica.shard, request.source, replica.committed.seq, request.copy_number))
+
+    # --- as the source of another node's copy ----------------------------------------------------------------------
+
+    def keep_log(self, shard: ShardKey) -> None:
+        """Another node reads a snapshot, or the log after one. Meanwhile the log is trimmed only for a full disk.
+
+        A deep queue takes minutes to copy. Without the entries of that time, the copy would begin again and again.
+        """
+        replica = self._replicas.get(shard)
+        if replica is not None:
+            replica.keeps_log = True
+            self._logs_kept_until_ms[replica] = self._now_ms + LOG_KEPT_MS
+
+    def tick(self, monotonic_ms: int) -> None:
+        self._now_ms = monotonic_ms
+        for replica, until_ms in list(self._logs_kept_until_ms.items()):
+            if until_ms <= monotonic_ms:
+                replica.keeps_log = False
+                del self._logs_kept_until_ms[replica]

@@ -18,6 +18,7 @@ import os
 import secrets
 import shutil
 import struct
+from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from errno import ENOSPC
@@ -38,6 +39,8 @@ SPARES_MAX = 2
 """Files that are kept for new segments, unless there is little room."""
 THRIFTY_BYTES = 1024 * MIB
 """If less is free on the disk, the log keeps no spares and no dead entries."""
+OPEN_FILES_MAX = 64
+"""Segments that stay open, besides the newest. A deep queue has thousands."""
 BLOCK_BYTES = 4096
 _CREATING = "creating-segment"
 _SPARE = "spare"
@@ -71,18 +74,31 @@ def data_place(place: Place) -> Place:
     return place + _ENTRY_HEAD.size
 
 
-class _Segment:
-    """An open file. ``end``: the offset of the next commit.
-
-    The file is closed when nobody refers to this object any more. So a thread that is reading never finds another file
-    under the same descriptor.
+class _File:
+    """It is closed when nobody refers to it any more. So a thread that is reading never finds another file under the
+    same descriptor.
     """
+
+    descriptor = -1
+
+    def __init__(self, path: Path) -> None:
+        self.descriptor = os.open(path, os.O_RDWR)
+
+    def read(self, size_bytes: int, offset: int) -> bytes:
+        return os.pread(self.descriptor, size_bytes, offset)
+
+    def __del__(self) -> None:
+        if self.descriptor >= 0:
+            os.close(self.descriptor)
+
+
+class _Segment:
+    """``end``: the offset of the next commit. ``file``: None while it is not open."""
 
     def __init__(self, path: Path) -> None:
         """Raises CorruptError, UnreadableError, OSError."""
         self.path = path
-        self.descriptor = -1
-        self.descriptor = os.open(path, os.O_RDWR)
+        self.file: _File | None = None
         self.size_bytes = os.fstat(self.descriptor).st_size
         packed = os.pread(self.descriptor, _SEGMENT_HEAD.size, 0)
         if len(packed) < _SEGMENT_HEAD.size or not packed.startswith(_MAGIC):
@@ -95,6 +111,12 @@ class _Segment:
             raise UnreadableError(f"{path.name} was {_name(self.number)}")
         self.seed = crc32(self.salt)
         self.end = self.last_began = BLOCK_BYTES
+
+    @property
+    def descriptor(self) -> int:
+        """Opens the file. Only for the newest segment, and while the log is opened: nobody closes it then."""
+        self.file = self.file or _File(self.path)
+        return self.file.descriptor
 
     def commits(self, *, check_data: bool) -> Iterator[Commit]:
         """Its commits up to the first broken one. Raises CorruptError if others follow; OSError."""
@@ -134,10 +156,6 @@ class _Segment:
             offset += data_bytes
         return offset == len(data)
 
-    def __del__(self) -> None:
-        if self.descriptor >= 0:
-            os.close(self.descriptor)
-
 
 class SegmentLog:
     """Opening it changes nothing; ``start_writing`` does. One thread may append while others read."""
@@ -153,6 +171,8 @@ class SegmentLog:
         self._segment_bytes = min(SEGMENT_BYTES, max(small, 2 * BLOCK_BYTES))
         self._segments: dict[int, _Segment] = {}
         """By number, in order."""
+        self._opened: deque[int] = deque()
+        """Segments that were opened to be read, in that order."""
         self.newest_segment = 0
         """The number of the one that gets the next commit; 0: there is none yet."""
         self._mark = -1
@@ -167,6 +187,7 @@ class SegmentLog:
         self.last_commit = 0
         for path in sorted(path_dir.glob(SEGMENTS)):
             segment = _Segment(path)
+            segment.file = None
             self._segments[segment.number] = segment
             self.newest_segment = segment.number
 
@@ -186,6 +207,8 @@ class SegmentLog:
                     raise UnreadableError(f"the log lacks commit {max(last + 1, needed_from)}")
                 last = commit.number
                 yield commit
+            if segment is not self._newest:
+                segment.file = None
         self._durable = self._read_mark() if self._segments else 0
         if last < (durable := max(self._durable, needed_from - 1)):
             raise UnreadableError(f"the log ends at commit {last}, but commit {durable} was durable")
@@ -283,11 +306,12 @@ class SegmentLog:
     def read(self, place: Place) -> bytes:
         """The data of an entry. Raises CorruptError if it is damaged, UnreadableError if it is gone, OSError."""
         segment, offset = self._segment_at(place), offset_of(place)
-        head = os.pread(segment.descriptor, _ENTRY_HEAD.size, offset)
+        file = self._open(segment)
+        head = file.read(_ENTRY_HEAD.size, offset)
         if len(head) == _ENTRY_HEAD.size:
             data_bytes, crc = _ENTRY_HEAD.unpack(head)
             if offset + data_bytes <= segment.size_bytes:
-                data = os.pread(segment.descriptor, data_bytes, offset + _ENTRY_HEAD.size)
+                data = file.read(data_bytes, offset + _ENTRY_HEAD.size)
                 if crc32(data, segment.seed) == crc:
                     return data
         raise CorruptError(f"the log entry at {place:#x} is damaged")
@@ -296,12 +320,24 @@ class SegmentLog:
         """A row's value. Raises CorruptError if it is damaged, UnreadableError if it is missing, OSError."""
         place, size_bytes, crc = part.unpacked()
         segment = self._segment_at(place)
-        value = os.pread(segment.descriptor, size_bytes, offset_of(place))
+        value = self._open(segment).read(size_bytes, offset_of(place))
         if len(value) < size_bytes:
             raise UnreadableError(f"{segment.path.name} is shorter than it was")
         if crc32(value) != crc:
             raise CorruptError(f"a content in {segment.path.name} is damaged")
         return value
+
+    def _open(self, segment: _Segment) -> _File:
+        file = segment.file
+        if file is None:
+            file = segment.file = _File(segment.path)
+            self._close_later(segment.number)
+        return file
+
+    def _close_later(self, number: int) -> None:
+        self._opened.append(number)
+        if len(self._opened) > OPEN_FILES_MAX and (oldest := self._segments.get(self._opened.popleft())) is not None:
+            oldest.file = None
 
     def _segment_at(self, place: Place) -> _Segment:
         segment = self._segments.get(segment_of(place))
@@ -382,6 +418,7 @@ class SegmentLog:
         head = packed + crc32(packed).to_bytes(4, "little")
         self._segments[number] = self._create(number, head, max(self._segment_bytes, _next_block(bytes_min)))
         self.newest_segment = number
+        self._close_later(number - 1)
 
     def _create(self, number: int, content: bytes, size_bytes: int) -> _Segment:
         """Creates or replaces a segment. It gets its name when its content is durable. Raises NoRoomError, OSError."""

@@ -58,6 +58,8 @@ CHECKPOINT_FRAMES = 1_000
 """The log is folded into the database whenever it has grown by this many frames (4 MiB)."""
 RECLAIM_SECONDS = 0.01
 """A transaction that only reclaims space begins no further step after this time, since writes wait for it."""
+RECLAIM_SHARE = 0.5
+"""A transaction that changes rows reclaims space for longer, by this part of its time. So erasing keeps up with it."""
 RECLAIM_FRAMES_MAX = 16 * CHECKPOINT_FRAMES
 """While a snapshot is read, the log cannot be folded. Once it has this many frames, reclaiming space waits."""
 READ_ENTRIES = 32
@@ -96,6 +98,7 @@ class SqliteStore:
         self._row_scans: set[sqlite3.Connection] = set()
         self._checkpoint_at_frames = CHECKPOINT_FRAMES
         self._frames = 0
+        self._spare_pages = 0
         self._mark_value = MarkValue(LogState.EMPTY)
         self._index_descriptor = -1
         self._writing = False
@@ -185,9 +188,10 @@ class SqliteStore:
         with self._transaction() as transaction:
             transaction.identify(identity)
             transaction.meta = msgspec.structs.replace(transaction.meta, commit=commit, log_segments=log_segments)
+            began = time.monotonic()
             for change in changes:
                 transaction.project(change)
-            self._reclaim(transaction)
+            self._reclaim(transaction, (time.monotonic() - began) * RECLAIM_SHARE)
 
     def take_in(self, segment: int, read: Callable[[LogPart], bytes]) -> None:
         """Copies values that are in this segment of the separate log into their rows, so that it can go."""
@@ -232,7 +236,7 @@ class SqliteStore:
 
     @property
     def has_space_to_reclaim(self) -> bool:
-        return bool(self._contents.leftovers)
+        return bool(self._contents.leftovers or self._spare_pages)
 
     @property
     def reclaiming_waits(self) -> bool:
@@ -249,11 +253,17 @@ class SqliteStore:
         with self._transaction() as transaction:
             self._reclaim(transaction)
 
-    def _reclaim(self, transaction: StoreTransaction) -> None:
-        until = time.monotonic() + RECLAIM_SECONDS
-        while self.has_space_to_reclaim and time.monotonic() < until:
+    def _reclaim(self, transaction: StoreTransaction, more_seconds: float = 0.0) -> None:
+        until = time.monotonic() + RECLAIM_SECONDS + more_seconds
+        while self._contents.leftovers and time.monotonic() < until:
             transaction.reclaim_space()
         transaction.finish(1)
+        self._spare_pages = sqlite_files.spare_pages(self._writer)
+        while self._spare_pages and time.monotonic() < until:
+            self._writer.execute("PRAGMA incremental_vacuum(1)").close()
+            self._spare_pages -= 1
+            if not self._spare_pages:
+                self._checkpoint_at_frames = self._frames = 0  # the file shrinks when the log is folded into it
 
     def _write_with_reserve(self, write: Callable[[], None]) -> None:
         """Runs a write; if the disk is full, gives up the reserve and tries again."""

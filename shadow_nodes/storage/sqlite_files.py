@@ -44,6 +44,10 @@ from shadow_nodes.storage.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BY
 from shadow_nodes.storage.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
 from shadowq.protocol.errors import CorruptError, UnreadableError
 
+LOCK_PAGE = (1 << 30) // PAGE_BYTES + 1
+"""SQLite never writes the page at 1 GiB: it locks the file there."""
+FREE_PAGES_KEPT = 8_192
+"""More free pages go back to the file system (32 MiB). Segments of the log cannot use them."""
 WAL_BYTES_KEPT = 64 * 1024 * 1024
 """A log that grew during a long snapshot is truncated to this size."""
 _MAGIC = b"SQLite format 3\0"
@@ -51,10 +55,11 @@ _HEADER = struct.Struct(">HBBBBBB")
 _UNSIGNED = struct.Struct(">I")
 
 
-def connect(path: Path, writing: bool) -> sqlite3.Connection:
+def connect(path: Path, writing: bool, *, shrinks: bool = False) -> sqlite3.Connection:
     """A connection in autocommit mode. Any thread may use it, one at a time. Raises sqlite3.Error.
 
     A connection that is not for writing changes only the wal-index, even if it is the last one to be closed.
+    ``shrinks``: the database is new, and should be able to give free pages back to the file system.
     """
     database = f"{path.absolute().as_uri()}?mode={'rw' if writing else 'ro'}"
     connection = sqlite3.connect(
@@ -67,6 +72,8 @@ def connect(path: Path, writing: bool) -> sqlite3.Connection:
         connection.execute("PRAGMA mmap_size = 0")
         if writing:
             connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
+            if shrinks:
+                connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
             if connection.execute("PRAGMA journal_mode = WAL").fetchone() != ("wal",):
                 raise OSError(ENOTSUP, f"{path}: the file system does not allow a write-ahead log")
             connection.execute("PRAGMA synchronous = FULL")
@@ -88,7 +95,7 @@ def create(path_dir: Path, format_version: int) -> None:
     for leftover in path_dir.glob(f"{CREATING}*"):
         leftover.unlink()
     creating.touch()
-    connection = connect(creating, writing=True)
+    connection = connect(creating, writing=True, shrinks=format_version == SEPARATE_LOG_VERSION)
     try:
         connection.execute("BEGIN")
         connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
@@ -238,7 +245,7 @@ def _refuse_part_of_database(path: Path, scan: WalScan) -> None:
         raise UnreadableError(f"the header of {DATABASE} differs from what was written")
     if scan.pages:
         file_pages = size_bytes // PAGE_BYTES
-        missing = set(range(file_pages + 1, scan.pages + 1)) - scan.page_numbers
+        missing = set(range(file_pages + 1, scan.pages + 1)) - scan.page_numbers - {LOCK_PAGE}
         if missing:
             raise UnreadableError(f"{DATABASE} lacks page {min(missing)}: it has {file_pages}")
     elif header[24:28] != header[92:96] or pages * PAGE_BYTES > size_bytes:
@@ -263,6 +270,12 @@ def refuse_broken_structure(path_dir: Path, doubt: UnreadableError) -> None:
         (found,) = connection.execute("PRAGMA quick_check(1)").fetchone()
     if found != "ok":
         raise CorruptError(f"{doubt}; {' '.join(found.split())}") from doubt
+
+
+def spare_pages(connection: sqlite3.Connection) -> int:
+    """How many free pages the database should give back. Raises sqlite3.Error."""
+    spare: int = connection.execute("PRAGMA freelist_count").fetchone()[0] - FREE_PAGES_KEPT
+    return spare if spare > 0 and connection.execute("PRAGMA auto_vacuum").fetchone()[0] else 0
 
 
 def file_sizes(path_dir: Path) -> int:

@@ -51,6 +51,10 @@ VISIBILITY_TIMEOUT_MAX_MS = 43_200_000
 """12 hours, counted from the receive, as in SQS."""
 IN_FLIGHT_MAX_STANDARD = 120_000
 IN_FLIGHT_MAX_FIFO = 20_000
+FIFO_WINDOW_MESSAGES = 120_000
+"""Messages of a FIFO queue that nodes keep in memory, and among which receives look for a free group."""
+STANDARD_WINDOW_MESSAGES = 10_000
+"""Visible messages of a standard queue that nodes keep in memory."""
 EXPIRE_PER_ENTRY_MAX = 1_000
 """How many messages one entry may expire or move to the outbox. The owner sends another Tick for the rest."""
 

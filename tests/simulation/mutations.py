@@ -70,6 +70,24 @@ MUTATIONS = (
         "quorum of three is one", f"{MANAGER}/cluster/quorum.py", "return size // 2 + 1", "return max(1, size // 2)"
     ),
     Mutation(
+        "a new FIFO message overtakes the tail",
+        f"{NODE}/machine/window.py",
+        "full = state.tail.count or len(table.messages) >= FIFO",
+        "full = len(table.messages) >= FIFO",
+    ),
+    Mutation(
+        "a message that comes from the tail gets no row",
+        f"{NODE}/machine/message_table.py",
+        "        if key < self.checkpoint_key:\n            self.changed.add(key)\n",
+        "",
+    ),
+    Mutation(
+        "a changed page leaves the memory",
+        f"{NODE}/machine/paged_queue.py",
+        "self.next // PAGE_MESSAGES, *self._changed}",
+        "}",
+    ),
+    Mutation(
         "FIFO delete with an old receipt",
         f"{NODE}/machine/receipt_handles.py",
         "current = number == delivery.number and delivery.until_ms > now_ms",
@@ -170,8 +188,8 @@ MUTATIONS = (
     Mutation(
         "messages expire too early",
         f"{NODE}/machine/maintenance.py",
-        "    horizon_ms = now_ms - state.settings.retention_ms\n",
-        "    horizon_ms = now_ms - state.settings.retention_ms // 2\n",
+        "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
+        "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
     ),
     Mutation(
         "fence accepts the same epoch of another attempt",

@@ -166,6 +166,11 @@ class FailureDetector:
         needed = quorum(len(record.replicas))
         return with_room >= needed or linked < needed
 
+    def lacks_memory(self, record: ShardRecord) -> bool:
+        """Whether the shard can store no more, and a node's memory is among the reasons."""
+        links = (self.nodes.get(replica.node) for replica in record.replicas)
+        return not self.has_room(record) and any(link is not None and "memory" in link.load.short_of for link in links)
+
     def reachable(self, process: ManagerProcess) -> bool:
         """Whether we are linked with this process, and not with an earlier or later one of the same manager."""
         link = self.managers.get(process.manager)

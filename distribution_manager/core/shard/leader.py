@@ -480,7 +480,7 @@ class Leader:
     def _look_after(self) -> None:
         summary = self._receives.summary
         if summary is not None:
-            self._housekeeping.attend(summary)
+            self._housekeeping.attend(summary, self.replication.last.seq)
         self._ask_etcd(self.membership.attend())
         if self.membership.idle:
             self._env.report(RecordIdle(self.shard))

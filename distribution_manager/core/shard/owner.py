@@ -13,12 +13,13 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ShardLost
-from distribution_manager.core.limits import OPERATIONS_WAITING_MAX, TAKEOVER_RETRY_MS
+from distribution_manager.core.limits import OPERATIONS_WAITING_MAX, TAKEN_WITHOUT_MEMORY_MAX, TAKEOVER_RETRY_MS
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.takeover import Step, Takeover
 from distribution_manager.core.shard.traffic import Traffic
-from shadowq.protocol.commands import Accept, Refusal, Refused, Seal, Send, ShardKey
+from shadowq.protocol.commands import Accept, Receive, Refusal, Refused, Seal, Send, ShardKey
+from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
 from shadowq.protocol.node_messages import FromReplica
 
 
@@ -85,9 +86,21 @@ class ShardOwner:
             request.finish(Verdict.DONE, Refused(Refusal.NO_ROOM))
         elif leader is None:
             self._arrived.append(request)
+        elif type(command) is Receive and not request.repeated and self._takes_too_much_memory(leader):
+            request.finish(Verdict.DONE, Refused(Refusal.OVER_LIMIT))
         else:
             leader.take(request)
         return True
+
+    def _takes_too_much_memory(self, leader: Leader) -> bool:
+        """Whether a receive would bring messages of a deep queue into a memory that is full."""
+        summary = leader.summary
+        return (
+            summary is not None
+            and summary.in_flight + summary.outbox >= TAKEN_WITHOUT_MEMORY_MAX
+            and summary.held > STANDARD_WINDOW_MESSAGES
+            and self._env.links.lacks_memory(leader.record)
+        )
 
     # --- what comes from nodes -------------------------------------------------------------------------------------
 

@@ -15,10 +15,8 @@ from operator import attrgetter
 
 from shadow_nodes.core.machine.message import Message
 from shadow_nodes.core.machine.state import State
+from shadowq.protocol.limits import FIFO_WINDOW_MESSAGES, STANDARD_WINDOW_MESSAGES
 
-FIFO_WINDOW_MESSAGES = 120_000
-STANDARD_WINDOW_MESSAGES = 10_000
-"""Visible messages."""
 REFILL_MESSAGES = 64
 """A standard queue takes so many from its tail at once. Most are deleted before a checkpoint would write their rows."""
 DELAYS_ENDED_PER_ENTRY_MAX = 20_000

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from shadow_nodes.storage import log_places, log_store, segments, shard_state, transaction, unfolded
+from shadow_nodes.storage import log_places, log_store, segments, shard_state, sqlite_files, transaction, unfolded
 
 
 @pytest.fixture
@@ -33,3 +33,5 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", 20 * unfolded.CHANGE_BYTES)
     monkeypatch.setattr(log_store, "PART_BYTES_MIN", 4)
     monkeypatch.setattr(log_store, "DEAD_BYTES_MAX", 2 * 5 * segments.BLOCK_BYTES)
+    monkeypatch.setattr(sqlite_files, "FREE_PAGES_KEPT", 0)
+    monkeypatch.setattr(segments, "OPEN_FILES_MAX", 1)

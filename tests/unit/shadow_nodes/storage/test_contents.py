@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 from collections.abc import Callable, Iterator
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, Row, RowChanges, ShardWrite
-from shadow_nodes.storage import log_store, segments, transaction
+from shadow_nodes.storage import log_store, segments, sqlite_files, transaction
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, SEGMENTS
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import open_or_replace
@@ -397,3 +398,38 @@ def test_messages_deleted_at_random_make_room_on_a_nearly_full_disk(
     assert segment_bytes(tmp_path) < full_bytes / 5
     assert list(queue.store.read_rows(A)) == rows(queue.alive)
     queue.store.close()
+
+
+def test_a_backlog_of_many_segments_needs_few_open_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def open_segments() -> int:
+        return sum(Path(os.path.realpath(link)).match(f"{tmp_path}/{SEGMENTS}") for link in Path("/dev/fd").iterdir())
+
+    monkeypatch.setattr(segments, "OPEN_FILES_MAX", 2)
+    queue = Queue(LogStore(tmp_path))
+    queue.send_many(100)
+    assert len(list(tmp_path.glob(SEGMENTS))) > 10
+    for _ in range(2):
+        assert 0 < open_segments() <= 3
+        assert list(queue.store.read_rows(A)) == rows(queue.alive)
+        assert queue.store.read_ahead(A, CONTENT, [1, 10, 500, 900], 700) == {10: content(10), 500: content(500)}
+        assert open_segments() <= 3
+        queue.store.close()
+        queue.store = LogStore(tmp_path)
+    queue.store.close()
+
+
+def test_the_database_shrinks_when_a_copied_backlog_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sqlite_files, "FREE_PAGES_KEPT", 10)
+    store = LogStore(tmp_path)
+    for shard, keys in ((A, range(8_000)), (B, range(50))):
+        store.stage(shard, 1, Position(1, 1, 0), rows(keys))
+        store.write([ShardWrite(shard, install=1)])
+    assert (tmp_path / DATABASE).stat().st_size > 4 * MIB
+    store.write([ShardWrite(A, erase=True)])
+    while store.has_space_to_reclaim:
+        assert store.reclaim_space()
+    assert (tmp_path / DATABASE).stat().st_size < MIB / 4
+    store.close()
+    store = LogStore(tmp_path)
+    assert list(store.read_rows(B)) == rows(range(50))
+    store.close()

@@ -8,11 +8,14 @@ import pytest
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import encode_record, meta_key, shard_record_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
+from distribution_manager.core.limits import TAKEN_WITHOUT_MEMORY_MAX
+from shadow_nodes.core.memory_room import MemoryRoom
 from shadowq.protocol.commands import (
     Batch,
     Command,
     Configure,
     Content,
+    Delete,
     Receive,
     Refusal,
     Refused,
@@ -20,7 +23,7 @@ from shadowq.protocol.commands import (
     Send,
     decode_entry,
 )
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS, STANDARD_WINDOW_MESSAGES
 from shadowq.protocol.node_messages import Answered, Appended, Applied, Confirmed, Erase
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import Answer, World
@@ -98,6 +101,30 @@ def test_sends_are_refused_while_a_quorum_has_no_disk_space() -> None:
     world.set_disk("b", "ok")
     world.run(2 * HEARTBEAT_INTERVAL_MS)
     assert world.ask(SEND) == DONE
+
+
+def test_receives_do_not_bring_a_deep_queue_into_a_full_memory() -> None:
+    world = serving()
+    world.ask(Send([Content("")] * (STANDARD_WINDOW_MESSAGES + 100)))
+    for node in world.nodes.values():
+        node.memory = MemoryRoom(has_room=False)
+        node.measure()
+    world.run(2 * HEARTBEAT_INTERVAL_MS)
+    batches = [world.ask(Receive(10))[1] for _ in range(TAKEN_WITHOUT_MEMORY_MAX // 10)]
+    assert world.ask(Receive())[1] == Refused(Refusal.OVER_LIMIT)
+    world.ask(Delete([(message.key, message.delivery) for message in batches[-1].messages]))
+    world.run(1_000)
+    assert len(world.ask(Receive())[1].messages) == 1
+
+
+def test_a_backlog_expires_quickly_although_no_client_uses_the_queue() -> None:
+    world = serving()
+    world.ask(Send([Content("")] * 20_000))
+    world.run(3_000)
+    queue = msgspec.structs.replace(world.queue, attributes={"MessageRetentionPeriod": "1"}, version=2)
+    world.put(meta_key(QUEUE_ID), encode_record(queue))
+    world.run(1_500)
+    assert held(world) == 0
 
 
 def test_a_node_that_is_away_has_no_room() -> None:

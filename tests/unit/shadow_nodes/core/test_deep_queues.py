@@ -1,0 +1,95 @@
+"""A deep queue on a node, with the real bounds: what it keeps in memory, and what it reads at its start."""
+
+from __future__ import annotations
+
+import pytest
+
+from shadow_nodes.core.copies import LOG_KEPT_MS
+from shadow_nodes.core.machine import Kind
+from shadow_nodes.core.machine.paged_queue import PAGE_MESSAGES
+from shadow_nodes.core.machine.window import REFILL_MESSAGES
+from shadowq.now import Now
+from shadowq.protocol.commands import Content, Delete, Purge, Receive, Send, Upgrade
+from shadowq.protocol.errors import UnreadableError
+from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
+from shadowq.protocol.versions import NEWEST
+from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, Node
+
+DEPTH = STANDARD_WINDOW_MESSAGES + 3_000
+
+
+def fill(node: Node, count: int) -> None:
+    for first in range(0, count, 1_000):
+        node.do(Send([Content(f"{number}") for number in range(first, first + 1_000)]))
+        node.write()
+
+
+def consume(node: Node) -> list[str]:
+    node.do(Receive(10))
+    _, batch = node.core.replicas[SHARD].machine.answer(1, node.ends[SHARD])
+    node.do(Delete([(message.key, message.delivery) for message in batch.messages]))
+    node.write()
+    return [message.content.body for message in batch.messages]
+
+
+@pytest.fixture
+def node() -> Node:
+    node = Node()
+    node.do(Upgrade(NEWEST))
+    fill(node, DEPTH)
+    return node
+
+
+def test_only_the_window_is_in_memory_and_all_messages_come_in_order(node: Node) -> None:
+    machine = node.core.replicas[SHARD].machine
+    assert (machine.messages(), machine.messages_in_memory()) == (DEPTH, STANDARD_WINDOW_MESSAGES)
+    assert len(machine._state.tail._rest._pages) == 2
+    node.start()
+    machine, received = node.core.replicas[SHARD].machine, []
+    while bodies := consume(node):
+        received += bodies
+        assert machine.messages_in_memory() <= max(REFILL_MESSAGES, STANDARD_WINDOW_MESSAGES - len(received))
+    assert received == [f"{number}" for number in range(DEPTH)]
+    node.measure(has_room=False)
+    assert [kind for kind, _, _ in node.store.read_rows(SHARD)] == [Kind.HEADER, Kind.SESSION, Kind.PAGE]
+
+
+def test_a_start_reads_neither_contents_nor_the_tail(node: Node) -> None:
+    node.store.damage_rows(
+        SHARD, [row[:2] for row in node.store.read_rows(SHARD) if row[0] in {Kind.CONTENT, Kind.PAGE}]
+    )
+    node.start()
+    assert node.core.replicas[SHARD].machine.messages() == DEPTH
+
+
+def test_a_missing_page_stops_the_node_instead_of_losing_its_messages(node: Node) -> None:
+    del node.store._shards[SHARD].rows[Kind.PAGE, 3_000 // PAGE_MESSAGES]
+    node.start()
+    with pytest.raises(UnreadableError, match="is not in the store"):
+        node.do(Send([Content("more")]))
+
+
+def test_a_purge_reaches_the_store_although_nothing_follows(node: Node) -> None:
+    node.do(Purge())
+    node.write()
+    assert {kind for kind, _, _ in node.store.read_rows(SHARD)} == {Kind.HEADER, Kind.SESSION}
+
+
+def test_at_version_1_there_is_no_tail() -> None:
+    node = Node()
+    fill(node, DEPTH)
+    assert node.core.replicas[SHARD].machine.messages_in_memory() == DEPTH
+
+
+def test_the_log_is_kept_while_another_node_copies(node: Node) -> None:
+    def trims_after(passed_ms: int) -> bool:
+        node.core.tick(Now(passed_ms, NOW.clock_ms))
+        fill(node, 2_000)
+        return node.log_start() > 0
+
+    node.core.replicas[SHARD]._log_retained_bytes = 0
+    node.core.copies.keep_log(SHARD)
+    assert not trims_after(LOG_KEPT_MS - 1)
+    assert node.core.log_for(SHARD, 0)
+    assert not trims_after(LOG_KEPT_MS + 1)
+    assert trims_after(2 * LOG_KEPT_MS)
