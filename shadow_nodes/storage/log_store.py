@@ -48,8 +48,8 @@ from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Position, Token
 
-UNFOLDED_BYTES_MAX = 8 * MIB
-"""Changes of rows that wait in memory. More are folded before the next write."""
+UNFOLDED_BYTES_MAX = 2 * MIB
+"""Changes of rows that wait in memory. More are folded before the next write, which waits some 50 ms for that."""
 DEAD_BYTES_MAX = 128 * MIB
 """The log may take so much of the disk, and twice what its entries take. Beyond that, segments are emptied."""
 

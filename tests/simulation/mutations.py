@@ -78,7 +78,7 @@ MUTATIONS = (
     Mutation(
         "a message that comes from the tail gets no row",
         f"{NODE}/machine/message_table.py",
-        "        if key < self.checkpoint_key:\n            self.changed.add(key)\n",
+        "            self.changed.add(key)\n",
         "",
     ),
     Mutation(

@@ -102,7 +102,8 @@ def _take_messages(state: State, changes: RowChanges) -> None:
         if state.version > 1:
             changes.drop.append((Kind.TURN, table.purged_below))
     for key in table.deleted:
-        deletes.append((Kind.MESSAGE, key))
+        if key not in table.without_row:
+            deletes.append((Kind.MESSAGE, key))
         deletes.append((Kind.CONTENT, key))
     for key in sorted(table.changed):
         if key in table.messages:

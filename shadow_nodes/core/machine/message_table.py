@@ -60,6 +60,7 @@ class MessageTable:
         "next_key",
         "purged_below",
         "purged_checkpoint",
+        "without_row",
     )
 
     def __init__(self, rows: RowReader) -> None:
@@ -86,6 +87,8 @@ class MessageTable:
         self.changed: set[int] = set()
         """Messages that have another delivery now, or have entered or left the window."""
         self.deleted: list[int] = []
+        self.without_row: set[int] = set()
+        """Messages that were in the tail at the last checkpoint, and have entered the window since."""
         self._accepted: list[int] = []
         """Heap of (sent_ms, key) as one integer. Messages from other queues can be older than the messages before
         them."""
@@ -140,8 +143,9 @@ class MessageTable:
         key = message.key
         self.messages[key] = message
         heappush(self._keys, key)
-        if key < self.checkpoint_key:
+        if key < self.checkpoint_key and key not in self.changed:
             self.changed.add(key)
+            self.without_row.add(key)
         if message.source is not None:
             self._index_accepted(message)
 
@@ -215,6 +219,7 @@ class MessageTable:
         self.dead_letters_count = 0
         self.changed.clear()
         self.deleted.clear()
+        self.without_row.clear()
         self._new = {}
         self.contents_bytes = 0
         self.purged_below = self.next_key
@@ -329,6 +334,7 @@ class MessageTable:
         self._purged = 0
         self.changed.clear()
         self.deleted.clear()
+        self.without_row.clear()
 
     def checkpoint_written(self) -> None:
         self._writing = {}
@@ -349,5 +355,7 @@ class MessageTable:
 
     def load(self, message: Message) -> None:
         """Adds a message from the store, without its content. Messages come sorted by key."""
-        self.enter(message)
-        self.changed.discard(message.key)
+        self.messages[message.key] = message
+        self._keys.append(message.key)
+        if message.source is not None:
+            self._index_accepted(message)

@@ -305,3 +305,14 @@ def test_a_failed_allocation_does_not_condemn_the_store(tmp_path: Path, when: st
     assert (replaced, again.identity.incarnation) == (None, store.identity.incarnation)
     assert again.read_log("a/0", 0, 5, 1 << 60) == entries
     again.close()
+
+
+def test_a_database_that_has_just_outgrown_1_gib_lacks_no_page(tmp_path: Path) -> None:
+    """The new pages are in the log, except the one that SQLite never writes."""
+    from shadow_nodes.storage.sqlite_files import _refuse_part_of_database
+    from shadow_nodes.storage.wal_scan import NO_WAL
+
+    SqliteStore(tmp_path).close()
+    with (tmp_path / DATABASE).open("r+b") as file:
+        file.truncate(1 << 30)
+    _refuse_part_of_database(tmp_path / DATABASE, NO_WAL._replace(pages=262_146, page_numbers={262_146}))
