@@ -19,6 +19,7 @@ from shadow_nodes.core.store_interface import ReplicaRecord, Row, RowChanges, Sh
 from shadow_nodes.storage.postgres import jobs
 from shadow_nodes.storage.postgres.connection import Statement
 from shadow_nodes.storage.postgres.tables import (
+    AMONG_KEYS,
     ENTRIES,
     IN_RANGE,
     KEY_END,
@@ -52,7 +53,6 @@ counted AS (
     WHERE space = $1 AND kind = $2 AND kind >= 0 RETURNING 1
 )
 UPDATE shadowq.store SET size_bytes = size_bytes - (SELECT coalesce(sum(size_bytes), 0)::bigint FROM gone)"""
-AMONG_KEYS = "space = $1 AND kind = $2 AND key = ANY($3::bigint[])"
 
 
 @dataclass
@@ -237,9 +237,12 @@ class Changes:
         """Deletes the garbage with keys below ``end``."""
         self._delete_range(garbage._replace(end=end))
         self._garbage[garbage.space, garbage.kind] = garbage._replace(first=end) if end < garbage.end else None
-        if end == KEY_END:
-            self.add("DELETE FROM shadowq.kinds WHERE space = $1 AND kind = $2", garbage.space, garbage.kind)
-            self._statements.append(jobs.forget(garbage.space))
+
+    def forget(self, space: int, kind: int) -> None:
+        """An abandoned space has no more values of this kind."""
+        self._garbage[space, kind] = None
+        self.add("DELETE FROM shadowq.kinds WHERE space = $1 AND kind = $2", space, kind)
+        self._statements.append(jobs.forget(space))
 
 
 def _update(items: dict[K, V], changes: dict[K, V | None]) -> None:

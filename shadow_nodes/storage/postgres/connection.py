@@ -94,6 +94,9 @@ class Connection:
                 raise _error_of(result)
         return [self._rows(result) for prepared, result in zip(requests, results, strict=True) if prepared is None]
 
+    def read(self, statement: Statement) -> Rows:
+        return self.run([statement])[0]
+
     def query(self, sql: str, *values: object) -> Rows:
         return self.run([(sql, values)])[0]
 

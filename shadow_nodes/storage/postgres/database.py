@@ -104,7 +104,7 @@ class Database:
                 if attempts > 1:  # NoRoomError would promise that nothing was written
                     raise UnavailableError(str(error)) from error
                 raise
-            raise _not_ours(self.stamp, writer.run([READ_STAMP])[0])
+            raise _not_ours(self.stamp, writer.read(READ_STAMP))
 
         self._with_writer(attempt)
         self.stamp = after

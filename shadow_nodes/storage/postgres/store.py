@@ -11,20 +11,20 @@ from __future__ import annotations
 import threading
 import time
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, RowLimit, ShardWrite, StoreIdentity
+from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
 from shadow_nodes.storage.chunks import in_chunks
 from shadow_nodes.storage.postgres import tables
 from shadow_nodes.storage.postgres.changes import Catalog, Changes
 from shadow_nodes.storage.postgres.connection import Connection, UnavailableError
 from shadow_nodes.storage.postgres.database import Database
 from shadow_nodes.storage.postgres.mark import Mark
-from shadow_nodes.storage.postgres.tables import ENTRIES, KEY_END, KEY_MIN, OUTCOMES, KeyRange, Phase, Shard, scan
+from shadow_nodes.storage.postgres.tables import ENTRIES, KEY_END, OUTCOMES, Phase, Shard, scan
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.errors import CorruptError, NoRoomError, ShadowQError
+from shadowq.protocol.errors import CorruptError, NoRoomError, ShadowQError, UnreadableError
 from shadowq.protocol.node_messages import Position
 
 POLL_SECONDS = 0.5
@@ -116,17 +116,13 @@ class PostgresStore:
         with self._write_lock, self._using():
             return [shard.record for shard in self._catalog.shards.values()]
 
-    def row_count(self) -> int:
-        with self._using():
-            return int(self._database.read(("SELECT coalesce(sum(row_count), 0) FROM shadowq.kinds", ()))[0][0])
-
     def log_epochs(self, shard: ShardKey) -> list[Position]:
         with self._using():
             return list(self._shard(shard).epochs)
 
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
         with self._using():
-            with suppress(CorruptError):  # a write in another thread may have cut or trimmed the log meanwhile
+            with suppress(UnreadableError):  # another thread may have cut or trimmed the log meanwhile
                 return self._read_log(self._shard(shard), after_seq, up_to_seq, limit_bytes)
             with self._write_lock:
                 return self._read_log(self._shard(shard), after_seq, up_to_seq, limit_bytes)
@@ -139,7 +135,7 @@ class PostgresStore:
         while seq < end and left_bytes > 0:
             page = list(scan(self._database.read, shard.keys(ENTRIES, seq, end), bytes_max=left_bytes))
             if not page or page[-1][1] != seq + len(page) - 1:
-                raise CorruptError(f"shard {record.shard}: the log lacks an entry after {seq - 1}")
+                raise UnreadableError(f"shard {record.shard}: the log lacks an entry after {seq - 1}")
             for _, _, value in page:
                 entries.append(tables.decode(value, LogEntry, "a log entry"))
                 left_bytes -= len(entries[-1].data)
@@ -153,17 +149,23 @@ class PostgresStore:
             last = scan(read, found.keys(OUTCOMES, max(after_seq + 1, up_to_seq)), rows_max=1)
             return [value for _, _, value in (*before, *last)]
 
-    def read_rows(self, shard: ShardKey, limit: RowLimit | None = None) -> Iterable[Row]:
+    def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
+        """The caller makes no checkpoint of the shard meanwhile. If the shard is erased, the rows just end."""
         with self._using():
             found = self._shard(shard)
-            for kind in found.row_kinds:
-                bytes_max = limit.bytes_max if limit is not None and limit.kind == kind else KEY_END
-                yield from scan(self._database.read, found.keys(kind), bytes_max=bytes_max)
+            for kind in sorted(set(found.row_kinds).difference(without)):
+                count = yield from scan(self._database.read, found.keys(kind))
+                with self._write_lock:
+                    if self._shard(shard).space != found.space:
+                        return
+                    tables.check_count(self._database.read, found, kind, count)
 
     def read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
+        return self.read_ahead(shard, kind, [key], 1).get(key)
+
+    def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
         with self._using():
-            rows = list(scan(self._database.read, self._shard(shard).keys(int(kind), key, key + 1)))
-            return rows[0][2] if rows else None
+            return tables.look_up(self._database.read, self._shard(shard), int(kind), keys, max(1, limit_bytes))
 
     def _shard(self, shard: ShardKey) -> Shard:
         return self._catalog.shards.get(shard) or Shard(ReplicaRecord(shard), 0, [], {})
@@ -183,13 +185,8 @@ class PostgresStore:
         with closing(connection), self._using():
             try:
                 for kind in shard.row_kinds:
-                    count = _count(connection, KeyRange(shard.space, kind, KEY_MIN, shard.floors[kind]))
-                    for row in scan(lambda statement: connection.run([statement])[0], shard.keys(kind)):
-                        count += 1
-                        yield row
-                    sql = "SELECT row_count FROM shadowq.kinds WHERE space = $1 AND kind = $2"
-                    if connection.query(sql, shard.space, kind) != [(count,)]:
-                        raise CorruptError(f"shard {shard.record.shard}: rows of kind {kind} are missing or added")
+                    count = yield from scan(connection.read, shard.keys(kind))
+                    tables.check_count(connection.read, shard, kind, count)
             except UnavailableError as error:
                 raise ConnectionResetError(f"the snapshot was interrupted: {error}") from error
 
@@ -200,19 +197,28 @@ class PostgresStore:
         return bool(self._catalog.garbage)
 
     def reclaim_space(self) -> bool:
+        """Writes do not wait while it looks for the next page, which may lie behind millions of dead rows."""
+        ranges = self._catalog.garbage
         with self._write_lock, self._using():
-            ranges = self._catalog.garbage
-            if ranges:
-                place = next(iter(ranges))
-                garbage = ranges[place] = ranges.pop(place)  # they take turns: a deep queue holds up no log
-                page = tables.select_page("max(key)", garbage, tables.PAGE_ROWS_MAX, tables.PAGE_BYTES_MAX)
-                last = self._database.poll(page)[0][0]
-                if last is None and garbage.end < KEY_END:
-                    del ranges[place]
+            if not ranges:
+                return True
+            place = next(iter(ranges))
+            garbage = ranges[place] = ranges.pop(place)  # they take turns: a deep queue holds up no log
+        with self._using():
+            page = tables.select_page("min(key), max(key)", garbage, tables.PAGE_ROWS_MAX, tables.PAGE_BYTES_MAX)
+            first, last = self._database.read(page)[0]
+        with self._write_lock:
+            if ranges.get(place) is not garbage:
+                return True  # a write has changed it meanwhile
+            if last is None and garbage.end < KEY_END:
+                del ranges[place]
+                return True
+            with self._transaction() as changes:
+                if last is None:
+                    changes.forget(*place)
                 else:
-                    with self._transaction() as changes:
-                        changes.reclaim(garbage, garbage.end if last is None else last + 1)
-            return True
+                    changes.reclaim(garbage._replace(first=first), last + 1)
+        return True
 
     def size_bytes(self) -> int:
         """Of the values that are not deleted yet. The database's files are larger by what waits for a vacuum."""
@@ -235,10 +241,9 @@ class PostgresStore:
                 if time.monotonic() - polled_s >= POLL_SECONDS:
                     polled_s = time.monotonic()
                     self._poll()
-                with self._write_lock:
-                    began_s = time.monotonic()
-                    if self.reclaim_space() and self.has_space_to_reclaim:
-                        rest_s = min(POLL_SECONDS, time.monotonic() - began_s)
+                began_s = time.monotonic()
+                if self.reclaim_space() and self.has_space_to_reclaim:
+                    rest_s = min(POLL_SECONDS, time.monotonic() - began_s)
 
     def _poll(self) -> None:
         if self._mark is not None:
@@ -283,14 +288,3 @@ class PostgresStore:
             self._housekeeper.join()
         with self._write_lock:
             self.resources.close()
-
-
-def _count(connection: Connection, keys: KeyRange) -> int:
-    """By pages, since no statement may take long."""
-    total = 0
-    while keys.first < keys.end:
-        count, last = connection.run([tables.select_page("count(*), max(key)", keys, tables.PAGE_ROWS_MAX, KEY_END)])[
-            0
-        ][0]
-        total, keys = total + count, keys._replace(first=last + 1 if count else keys.end)
-    return total

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from importlib import resources
 from typing import NamedTuple, TypeVar
 from zlib import crc32
@@ -25,6 +25,7 @@ from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 
 T = TypeVar("T")
+Read = Callable[[Statement], Rows]
 
 FORMAT = 1
 ENTRIES, OUTCOMES = -1, -2
@@ -75,6 +76,13 @@ class KeyRange(NamedTuple):
 
 
 IN_RANGE = "space = $1 AND kind = $2 AND key >= $3 AND key < $4"
+AMONG_KEYS = "space = $1 AND kind = $2 AND key = ANY($3::bigint[])"
+PAGE = """
+SELECT {} FROM (
+    SELECT *, sum(octet_length(value)) OVER (ORDER BY key ROWS UNBOUNDED PRECEDING) AS total_bytes
+    FROM {} WHERE {} ORDER BY key LIMIT {}
+) page WHERE total_bytes - octet_length(value) < {}"""
+"""The server knows the length of a large value without reading it."""
 
 
 def table_of(kind: int) -> str:
@@ -114,28 +122,46 @@ def decode(intact: bytes, kind: type[T], what: str) -> T:
 
 
 def select_page(columns: str, keys: KeyRange, rows_max: int, bytes_max: int) -> Statement:
-    """The first page of a range. The server knows the length of a large value without reading it."""
-    sql = f"""
-        SELECT {columns} FROM (
-            SELECT *, sum(octet_length(value)) OVER (ORDER BY key ROWS UNBOUNDED PRECEDING) AS total_bytes
-            FROM {table_of(keys.kind)} WHERE {IN_RANGE} ORDER BY key LIMIT $5
-        ) page WHERE total_bytes - octet_length(value) < $6"""
-    return sql, (*keys, rows_max, bytes_max)
+    """The first page of a range."""
+    return PAGE.format(columns, table_of(keys.kind), IN_RANGE, "$5", "$6"), (*keys, rows_max, bytes_max)
 
 
-def scan(
-    read: Callable[[Statement], Rows], keys: KeyRange, rows_max: int = KEY_END, bytes_max: int = KEY_END
-) -> Iterator[Row]:
-    """The values of a range in order, up to the one that reaches a bound. Raises CorruptError."""
-    while keys.first < keys.end and rows_max > 0 and bytes_max > 0:
-        page_rows, page_bytes = min(rows_max, PAGE_ROWS_MAX), min(bytes_max, PAGE_BYTES_MAX)
-        page, size_bytes = sorted(read(select_page("key, crc, value", keys, page_rows, page_bytes))), 0
-        for key, crc, value in page:
-            if crc != value_crc(keys.space, keys.kind, key, value):
-                raise CorruptError(f"{table_of(keys.kind)}: ({keys.space}, {keys.kind}, {key}) is damaged")
-            size_bytes += len(value)
-            yield keys.kind, key, value
+def scan(read: Read, keys: KeyRange, rows_max: int = KEY_END, bytes_max: int = KEY_END) -> Generator[Row, None, int]:
+    """The values of a range in order, up to the one that reaches a bound. Returns how many. Raises CorruptError."""
+    count = 0
+    while keys.first < keys.end and count < rows_max and bytes_max > 0:
+        page_rows, page_bytes = min(rows_max - count, PAGE_ROWS_MAX), min(bytes_max, PAGE_BYTES_MAX)
+        page = _checked(keys.space, keys.kind, read(select_page("key, crc, value", keys, page_rows, page_bytes)))
+        yield from ((keys.kind, key, value) for key, value in page.items())
+        count, size_bytes = count + len(page), sum(map(len, page.values()))
         if len(page) < page_rows and size_bytes < page_bytes:
-            return
-        keys = keys._replace(first=page[-1][0] + 1)
-        rows_max, bytes_max = rows_max - len(page), bytes_max - size_bytes
+            break
+        keys, bytes_max = keys._replace(first=max(page) + 1), bytes_max - size_bytes
+    return count
+
+
+def look_up(read: Read, shard: Shard, kind: int, keys: list[int], bytes_max: int) -> dict[int, bytes]:
+    """The values of these keys, up to the one that reaches the bound. Raises CorruptError."""
+    floor = shard.keys(kind).first
+    keys = [key for key in keys if floor <= key < KEY_END]  # a client's receipt handle may name any number
+    if not keys:
+        return {}
+    sql = PAGE.format("key, crc, value", table_of(kind), AMONG_KEYS, "ALL", "$4")
+    return _checked(shard.space, kind, read((sql, (shard.space, kind, keys, bytes_max))))
+
+
+def _checked(space: int, kind: int, rows: Rows) -> dict[int, bytes]:
+    for key, crc, value in rows:
+        if crc != value_crc(space, kind, key, value):
+            raise CorruptError(f"{table_of(kind)}: ({space}, {kind}, {key}) is damaged")
+    return {key: value for key, _, value in sorted(rows)}
+
+
+def check_count(read: Read, shard: Shard, kind: int, count: int) -> None:
+    """Raises UnreadableError unless the shard has this many rows of the kind. A broken index may hide intact rows."""
+    garbage = KeyRange(shard.space, kind, KEY_MIN, shard.floors[kind])
+    while garbage.first < garbage.end:
+        more, last = read(select_page("count(*), max(key)", garbage, PAGE_ROWS_MAX, KEY_END))[0]
+        count, garbage = count + more, garbage._replace(first=last + 1 if more else garbage.end)
+    if read(("SELECT row_count FROM shadowq.kinds WHERE space = $1 AND kind = $2", (shard.space, kind))) != [(count,)]:
+        raise UnreadableError(f"shard {shard.record.shard}: rows of kind {kind} are missing, or were added")

@@ -8,6 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from shadow_nodes.storage import log_places, log_store, segments, shard_state, transaction, unfolded
+from shadow_nodes.storage.postgres import store as postgres_store
+from shadow_nodes.storage.postgres import tables as postgres_tables
 
 
 @pytest.fixture
@@ -22,6 +24,9 @@ def eager_threads() -> Iterator[None]:
 @pytest.fixture
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Short histories reach the bounds of SQLite's spans, of segments and of reclaiming."""
+    monkeypatch.setattr(postgres_tables, "PAGE_ROWS_MAX", 7)
+    monkeypatch.setattr(postgres_tables, "PAGE_BYTES_MAX", 200)
+    monkeypatch.setattr(postgres_store, "POLL_SECONDS", 0.02)
     monkeypatch.setattr(shard_state, "SPAN_ENTRIES_MAX", 5)
     monkeypatch.setattr(transaction, "SPAN_ENTRIES_MAX", 5)
     monkeypatch.setattr(shard_state, "SPAN_BYTES_MAX", 60)

@@ -1,4 +1,4 @@
-"""Both stores against a simple model: random writes with restarts in between, and everything read back after each.
+"""All stores against a simple model: random writes with restarts in between, and everything read back after each.
 
 The bounds of SQLite's spans and of reclaiming are made small, so that short histories reach them.
 """
@@ -20,21 +20,26 @@ from shadow_nodes.storage.memory import MemoryStore
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.storage.tables import StoredShard, seal, unseal_shard
 from shadowq.protocol.node_messages import LOG_START, Position, Token
+from tests.unit.shadow_nodes.storage.postgres.site import Site
 from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 
 SHARDS = ["00000000000000aa/0", "00000000000000bb/0", "00000000000000bb/1"]
+KINDS = ["memory", "sqlite", "log", "postgres"]
 
 
 class Restartable:
     """A store that can be ended and reopened."""
 
-    def __init__(self, kind: str, path_dir: Path) -> None:
+    def __init__(self, kind: str, path_dir: Path, request: pytest.FixtureRequest) -> None:
         self.kind = kind
+        self.site = Site(request.getfixturevalue("postgres"), path_dir) if kind == "postgres" else None
         self.lives = 0
         self.path_dir = path_dir
         self.store: Store = MemoryStore("one") if kind == "memory" else self._open()
 
     def _open(self) -> Store:
+        if self.site is not None:
+            return self.site.open()
         path_dir = self.path_dir / str(self.lives)
         return SqliteStore(path_dir) if self.kind == "sqlite" else LogStore(path_dir)
 
@@ -42,6 +47,9 @@ class Restartable:
         incarnation = self.store.identity.incarnation
         if isinstance(self.store, MemoryStore):
             self.store = self.store.crash()
+        elif self.site is not None:
+            self.store.close()  # it writes nothing to the database
+            self.store = self._open()
         else:
             old, self.lives = self.path_dir / str(self.lives), self.lives + 1
             new = self.path_dir / str(self.lives)
@@ -223,14 +231,18 @@ def make_write(  # noqa: PLR0911 - one for each kind of step
     return write
 
 
-@pytest.mark.parametrize("kind", ["memory", "sqlite", "log"])
+@pytest.mark.parametrize("kind", [*KINDS[:-1], pytest.param("postgres", marks=pytest.mark.long)])
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=st.lists(STEP, max_size=40))
 def test_random_histories_are_read_back_unchanged(
-    kind: str, steps: list[tuple[str, int, int, int]], tmp_path_factory: pytest.TempPathFactory, small_bounds: None
+    kind: str,
+    steps: list[tuple[str, int, int, int]],
+    tmp_path_factory: pytest.TempPathFactory,
+    small_bounds: None,
+    request: pytest.FixtureRequest,
 ) -> None:
     path_dir = tmp_path_factory.mktemp("store")
-    restartable = Restartable(kind, path_dir)
+    restartable = Restartable(kind, path_dir, request)
     models: dict[str, Model] = {}
     try:
         for number, step in enumerate(steps):
@@ -252,9 +264,9 @@ def test_random_histories_are_read_back_unchanged(
         shutil.rmtree(path_dir)
 
 
-@pytest.fixture(params=["memory", "sqlite", "log"])
+@pytest.fixture(params=KINDS)
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
-    restartable = Restartable(request.param, tmp_path)
+    restartable = Restartable(request.param, tmp_path, request)
     yield restartable.store
     restartable.close()
 
@@ -297,9 +309,11 @@ def test_a_shard_can_be_erased_and_created_in_one_write(store: Store) -> None:
     assert store.read_records() == [ReplicaRecord(A, Token(9, 9))]
 
 
-@pytest.mark.parametrize("kind", ["memory", "sqlite", "log"])
-def test_the_retired_flag_is_kept_until_the_shard_is_erased(kind: str, tmp_path: Path) -> None:
-    subject = Restartable(kind, tmp_path)
+@pytest.mark.parametrize("kind", KINDS)
+def test_the_retired_flag_is_kept_until_the_shard_is_erased(
+    kind: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    subject = Restartable(kind, tmp_path, request)
     subject.store.write([ShardWrite(A, erase=True), ShardWrite(A, promised=Token(9, 9), retired=True)])
     subject.store.write([ShardWrite(A, promised=Token(10, 1))])
     subject.restart(cleanly=True)

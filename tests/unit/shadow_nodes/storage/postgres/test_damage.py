@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Callable
 
 import pytest
 
@@ -64,9 +65,6 @@ def flip(table: str, column: str, where: str = "true") -> str:
         flip("log", "value", "kind = -2"),
         flip("rows", "value", "key = 4"),
         "UPDATE shadowq.rows SET key = 44 WHERE key = 4",
-        "DELETE FROM shadowq.rows WHERE key = 4",
-        "DELETE FROM shadowq.log WHERE kind = -1 AND key = 2",
-        "DELETE FROM shadowq.log WHERE key = 3",
         "DELETE FROM shadowq.shards",
     ],
 )
@@ -74,6 +72,24 @@ def test_a_damaged_store_is_put_aside_and_kept(site: Site, damage: str) -> None:
     incarnation = fill(site)
     site.sql(damage)
     assert_put_aside(site, incarnation)
+
+
+@pytest.mark.parametrize(
+    ("lost", "read"),
+    [
+        ("rows WHERE key = 4", read_all),
+        ("rows WHERE key = 4", contents),
+        ("log WHERE key = 1", read_all),
+        ("log WHERE key = 3", read_all),
+    ],
+)
+def test_a_missing_row_stops_the_store_and_is_no_proof(site: Site, lost: str, read: Callable[[Store], object]) -> None:
+    incarnation = fill(site)
+    site.sql(f"DELETE FROM shadowq.{lost}")
+    with pytest.raises(UnreadableError, match=r"missing|lacks"):
+        read(site.open())
+    site.close()
+    assert site.open().identity.incarnation == incarnation
 
 
 @pytest.mark.long
@@ -147,12 +163,12 @@ def test_drops_erases_and_opening_touch_no_rows_and_garbage_goes_by_pages(
     store.close()
     store = site.open()
     assert list(store.snapshot(A, MIB)[1]) == [ROWS[9:]]
-    left = store.row_count()
+    left = len(site.sql("TABLE shadowq.rows"))
     assert left == 30
     while store.has_space_to_reclaim:
         store.reclaim_space()
-        assert left - store.row_count() <= 4
-        left = store.row_count()
+        assert left - len(site.sql("TABLE shadowq.rows")) <= 4
+        left = len(site.sql("TABLE shadowq.rows"))
     assert site.sql("SELECT key FROM shadowq.rows") == [(9,)]
     assert site.sql("SELECT row_count FROM shadowq.kinds") == [(1,)]
     assert site.sql("SELECT size_bytes FROM shadowq.store") == [(len(b"row 9") + tables.ROW_OVERHEAD_BYTES,)]
