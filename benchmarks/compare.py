@@ -27,10 +27,10 @@ from benchmarks.measuring import Usage
 from benchmarks.peers import Nats, Rabbit
 from benchmarks.report import plot, text_of
 from benchmarks.spawning import Absent
-from benchmarks.systems import Bare, Moto, Noop, ShadowQ, System
+from benchmarks.systems import Bare, Moto, Noop, ShadowQ, ShadowQOnPostgres, System
 from benchmarks.workloads import QUICK, SEND, SMOKE, WORKLOADS, DeepQueues, Result, Workload, run_workload
 
-SYSTEMS: tuple[type[System], ...] = (ShadowQ, Nats, Rabbit, Moto, Bare, Noop)
+SYSTEMS: tuple[type[System], ...] = (ShadowQ, ShadowQOnPostgres, Nats, Rabbit, Moto, Bare, Noop)
 UNAVAILABLE = {
     "LocalStack": "its server is a Docker image; what PyPI has (localstack-core 2026.3.0) ends with"
     " 'No component plugins found in namespace localstack.runtime.components'"

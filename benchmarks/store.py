@@ -1,8 +1,9 @@
-"""Compares a node's stores with plain SQLite in the same run: python benchmarks/store.py [--seconds 2].
+"""Compares a node's stores with plain SQLite in the same run: python -m benchmarks.store [--seconds 2].
 
 Prints transactions and log entries per second, processor time per transaction, and the median, 99th percentile and
 maximum of a write's time. Other work on the machine changes the processor time little. Plain SQLite has one table, WAL,
-and an fsync per transaction (synchronous=FULL).
+and an fsync per transaction (synchronous=FULL). PostgreSQL takes part if it is installed; its server's processor time is not
+counted.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ import argparse
 import sqlite3
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
@@ -19,6 +21,9 @@ from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.node_messages import Position, Token
+from shadow_nodes.storage.postgres.location import NodeName
+from shadow_nodes.storage.postgres.opening import open_or_replace
+from tests.postgres_server import PostgresServer, programs
 
 KIB = 1024
 CASES = [(1, 1, 200), (1, 100, 200), (50, 1, 200), (10, 10, 200), (50, 100, 200), (10, 1, 4 * KIB), (1, 1, 64 * KIB)]
@@ -89,12 +94,20 @@ def writer(store: Store, case: tuple[int, int, int], trim: bool) -> Callable[[in
     return write
 
 
+def stores(path_dir: Path, server: PostgresServer | None) -> Iterator[Store]:
+    yield SqliteStore(path_dir / "sqlite")
+    yield LogStore(path_dir / "log")
+    if server is not None:
+        yield open_or_replace(server.location(server.new_database()), NodeName("c", "n"), path_dir / "postgres")[0]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=float, default=2.0, help="per line")
     parser.add_argument("--directory", type=Path, help="where to write; a temporary directory by default")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir=options.directory) as name:
+    with tempfile.TemporaryDirectory(dir=options.directory) as name, ExitStack() as stack:
+        server = stack.enter_context(PostgresServer()) if programs() else None
         for case in CASES:
             shards, entries, size_bytes = case
             for trim in (False, True):
@@ -102,9 +115,8 @@ def main() -> None:
                 path_dir.mkdir()
                 if not trim:
                     plain_sqlite(path_dir, shards * entries, size_bytes, options.seconds)
-                for kind in (SqliteStore, LogStore):
-                    store = kind(path_dir / kind.__name__)
-                    text = f"{kind.__name__}: {shards} x {entries} of {size_bytes} B{' trimmed' if trim else ''}"
+                for store in stores(path_dir, server):
+                    text = f"{type(store).__name__}: {shards} x {entries} of {size_bytes} B{' trimmed' if trim else ''}"
                     measure(text, shards * entries, writer(store, case, trim), options.seconds)
                     store.close()
 

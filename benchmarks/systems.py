@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -21,6 +21,8 @@ from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program,
 from benchmarks.traffic import Regions
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.ports import free_ports
+from distribution_manager.devcluster.plan import REGIONS_DEFAULT
+from tests.postgres_server import ABSENT, NodeOptions, PostgresServer, options_for, programs
 
 REPLICAS = 3
 GROUPS = 1_000
@@ -183,6 +185,31 @@ class ShadowQ(SqsSystem):
             if pid is not None and member.region:
                 found.setdefault(member.region, []).append(pid)
         return found
+
+
+class ShadowQOnPostgres(ShadowQ):
+    name = "ShadowQ on PostgreSQL"
+    note = "as ShadowQ; each node has a PostgreSQL server of its own, with default settings, which is measured with it"
+
+    async def start(self, folder: Path) -> None:
+        self._stack = ExitStack()
+        if programs() is None:
+            raise Absent(ABSENT)
+        self._servers = {region: self._stack.enter_context(PostgresServer()) for region in REGIONS_DEFAULT}
+        commands = NodeOptions({})
+        for region, server in self._servers.items():
+            commands.options[f"node-{region}"] = options_for(server.location(server.new_database()))
+        self.cluster = self._stack.enter_context(LocalCluster(folder / "on-postgresql", port=0, commands=commands))
+        self.endpoint = next(iter(self.cluster.endpoints.values()))
+
+    async def stop(self) -> None:
+        await asyncio.to_thread(self._stack.close)
+
+    def pids(self) -> list[int]:
+        return super().pids() + [pid for server in self._servers.values() for pid in server.pids()]
+
+    def regions(self) -> Regions:
+        return {region: [*pids, *self._servers[region].pids()] for region, pids in super().regions().items()}
 
 
 class Moto(Spawned, SqsSystem):

@@ -12,9 +12,7 @@ import msgspec
 from shadow_nodes.core.machine.rows import Kind, decode_header
 from shadow_nodes.storage.postgres.connection import Statement
 
-PUT_HEADER = """
-INSERT INTO shadowq.headers VALUES ($1, nullif($2, ''), $3, $4, $5, $6) ON CONFLICT (space) DO UPDATE
-SET queue = excluded.queue, purged_below = $3, unix_offset_ms = $4, now_ms = $5, retention_ms = $6"""
+PUT_HEADER = "INSERT INTO shadowq.headers VALUES ($1, nullif($2, ''), $3, $4, $5, $6, $7, $8)"
 
 
 class _Queue(msgspec.Struct):
@@ -33,7 +31,8 @@ def describe(space: int, kind: int, values: dict[int, bytes]) -> list[Statement]
     except (msgspec.MsgspecError, ValueError):
         return []
     times = header.unix_offset_ms, header.now_ms, header.settings.retention_ms
-    return [(PUT_HEADER, (space, queue.name, header.purged_below, *times))]
+    tail = header.tail.passed[0], header.tail.rest[0]
+    return [forget(space), (PUT_HEADER, (space, queue.name, header.purged_below, *times, *tail))]
 
 
 def forget(space: int) -> Statement:

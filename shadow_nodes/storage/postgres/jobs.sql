@@ -1,36 +1,62 @@
 -- The view "jobs": see jobs.py. An empty line ends a statement.
--- The first fields of a MessagePack array of up to 15, as text. It knows nil, integers and strings.
-CREATE FUNCTION shadowq.fields(packed bytea, wanted integer) RETURNS text[]
+-- MessagePack as JSON. It knows what messages have: arrays, integers, strings and nil. Bytes become null.
+CREATE FUNCTION shadowq.unpack(stored bytea) RETURNS jsonb
 LANGUAGE plpgsql IMMUTABLE STRICT PARALLEL SAFE AS $$
 DECLARE
-    fields text[] := '{}';
-    place integer := 1;
+    packed bytea := stored || ''::bytea;  -- in memory: a large value would be fetched again for each byte
+    place integer := 0;
     tag integer;
     width integer;
-    number bigint;
+    number bigint;  -- a value, or a length
+    part text;
+    parts text[] := '{}';
+    depth integer := 0;
+    missing bigint[] := '{}';  -- how many items each open array still lacks
 BEGIN
-    FOR field IN 1..wanted LOOP
+    LOOP
         tag := get_byte(packed, place);
         width := CASE
-            WHEN tag IN (204, 208, 217) THEN 1 WHEN tag IN (205, 209, 218) THEN 2
-            WHEN tag IN (206, 210, 219) THEN 4 WHEN tag IN (207, 211) THEN 8 ELSE 0
+            WHEN tag < 196 THEN 0
+            WHEN tag IN (196, 204, 208, 217) THEN 1 WHEN tag IN (197, 205, 209, 218, 220) THEN 2
+            WHEN tag IN (198, 206, 210, 219, 221) THEN 4 WHEN tag IN (207, 211) THEN 8 ELSE 0
         END;
         number := CASE
-            WHEN tag < 128 THEN tag WHEN tag >= 224 THEN tag - 256 WHEN tag BETWEEN 160 AND 191 THEN tag - 160
-            WHEN tag BETWEEN 208 AND 211 THEN -(get_byte(packed, place + 1) >> 7) WHEN width > 0 THEN 0
+            WHEN tag < 128 THEN tag WHEN tag < 160 THEN tag & 15 WHEN tag < 192 THEN tag & 31
+            WHEN tag >= 224 THEN tag - 256
+            WHEN tag BETWEEN 208 AND 211 THEN -(get_byte(packed, place + 1) >> 7) ELSE 0
         END;
         FOR byte IN 1..width LOOP
             number := (number << 8) | get_byte(packed, place + byte);
         END LOOP;
         place := place + 1 + width;
-        IF tag BETWEEN 160 AND 191 OR tag BETWEEN 217 AND 219 THEN
-            fields[field] := convert_from(substr(packed, place + 1, number::integer), 'UTF8');
+        IF tag < 128 OR tag >= 224 OR tag BETWEEN 204 AND 211 THEN
+            part := number;
+        ELSIF tag BETWEEN 160 AND 191 OR tag BETWEEN 217 AND 219 THEN
+            part := to_json(convert_from(substr(packed, place + 1, number::integer), 'UTF8'));
             place := place + number;
+        ELSIF tag IN (192, 196, 197, 198) THEN
+            part := 'null';
+            place := place + number;
+        ELSIF tag = 144 THEN
+            part := '[]';
+        ELSIF tag BETWEEN 145 AND 159 OR tag IN (220, 221) THEN
+            depth := depth + 1;
+            missing[depth] := number;
+            parts := array_append(parts, '[');
+            CONTINUE;
         ELSE
-            fields[field] := number;
+            RAISE 'shadowq.unpack does not know the MessagePack type %', tag;
         END IF;
+        WHILE missing[depth] = 1 LOOP
+            part := part || ']';
+            depth := depth - 1;
+        END LOOP;
+        IF depth = 0 THEN
+            RETURN array_to_string(parts, '') || part;
+        END IF;
+        missing[depth] := missing[depth] - 1;
+        parts := array_append(parts, part || ',');
     END LOOP;
-    RETURN fields;
 END $$;
 
 -- As message_id in shadowq/protocol/ids.py.
@@ -42,28 +68,43 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     )::uuid
 $$;
 
--- Kind 5 is a MessageRow, kind 6 a Content. Contents are read only if a query asks for them.
+-- Kinds and fields are those of core/machine/rows.py. Contents are read only if a query asks for them.
 CREATE VIEW shadowq.jobs AS
 SELECT
     header.queue,
-    shadowq.message_id(field[1]::bigint, field[2]::bigint, field[3]::bigint) AS message_id,
-    CASE
-        WHEN field[10]::bigint <= clock.now_ms THEN 'visible' WHEN field[7] = '0' THEN 'delayed' ELSE 'in flight'
-    END AS state,
-    (SELECT (shadowq.fields(content.value, 1))[1] FROM shadowq.rows content
-        WHERE content.space = message.space AND content.kind = 6 AND content.key = message.key) AS body,
-    nullif(field[5], '') AS group_id,
-    field[7]::integer AS receive_count,
-    to_timestamp((field[4]::bigint + header.unix_offset_ms) / 1000.0) AS sent_at,
-    to_timestamp((nullif(field[8]::bigint, 0) + header.unix_offset_ms) / 1000.0) AS first_received_at,
-    to_timestamp((greatest(field[10]::bigint, field[4]::bigint) + header.unix_offset_ms) / 1000.0) AS visible_at,
-    nullif(field[6], '') AS dead_letter_source,
+    shadowq.message_id((fields->>0)::bigint, (fields->>1)::bigint, (fields->>2)::bigint) AS message_id,
+    CASE WHEN until_ms <= clock_ms THEN 'visible' WHEN receive_count = 0 THEN 'delayed' ELSE 'in flight' END AS state,
+    (SELECT shadowq.unpack(value)->>0 FROM shadowq.rows
+        WHERE space = header.space AND kind = 6 AND key = message.key) AS body,
+    nullif(fields->>4, '') AS group_id,
+    receive_count,
+    to_timestamp((sent_ms + unix_offset_ms) / 1000.0) AS sent_at,
+    to_timestamp((nullif(first_ms, 0) + unix_offset_ms) / 1000.0) AS first_received_at,
+    to_timestamp((greatest(until_ms, sent_ms) + unix_offset_ms) / 1000.0) AS visible_at,
+    nullif(fields->>5, '') AS dead_letter_source,
     shard.shard,
     message.key,
-    to_timestamp((header.now_ms + header.unix_offset_ms) / 1000.0) AS as_of
+    to_timestamp((header.now_ms + unix_offset_ms) / 1000.0) AS as_of
 FROM shadowq.shards shard
-JOIN shadowq.headers header ON header.space = shard.space
-JOIN shadowq.rows message ON message.space = shard.space AND message.kind = 5 AND message.key >= header.purged_below
-CROSS JOIN LATERAL shadowq.fields(message.value, 10) AS field
-CROSS JOIN LATERAL (SELECT (extract(epoch FROM now()) * 1000)::bigint - header.unix_offset_ms AS now_ms) clock
-WHERE field[4]::bigint + header.retention_ms > clock.now_ms;
+JOIN shadowq.headers header USING (space)
+CROSS JOIN LATERAL (
+    -- the window: a row for each message
+    SELECT key, fields FROM shadowq.rows, shadowq.unpack(value) AS fields
+    WHERE space = header.space AND kind = 5 AND key >= header.purged_below
+    UNION ALL
+    -- the tail: two lists in pages of 256
+    SELECT (item->>0)::bigint, item->1
+    FROM (VALUES (10, header.passed_first), (9, header.rest_first)) list (kind, first)
+    JOIN shadowq.rows page ON page.space = header.space AND page.kind = list.kind AND page.key >= list.first / 256
+    CROSS JOIN jsonb_array_elements(shadowq.unpack(page.value)) WITH ORDINALITY AS items (item, place)
+    WHERE page.key * 256 + place > list.first
+) message
+CROSS JOIN LATERAL (
+    SELECT
+        (fields->>3)::bigint AS sent_ms,
+        (fields->>6)::integer AS receive_count,
+        (fields->>7)::bigint AS first_ms,
+        (fields->>9)::bigint AS until_ms,
+        (extract(epoch FROM now()) * 1000)::bigint - unix_offset_ms AS clock_ms
+) named
+WHERE sent_ms + header.retention_ms > clock_ms;

@@ -55,5 +55,7 @@ CREATE TABLE shadowq.headers (
     purged_below bigint NOT NULL,
     unix_offset_ms bigint NOT NULL,
     now_ms bigint NOT NULL,
-    retention_ms bigint NOT NULL
+    retention_ms bigint NOT NULL,
+    passed_first bigint NOT NULL,
+    rest_first bigint NOT NULL
 );

@@ -13,9 +13,9 @@ def test_fields_of_every_width_and_message_ids(site: Site) -> None:
     numbers = [sign * (1 << bits) + step for bits in range(63) for sign in (1, -1) for step in (-1, 0)]
     texts = ["é😀'\\", *("x" * size for size in (0, 31, 32, 255, 256, 65_535, 65_536))]
     with site.server.connect(DATABASE) as connection:
-        for value in (*numbers, *texts, None):
-            found = connection.execute("SELECT shadowq.fields(%s, 2)", [msgspec.msgpack.encode([value, 7])]).fetchone()
-            assert found == ([None if value is None else str(value), "7"],)
+        values = [numbers, texts, None, [], [[1, [2]], 3], [[4]]]
+        found = connection.execute("SELECT shadowq.unpack(%s)", [msgspec.msgpack.encode([b"x" * 300, values])]).fetchone()
+        assert found == ([None, values],)
         for parts in ([0, 0, 0], [4097, 5, 3], [(1 << bits) - 1 for bits in (SESSION_BITS, COUNTER_BITS, INDEX_BITS)]):
             found = connection.execute("SELECT shadowq.message_id(%s, %s, %s)::text", parts).fetchone()
             assert found == (message_id(*parts),)
