@@ -10,6 +10,7 @@ from itertools import chain, zip_longest
 
 from shadow_nodes.core.outcomes import outcomes_between
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, RowChanges, ShardWrite, Store
+from shadow_nodes.storage.chunks import in_chunks
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import MIB
 
@@ -29,7 +30,7 @@ def _copy_shard(source: Store, copy: Store, record: ReplicaRecord) -> None:
     """The rows are installed as if they were those at the start of the log. The last write names their checkpoint."""
     shard = record.shard
     copy.stage(shard, 1, record.log_start, [])
-    for rows in source.snapshot(shard, CHUNK_BYTES)[1]:
+    for rows in in_chunks(source.read_rows(shard), CHUNK_BYTES):
         copy.stage(shard, 1, record.log_start, rows)
     copy.write([ShardWrite(shard, install=1, promised=record.promised, retired=record.retired)])
     for entries in _log(source, record):
@@ -61,4 +62,4 @@ def _everything(store: Store) -> Iterator[object]:
         yield record, store.log_epochs(record.shard)
         yield from chain.from_iterable(_log(store, record))
         yield from _outcomes(store, record)
-        yield from chain.from_iterable(store.snapshot(record.shard, CHUNK_BYTES)[1])
+        yield from store.read_rows(record.shard)

@@ -76,7 +76,10 @@ class KeyRange(NamedTuple):
 
 
 IN_RANGE = "space = $1 AND kind = $2 AND key >= $3 AND key < $4"
-AMONG_KEYS = "space = $1 AND kind = $2 AND key = ANY($3::bigint[])"
+EACH_KEY = """unnest($3::bigint[]) wanted,
+LATERAL (SELECT {} FROM {} WHERE space = $1 AND kind = $2 AND key = wanted LIMIT 1) found"""
+"""One look into the index for each key. For ``key = ANY(...)``, PostgreSQL reads all rows of the kind if its statistics
+are from a time when the queue was short."""
 PAGE = """
 SELECT {} FROM (
     SELECT *, sum(octet_length(value)) OVER (ORDER BY key ROWS UNBOUNDED PRECEDING) AS total_bytes
@@ -146,7 +149,7 @@ def look_up(read: Read, shard: Shard, kind: int, keys: list[int], bytes_max: int
     keys = [key for key in keys if floor <= key < KEY_END]  # a client's receipt handle may name any number
     if not keys:
         return {}
-    sql = PAGE.format("key, crc, value", table_of(kind), AMONG_KEYS, "ALL", "$4")
+    sql = PAGE.format("key, crc, value", EACH_KEY.format("*", table_of(kind)), "true", "ALL", "$4")
     return _checked(shard.space, kind, read((sql, (shard.space, kind, keys, bytes_max))))
 
 

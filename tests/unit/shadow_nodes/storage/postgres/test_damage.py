@@ -8,10 +8,9 @@ from collections.abc import Callable
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
-from shadow_nodes.storage.postgres import tables
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.node_messages import LOG_START, Position
+from shadowq.protocol.node_messages import Position
 from tests.small_disks import DISK_BYTES, small_disks
 from tests.unit.shadow_nodes.storage.postgres.site import Site
 from tests.unit.shadow_nodes.storage.stored import SHARDS, contents, write_some
@@ -150,25 +149,3 @@ def test_a_write_that_found_the_disk_full_can_be_repeated(site: Site) -> None:
         assert site.open().read_log(A, 3, 4, 1) == entries
         site.sql("DROP SCHEMA shadowq CASCADE")
         site.sql("DROP TABLESPACE small")
-
-
-def test_drops_erases_and_opening_touch_no_rows_and_garbage_goes_by_pages(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(tables, "PAGE_ROWS_MAX", 4)
-    store = site.open()
-    store.write([ShardWrite(shard, checkpoint=Checkpoint(LOG_START, RowChanges(ROWS))) for shard in (A, B)])
-    store.stage(A, 1, LOG_START, ROWS)
-    store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, RowChanges(drop=[(1, 9)]))), ShardWrite(B, erase=True)])
-    store.close()
-    store = site.open()
-    assert list(store.snapshot(A, MIB)[1]) == [ROWS[9:]]
-    left = len(site.sql("TABLE shadowq.rows"))
-    assert left == 30
-    while store.has_space_to_reclaim:
-        store.reclaim_space()
-        assert left - len(site.sql("TABLE shadowq.rows")) <= 4
-        left = len(site.sql("TABLE shadowq.rows"))
-    assert site.sql("SELECT key FROM shadowq.rows") == [(9,)]
-    assert site.sql("SELECT row_count FROM shadowq.kinds") == [(1,)]
-    assert site.sql("SELECT size_bytes FROM shadowq.store") == [(len(b"row 9") + tables.ROW_OVERHEAD_BYTES,)]

@@ -2,10 +2,45 @@
 
 from __future__ import annotations
 
-import msgspec
+import time
 
+import msgspec
+import pytest
+
+from shadow_nodes.core.machine import window
+from shadow_nodes.core.store_interface import Checkpoint, ShardWrite
+from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Receive, Redrive, Upgrade
 from shadowq.protocol.ids import COUNTER_BITS, INDEX_BITS, SESSION_BITS, message_id
+from shadowq.protocol.node_messages import LOG_START
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies
 from tests.unit.shadow_nodes.storage.postgres.site import DATABASE, Site
+
+
+@pytest.mark.usefixtures("no_housekeeping")
+def test_the_view_has_each_message_of_a_deep_queue_once(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 10)
+    store, shard = site.open(), Shard()
+    shard.now = int(time.time() * 1000)
+    shard.do(Upgrade(2))
+
+    def shown(where: str = "true") -> list[str]:
+        store.write([ShardWrite("a/0", checkpoint=Checkpoint(LOG_START, shard.checkpoint()))])
+        return [body for (body,) in site.sql(f"SELECT body FROM shadowq.jobs WHERE {where} ORDER BY key")]
+
+    sent = [str(number) for number in range(600)]
+    for body in sent:
+        shard.send(body)
+    assert shown() == sent
+    taken = [body for _ in range(30) for body in bodies(shard.do(Receive(10, 900_000)))]
+    assert shown("state = 'in flight'") == taken
+    shard.do(Accept("b/0", [OutboxMessage(1, (1, 1, 0), Content("dead"), shard.now, "a", "b", receives=3)]))
+    assert shown() == [*sent, "dead"]
+    assert shown("dead_letter_source = 'b'") == ["dead"]
+    shard.do(Redrive("task", 10))
+    assert shown() == sent
+    assert site.sql("SELECT kind FROM shadowq.kinds WHERE kind > 8 ORDER BY kind") == [(9,), (10,)]
+    shard.do(Purge())
+    assert shown() == []
 
 
 def test_fields_of_every_width_and_message_ids(site: Site) -> None:
@@ -14,7 +49,9 @@ def test_fields_of_every_width_and_message_ids(site: Site) -> None:
     texts = ["é😀'\\", *("x" * size for size in (0, 31, 32, 255, 256, 65_535, 65_536))]
     with site.server.connect(DATABASE) as connection:
         values = [numbers, texts, None, [], [[1, [2]], 3], [[4]]]
-        found = connection.execute("SELECT shadowq.unpack(%s)", [msgspec.msgpack.encode([b"x" * 300, values])]).fetchone()
+        found = connection.execute(
+            "SELECT shadowq.unpack(%s)", [msgspec.msgpack.encode([b"x" * 300, values])]
+        ).fetchone()
         assert found == ([None, values],)
         for parts in ([0, 0, 0], [4097, 5, 3], [(1 << bits) - 1 for bits in (SESSION_BITS, COUNTER_BITS, INDEX_BITS)]):
             found = connection.execute("SELECT shadowq.message_id(%s, %s, %s)::text", parts).fetchone()
