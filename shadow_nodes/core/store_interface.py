@@ -5,7 +5,7 @@ Invariant: a ``write`` is atomic, and durable when it returns. After a crash, a 
 a whole or not at all. But a shard's last checkpoints may be undone, together with their trims: it then has an older
 checkpoint, and the log after that. Reads see every write that has returned.
 Methods are synchronous; the driver decides in which thread ``write`` runs. Stores are in ``shadow_nodes/storage/``. A
-node opens its own in ``shadow_nodes/__main__.py``. Every store has to pass
+node opens its own in ``shadow_nodes/store_choice.py``. Every store has to pass
 ``tests/unit/shadow_nodes/storage/test_contract.py``.
 """
 
