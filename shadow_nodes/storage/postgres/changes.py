@@ -19,6 +19,7 @@ from shadow_nodes.core.store_interface import ReplicaRecord, Row, RowChanges, Sh
 from shadow_nodes.storage.postgres import jobs
 from shadow_nodes.storage.postgres.connection import Statement
 from shadow_nodes.storage.postgres.tables import (
+    EACH_KEY,
     ENTRIES,
     IN_RANGE,
     KEY_END,
@@ -52,7 +53,6 @@ counted AS (
     WHERE space = $1 AND kind = $2 AND kind >= 0 RETURNING 1
 )
 UPDATE shadowq.store SET size_bytes = size_bytes - (SELECT coalesce(sum(size_bytes), 0)::bigint FROM gone)"""
-AMONG_KEYS = "space = $1 AND kind = $2 AND key = ANY($3::bigint[])"
 
 
 @dataclass
@@ -61,6 +61,8 @@ class Catalog:
 
     identity: StoreIdentity
     next_space: int
+    has_ctid: bool
+    """Whether rows have PostgreSQL's physical addresses. Distributed engines have none."""
     shards: dict[ShardKey, Shard] = field(default_factory=dict)
     crcs: dict[ShardKey, int] = field(default_factory=dict)
     """Of the shards' records. The store has their sum, so a record that is missing or out of date is noticed."""
@@ -205,7 +207,11 @@ class Changes:
         self._added_bytes += sum(map(len, values.values())) + len(values) * ROW_OVERHEAD_BYTES
 
     def _delete_keys(self, shard: Shard, kind: int, keys: list[int]) -> None:
-        self.add(DELETE.format(table_of(kind), AMONG_KEYS, ROW_OVERHEAD_BYTES), shard.space, kind, keys)
+        if self._catalog.has_ctid:
+            among = f"ctid = ANY(ARRAY(SELECT found.ctid FROM {EACH_KEY.format('ctid', table_of(kind))}))"
+        else:
+            among = "space = $1 AND kind = $2 AND key = ANY($3::bigint[])"
+        self.add(DELETE.format(table_of(kind), among, ROW_OVERHEAD_BYTES), shard.space, kind, keys)
 
     def _delete_range(self, keys: KeyRange) -> None:
         self.add(DELETE.format(table_of(keys.kind), IN_RANGE, ROW_OVERHEAD_BYTES), *keys)
@@ -237,9 +243,12 @@ class Changes:
         """Deletes the garbage with keys below ``end``."""
         self._delete_range(garbage._replace(end=end))
         self._garbage[garbage.space, garbage.kind] = garbage._replace(first=end) if end < garbage.end else None
-        if end == KEY_END:
-            self.add("DELETE FROM shadowq.kinds WHERE space = $1 AND kind = $2", garbage.space, garbage.kind)
-            self._statements.append(jobs.forget(garbage.space))
+
+    def forget(self, space: int, kind: int) -> None:
+        """An abandoned space has no more values of this kind."""
+        self._garbage[space, kind] = None
+        self.add("DELETE FROM shadowq.kinds WHERE space = $1 AND kind = $2", space, kind)
+        self._statements.append(jobs.forget(space))
 
 
 def _update(items: dict[K, V], changes: dict[K, V | None]) -> None:

@@ -118,7 +118,8 @@ def read_catalog(connection: Connection, row: StoreRow) -> Catalog:
     if unlogged:
         table = f"shadowq.{unlogged[0][0]}"
         raise ConfigError(f"store: {table} is unlogged, so a crash empties it: run ALTER TABLE {table} SET LOGGED")
-    catalog = Catalog(unseal(row.identity, StoreIdentity, "the store's identity"), row.next_space)
+    has_ctid = bool(connection.query_if_known("SELECT ctid::text FROM shadowq.store"))
+    catalog = Catalog(unseal(row.identity, StoreIdentity, "the store's identity"), row.next_space, has_ctid)
     records, kinds, stamp, _ = connection.run(
         [
             ("SELECT shard, record FROM shadowq.shards", ()),

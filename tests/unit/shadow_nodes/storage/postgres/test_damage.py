@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Callable
 
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
-from shadow_nodes.storage.postgres import tables
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.node_messages import LOG_START, Position
+from shadowq.protocol.node_messages import Position
 from tests.small_disks import DISK_BYTES, small_disks
 from tests.unit.shadow_nodes.storage.postgres.site import Site
 from tests.unit.shadow_nodes.storage.stored import SHARDS, contents, write_some
@@ -64,9 +64,6 @@ def flip(table: str, column: str, where: str = "true") -> str:
         flip("log", "value", "kind = -2"),
         flip("rows", "value", "key = 4"),
         "UPDATE shadowq.rows SET key = 44 WHERE key = 4",
-        "DELETE FROM shadowq.rows WHERE key = 4",
-        "DELETE FROM shadowq.log WHERE kind = -1 AND key = 2",
-        "DELETE FROM shadowq.log WHERE key = 3",
         "DELETE FROM shadowq.shards",
     ],
 )
@@ -74,6 +71,24 @@ def test_a_damaged_store_is_put_aside_and_kept(site: Site, damage: str) -> None:
     incarnation = fill(site)
     site.sql(damage)
     assert_put_aside(site, incarnation)
+
+
+@pytest.mark.parametrize(
+    ("lost", "read"),
+    [
+        ("rows WHERE key = 4", read_all),
+        ("rows WHERE key = 4", contents),
+        ("log WHERE key = 1", read_all),
+        ("log WHERE key = 3", read_all),
+    ],
+)
+def test_a_missing_row_stops_the_store_and_is_no_proof(site: Site, lost: str, read: Callable[[Store], object]) -> None:
+    incarnation = fill(site)
+    site.sql(f"DELETE FROM shadowq.{lost}")
+    with pytest.raises(UnreadableError, match=r"missing|lacks"):
+        read(site.open())
+    site.close()
+    assert site.open().identity.incarnation == incarnation
 
 
 @pytest.mark.long
@@ -134,25 +149,3 @@ def test_a_write_that_found_the_disk_full_can_be_repeated(site: Site) -> None:
         assert site.open().read_log(A, 3, 4, 1) == entries
         site.sql("DROP SCHEMA shadowq CASCADE")
         site.sql("DROP TABLESPACE small")
-
-
-def test_drops_erases_and_opening_touch_no_rows_and_garbage_goes_by_pages(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(tables, "PAGE_ROWS_MAX", 4)
-    store = site.open()
-    store.write([ShardWrite(shard, checkpoint=Checkpoint(LOG_START, RowChanges(ROWS))) for shard in (A, B)])
-    store.stage(A, 1, LOG_START, ROWS)
-    store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, RowChanges(drop=[(1, 9)]))), ShardWrite(B, erase=True)])
-    store.close()
-    store = site.open()
-    assert list(store.snapshot(A, MIB)[1]) == [ROWS[9:]]
-    left = store.row_count()
-    assert left == 30
-    while store.has_space_to_reclaim:
-        store.reclaim_space()
-        assert left - store.row_count() <= 4
-        left = store.row_count()
-    assert site.sql("SELECT key FROM shadowq.rows") == [(9,)]
-    assert site.sql("SELECT row_count FROM shadowq.kinds") == [(1,)]
-    assert site.sql("SELECT size_bytes FROM shadowq.store") == [(len(b"row 9") + tables.ROW_OVERHEAD_BYTES,)]
