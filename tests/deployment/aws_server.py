@@ -131,6 +131,7 @@ def start(folder: Path, installed: list[str]) -> None:
     add_run_command(machines)
     Route53._get_bool_param = _is_private
     DBCluster.endpoint = GATEWAY  # where a test runs PostgreSQL in place of Aurora
+    DBCluster.default_allocated_storage = lambda **_: 1  # moto does not know the storage type aurora-iopt1
     stopping = threading.Event()
     reconciler = threading.Thread(target=run_instances, args=(machines, stopping))
     reconciler.start()
