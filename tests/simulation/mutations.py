@@ -74,18 +74,21 @@ MUTATIONS = (
         f"{NODE}/machine/window.py",
         "full = state.tail.count or len(table.messages) >= FIFO",
         "full = len(table.messages) >= FIFO",
+        "deep",
     ),
     Mutation(
         "a message that comes from the tail gets no row",
         f"{NODE}/machine/message_table.py",
         "            self.changed.add(key)\n",
         "",
+        "deep",
     ),
     Mutation(
         "a changed page leaves the memory",
         f"{NODE}/machine/paged_queue.py",
         "self.next // PAGE_MESSAGES, *self._changed}",
         "}",
+        "deep",
     ),
     Mutation(
         "FIFO delete with an old receipt",

@@ -55,6 +55,7 @@ AIMED_KINDS: dict[str, tuple[str, ...]] = {
     "memory": ("memory_limit", "memory_limit", "node_crash", *PLANNED_KINDS),
     "values": ("slip", "slip", *PLANNED_KINDS),
     "failing": ("failing_entry", "node_crash", "manager_crash", "owner_cut", "handoff"),
+    "deep": ("node_crash", "node_crash", "node_slow_disk", "node_corrupt", "node_full", "manager_crash", "factor"),
     "slips": ("slip", "factor", "manager_crash", "owner_cut", "handoff", "node_crash", "etcd_loss", "watch_gap"),
 }
 """Profiles that aim at one rare coincidence: see rare_faults.py. ``_aim`` adapts the rest of the plan."""
@@ -190,7 +191,6 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
         chunk_us=20 * MS,
         bounds={
             **_bounds(random),
-            **_depth(Random(f"depth {seed}")),
             "learner_timeout_ms": healing.choice((1_000, 3_000)),
             "learners": healing.choice((1, 4)),
         },
@@ -208,6 +208,7 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
         heal_after_ms=healing.choice((0, 1_500, 4_000) if profile in {"all", "single"} else (1_500, 4_000)),
     )
     plan = _aim(plan, profile, random) if profile in AIMED_KINDS else plan
+    plan = _deepen(plan, random) if profile == "deep" else plan
     return _share(plan, profile) if profile in SHARED_PROFILES else plan
 
 
@@ -244,6 +245,18 @@ def _aim(plan: Plan, profile: str, random: Random) -> Plan:
         weights={**plan.weights, "recreate": 0, "purge": 0, **idle},
         heal_after_ms=0 if profile == "deserters" else plan.heal_after_ms,
     )
+
+
+def _deepen(plan: Plan, random: Random) -> Plan:
+    """A few messages fill a window, and clients send more than they delete."""
+    bounds = {
+        "window_messages": random.choice((4, 10, 20)),
+        "refill_messages": random.choice((1, 3)),
+        "page_messages": random.choice((1, 2, 5)),
+        "checkpoint_rows": random.choice((5, 40)),
+    }
+    weights = {"send": 10, "receive": 5, "delete": 8}
+    return msgspec.structs.replace(plan, bounds=plan.bounds | bounds, weights=plan.weights | weights, think_us=150 * MS)
 
 
 def _share(plan: Plan, profile: str) -> Plan:
@@ -296,17 +309,6 @@ def _bounds(random: Random) -> dict[str, int]:
         "expire_per_entry": random.choice((2, 20, 1_000)),
         "window_ms": random.choice((3_000, 10_000, 300_000)),
         "content_bytes": random.choice((10, 1 << 28)),
-    }
-
-
-def _depth(random: Random) -> dict[str, int]:
-    """In every other run, a few messages make a queue deep."""
-    if random.random() < 0.5:
-        return {}
-    return {
-        "window_messages": random.choice((2, 4, 10)),
-        "refill_messages": random.choice((1, 3)),
-        "page_messages": random.choice((1, 2, 5)),
     }
 
 
