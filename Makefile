@@ -79,11 +79,11 @@ test-long: $(READY) postgresql
 	fi
 	$(BIN)/pytest -m long --durations=12 $(ARGS)
 
-# The drills that are left out handle the embedded store's disk, or need release 0.1 or Prometheus.
+# The drills that are left out handle the embedded store's files, or need release 0.1 or Prometheus.
 test-postgresql: $(READY) postgresql
 	$(BIN)/pytest -rs -k postgres tests/unit/shadow_nodes/storage tests/drills/test_postgresql.py $(ARGS)
 	$(BIN)/pytest --on-postgresql tests/drills $(ARGS) \
-		-k "not (postgresql or damaged_store or full_disk or restored_disks or rolling_upgrade or doctor or monitoring)"
+		-k "not (postgresql or damaged_store or full_ or restored_disks or rolling_upgrade or doctor or monitoring)"
 
 # Tests and benchmarks start servers of their own. Without these programs, they leave PostgreSQL out, and say so.
 postgresql:

@@ -5,7 +5,6 @@ The drills of other files run on PostgreSQL by ``make test-postgresql``.
 
 from __future__ import annotations
 
-import subprocess
 import time
 from contextlib import closing
 from pathlib import Path
@@ -13,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.processes import ProcessState
+from distribution_manager.devcluster.processes import ProcessState, spawn
 from distribution_manager.drills import faults
 from distribution_manager.drills.workload import make_client
 from tests.drills import test_full_disk as full_disk
@@ -178,7 +177,8 @@ def test_nodes_move_to_postgresql_and_back_under_load(postgres: PostgresServer, 
                 before = incarnation(cluster, node)
                 cluster.kill(node)
                 commands.options[node] = [*options[node], "--move-store", way]
-                subprocess.run(commands.node(cluster.state, cluster.member(node), cluster.data_dir), check=True)
+                command = commands.node(cluster.state, cluster.member(node), cluster.data_dir)
+                assert spawn(command, cluster.log_path(node), die_with_parent=True).wait() == 0
                 commands.options[node] = options[node] if way == "to-postgresql" else []
                 cluster.restart(node)
                 time.sleep(DURING_S)
