@@ -1,11 +1,11 @@
 """Processor time per operation, compared with an earlier commit: has the path of a message become more expensive?
 
-    python -m benchmarks.releases [COMMIT] [--work lives] [--rounds 40] [--calls 256]
+    python -m benchmarks.releases [COMMIT] [--work lives] [--rounds 40] [--calls 256] [--trace-percent N]
 
 ``COMMIT`` is the last release by default. Its cluster and this checkout's run side by side. In each round, one after
 the other does the work: first with one call in flight, then with 64. So other load on the machine affects both alike.
 The results are the medians of all rounds, and of the ratios within a round. ``--work``: full lives of messages, or only
-sends.
+sends. With ``--trace-percent``, this checkout runs with tracing on, and without a limit on traces.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from benchmarks.measuring import KINDS, by_kind, cpu_seconds, run_concurrently, 
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.state import ClusterState, Member
+from tests.otlp_receiver import receiving
 from tests.releases import load_releases, python_of, unpack
 
 IN_FLIGHT = (1, 64)
@@ -58,10 +59,10 @@ async def send(client: SqsClient, url: str) -> None:
 WORKS: dict[str, Callable[[SqsClient, str], Awaitable[None]]] = {"lives": life, "sends": send}
 
 
-async def run(commit: str, work: str, rounds: int, calls: int, folder: Path) -> str:
+async def run(commit: str, work: str, rounds: int, calls: int, folder: Path, *, now: Commands) -> str:
     """Returns the table of results."""
     unpack(commit, folder / "tree")
-    commands = {"before": TreeCommands(folder / "tree"), "now": Commands()}
+    commands = {"before": TreeCommands(folder / "tree"), "now": now}
     spent: dict[tuple[str, int, str], list[float]] = {}
     async with AsyncExitStack() as stack:
         measured: dict[str, tuple[LocalCluster, Callable[[], Awaitable[None]]]] = {}
@@ -107,9 +108,13 @@ def main() -> None:
     parser.add_argument("--work", choices=WORKS, default="lives")
     parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--calls", type=int, default=256, help="per round, with 64 in flight")
+    parser.add_argument("--trace-percent", type=float, help="default: tracing is off")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="shadowq-releases-") as folder:
-        print(uvloop.run(run(options.commit, options.work, options.rounds, options.calls, Path(folder))))
+    with tempfile.TemporaryDirectory(prefix="shadowq-releases-") as folder, receiving() as receiver:
+        now = Commands()
+        if options.trace_percent is not None:
+            now = Commands([f"--trace-percent={options.trace_percent}", "--traces-per-second=0"], receiver.url)
+        print(uvloop.run(run(options.commit, options.work, options.rounds, options.calls, Path(folder), now=now)))
 
 
 if __name__ == "__main__":

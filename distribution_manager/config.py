@@ -12,14 +12,14 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
 
 from distribution_manager.core.limits import HEAL_AFTER_MS_DEFAULT
-from shadowq.logs import FORMATS, LEVELS
+from distribution_manager.request_log import WRITTEN
 from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers, parse_peer, parse_peers
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import MIB
-from shadowq.settings import about, option_name
+from shadowq.settings import about, check_choice, check_url, option_name
+from shadowq.telemetry_settings import TelemetrySettings
 
 NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 """For names of managers, nodes, regions and clusters. They are parts of etcd keys, file names and metric labels."""
@@ -37,7 +37,7 @@ def _parse_names(text: str) -> tuple[str, ...]:
 
 
 @dataclass(frozen=True, kw_only=True)
-class ManagerConfig:
+class ManagerConfig(TelemetrySettings):
     """The help text of each option is its field's ``metadata["doc"]``."""
 
     # identity
@@ -233,9 +233,14 @@ class ManagerConfig:
         metadata=about("seconds for which a preferred region must be healthy before queues return", int),
     )
 
-    # logs
-    log_level: str = field(default="info", metadata=about("debug, info, warning or error"))
-    log_format: str = field(default="json", metadata=about("json (one object per line) or text"))
+    # docs/logs.md, docs/tracing.md
+    log_requests: str = field(default="errors", metadata=about("which requests get a log line: errors, all or none"))
+    trace_percent: float = field(
+        default=1.0, metadata=about("share of requests that are traced, of those whose client has not decided", float)
+    )
+    traces_per_second: int = field(
+        default=100, metadata=about("most traced requests and deliveries in a second; 0: no limit", int)
+    )
 
     def __post_init__(self) -> None:
         self._check_identity()
@@ -244,8 +249,12 @@ class ManagerConfig:
         self._check_clients()
         self._check_access()
         self._check_promotion()
-        self._check_choice("log_level", LEVELS)
-        self._check_choice("log_format", FORMATS)
+        super().__post_init__()
+        check_choice("log-requests", self.log_requests, WRITTEN)
+        if not 0 <= self.trace_percent <= 100:
+            raise ConfigError(f"trace-percent: {self.trace_percent:g} is not within 0 to 100")
+        if self.traces_per_second < 0:
+            raise ConfigError("traces-per-second: must not be negative")
 
     @property
     def scheme(self) -> str:
@@ -307,7 +316,7 @@ class ManagerConfig:
         for name in ("advertise_endpoint", "public_url"):
             url = getattr(self, name)
             if url is not None:
-                _check_url(option_name(name), url)
+                check_url(option_name(name), url, "https://queues.example.com")
 
     def _check_etcd(self) -> None:
         if not self.etcd:
@@ -376,18 +385,3 @@ class ManagerConfig:
         path: Path | None = getattr(self, name)
         if path is not None and not path.is_file():
             raise ConfigError(f"{option_name(name)}: there is no file {path}")
-
-    def _check_choice(self, name: str, choices: tuple[str, ...]) -> None:
-        value = getattr(self, name)
-        if value not in choices:
-            raise ConfigError(f"{option_name(name)}: {value!r} is not one of {', '.join(choices)}")
-
-
-def _check_url(name: str, url: str) -> None:
-    try:
-        parts = urlsplit(url)
-        usable = parts.scheme in ("http", "https") and parts.hostname and (parts.port is None or parts.port > 0)
-    except ValueError:
-        usable = False
-    if not usable or parts.query or parts.fragment:
-        raise ConfigError(f"{name}: {url!r} is not a URL such as https://queues.example.com")

@@ -10,9 +10,10 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Callable
+from contextvars import ContextVar
 
 from distribution_manager.coordination.interface import Coordination, key_prefix
-from distribution_manager.core.cluster.manager_messages import Greeting, ManagerMessage, Verdict
+from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Greeting, ManagerMessage, Origin, Verdict
 from distribution_manager.core.cluster.transactions import Change, Outcome, Snapshot, Transaction
 from distribution_manager.core.environment import Work
 from distribution_manager.core.events import Event
@@ -35,6 +36,9 @@ from shadowq.protocol.versions import NEWEST, OLDEST
 log = logging.getLogger(__name__)
 
 Answer = tuple[int, int, Verdict, Result | None, Summary | None]
+
+ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
+"""The client's request for which the present task works. Front ends set it, and operations take it along."""
 
 
 class ManagerDriver:
@@ -210,7 +214,7 @@ class ManagerDriver:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
         future, answered = self._new_answer()
         self.enter()
-        self.core.submit(shard, command, answered, key=key)
+        self.core.submit(shard, command, answered, key=key, origin=ORIGIN.get())
         return future
 
     def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> asyncio.Future[Answer]:
@@ -218,7 +222,7 @@ class ManagerDriver:
         future, answered = self._new_answer()
         self.enter()
         wanted = lambda: not (future.done() or self.stopping)  # noqa: E731 - as short as it can be
-        poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key)
+        poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=ORIGIN.get())
         future.add_done_callback(lambda _: self._hang_up(poll) if future.cancelled() else None)
         return future
 

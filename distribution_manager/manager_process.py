@@ -10,7 +10,7 @@ import signal
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 
@@ -23,6 +23,7 @@ from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
 from distribution_manager.admin.node_registry import Nodes
 from distribution_manager.admin.nodes import NodesApi
+from distribution_manager.admin.requests_api import REQUESTS_PATH, RequestsApi
 from distribution_manager.config import ManagerConfig
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
@@ -48,9 +49,9 @@ from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.queues.deletion_recovery import DeletionRecovery
 from distribution_manager.queues.redrive import RedriveRunner
 from distribution_manager.queues.service import QueueService
+from distribution_manager.request_log import RequestLog
 from shadowq.background_tasks import BackgroundTasks
 from shadowq.gc_pauses import GcPauses
-from shadowq.logs import log_to_stderr
 from shadowq.net.certificates import Certificates, client_tls, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import HealthListener
@@ -63,6 +64,9 @@ from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
+
+if TYPE_CHECKING:
+    from distribution_manager.manager_tracing import ManagerTracing
 
 log = logging.getLogger(__name__)
 
@@ -96,7 +100,10 @@ class Manager:
         self.links = WebSocketLinks(link_settings, resolver)
         self.coordination = EtcdCoordination(_etcd_settings(config))
         self._watch_etcd_credentials()
-        self.driver = ManagerDriver(
+        self._tracing = _tracing(config)
+        self._request_log = RequestLog(config.log_requests)
+        make_driver = ManagerDriver if self._tracing is None else self._tracing.driver
+        self.driver = make_driver(
             CoreConfig(config.name, self.process_id, config.region, _promotion(config), config.heal_after_s * 1000),
             config.cluster,
             self.coordination,
@@ -149,6 +156,8 @@ class Manager:
         await self._tasks.cancel()
         await self.driver.close()
         await self.coordination.close()
+        if self._tracing is not None:
+            await self._tracing.close()
         if self._health_listener is not None:
             await self._health_listener.stop()
 
@@ -175,6 +184,7 @@ class Manager:
         NodesApi(self.nodes).add_to(app)
         checkup = CheckupApi(self.driver, self.metrics, self.peers, self.coordination.members)
         app.router.add_get(CHECKUP_PATH, checkup.handle)
+        app.router.add_get(REQUESTS_PATH, RequestsApi(self.driver.core, self.peers, self._request_log).handle)
         AccessKeysApi(self.driver, read_cipher(self.config), file=self.config.keys_file).add_to(app)
         cert, key, ca = self.config.link_tls_cert, self.config.link_tls_key, self.config.link_tls_ca
         tls = None
@@ -188,7 +198,12 @@ class Manager:
     async def _listen_for_clients(self) -> None:
         config = self.config
         endpoint = SqsEndpoint(
-            self.queues, _sqs_config(config), self._authenticator(), observe=self.metrics.observe_request
+            self.queues,
+            _sqs_config(config),
+            self._authenticator(),
+            observe=self.metrics.observe_request,
+            request_log=self._request_log,
+            traced=None if self._tracing is None else self._tracing.calls(self.metrics),
         )
         bounds = ConnectionBounds(
             config.connections_max,
@@ -311,6 +326,14 @@ def _named(address: Address) -> Iterator[None]:
         raise OSError(error.errno, f"cannot listen on {address}: {os.strerror(error.errno or 0)}") from error
 
 
+def _tracing(config: ManagerConfig) -> ManagerTracing | None:
+    if config.trace_endpoint is None:
+        return None
+    from distribution_manager.manager_tracing import ManagerTracing  # noqa: PLC0415 - OpenTelemetry is an extra
+
+    return ManagerTracing(config.trace_endpoint, config)
+
+
 def _sqs_config(config: ManagerConfig) -> SqsConfig:
     return SqsConfig(
         region=config.arn_region,
@@ -359,8 +382,7 @@ async def run_manager(config: ManagerConfig) -> bool:
 
     Raises ConfigError, and OSError if an address cannot be used.
     """
-    as_text = config.log_format == "text"
-    log_to_stderr(config.log_level, as_text=as_text, manager=config.name, region=config.region)
+    config.start_logging(manager=config.name, region=config.region)
     manager = Manager(config)
     loop = asyncio.get_running_loop()
     # before the start, which may take long: without a handler, SIGHUP ends the process

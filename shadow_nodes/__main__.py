@@ -23,7 +23,6 @@ from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.data_directory import DirectoryInUseError
 from shadow_nodes.storage.opening import open_or_replace
 from shadowq.gc_pauses import GcPauses
-from shadowq.logs import log_to_stderr
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError
 from shadowq.version import VERSION
@@ -35,8 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Returns the exit status. If the node cannot start, one line on stderr says why."""
     try:
         settings = settle_name(parse_arguments(sys.argv[1:] if arguments is None else arguments))
-        as_text = settings.log_format == "text"
-        log_to_stderr(settings.log_level, as_text=as_text, node=settings.node, region=settings.region)
+        settings.start_logging(node=settings.node, region=settings.region)
         allow_open_files()
         uvloop.run(_serve(settings))
     except (ConfigError, _CannotStartError) as error:

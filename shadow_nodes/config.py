@@ -13,11 +13,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NoReturn
 
-from shadowq.logs import FORMATS, LEVELS
 from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers, parse_peer, parse_peers
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import KIB, LOG_RETAINED_BYTES_DEFAULT, MIB
-from shadowq.settings import about, add_settings, option_name, read_settings
+from shadowq.settings import about, add_settings, read_settings
+from shadowq.telemetry_settings import TelemetrySettings
 from shadowq.version import PROGRAM
 
 NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
@@ -40,7 +40,7 @@ def parse_size(text: str) -> int:
 
 
 @dataclass(frozen=True, kw_only=True)
-class NodeSettings:
+class NodeSettings(TelemetrySettings):
     """A field's ``metadata["doc"]`` describes the setting, and is the help text of its option."""
 
     region: str = field(metadata=about("failure domain of this node"))
@@ -119,17 +119,13 @@ class NodeSettings:
             "without strangers",
         ),
     )
-    log_level: str = field(default="info", metadata=about("debug, info, warning or error"))
-    log_format: str = field(default="json", metadata=about("json (one object per line) or text"))
 
     def __post_init__(self) -> None:
         """Raises ConfigError."""
         for name in ("node", "region", "cluster"):
             value = getattr(self, name) or ("new" if name == "node" else "")
             _require(bool(NAME_PATTERN.fullmatch(value)), name, f"{value!r} is not of the form {NAME_PATTERN.pattern}")
-        for name, choices in (("log_level", LEVELS), ("log_format", FORMATS)):
-            value = getattr(self, name)
-            _require(value in choices, option_name(name), f"{value!r} is not one of {', '.join(choices)}")
+        super().__post_init__()
         _require(
             self.log_retained_bytes >= LOG_RETAINED_BYTES_MIN,
             "log-retained-bytes",

@@ -130,7 +130,7 @@ class NodeServer:
     async def start(self) -> None:
         """Begins to listen. Raises OSError if the address cannot be used, ConfigError for the one of health-listen."""
         self._resolver = Resolver(tuple(map(str, self.settings.dns_server)))
-        self._driver = NodeDriver(self.core, self.metrics, self._pull, self._on_fatal)
+        self._driver = self._make_driver()
         self._health = NodeHealth(self._driver)
         self._catch_up = CatchUp(
             self._driver,
@@ -183,6 +183,13 @@ class NodeServer:
         await asyncio.to_thread(self.core.store.close)
         if self._health_listener is not None:
             await self._health_listener.stop()
+
+    def _make_driver(self) -> NodeDriver:
+        if self.settings.trace_endpoint is None:
+            return NodeDriver(self.core, self.metrics, self._pull, self._on_fatal)
+        from shadow_nodes.traced_driver import TracedDriver  # noqa: PLC0415 - OpenTelemetry is an extra
+
+        return TracedDriver(self.settings, self.core, self.metrics, self._pull, self._on_fatal)
 
     async def _listen_for_health(self) -> None:
         address = self.settings.health_listen
@@ -242,6 +249,7 @@ class NodeServer:
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
         if request.path not in OPEN_PATHS and not self._is_member(request):
+            log.info("a request lacks the cluster's secret: %.200s", request.path, extra={"client": request.remote})
             raise web.HTTPUnauthorized(text="this node needs the cluster's secret, which the request lacks\n")
         return await handler(request)
 

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import MISSING, Field, fields
 from pathlib import Path
 from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
 
 from shadowq.protocol.errors import ConfigError
 
@@ -46,7 +47,7 @@ def add_settings(parser: argparse.ArgumentParser, kind: type[Any]) -> None:
     """Adds an option for each field of the dataclass, and --config."""
     parser.epilog = SOURCES
     parser.add_argument("--config", metavar="FILE", help="file with settings, in TOML")
-    for setting in fields(kind):
+    for setting in sorted(fields(kind), key=lambda one: one.name not in kind.__annotations__):  # inherited ones last
         option, text = f"--{option_name(setting.name)}", setting.metadata["doc"].replace("%", "%%")
         if _is_switch(setting):
             parser.add_argument(option, action=argparse.BooleanOptionalAction, default=None, help=text)
@@ -61,7 +62,7 @@ def read_settings(kind: type[T], options: Mapping[str, Any], environment: Mappin
 
     Unknown variables are ignored: Kubernetes makes some for each service. An empty variable counts as not set.
     """
-    names = [setting.name for setting in fields(kind)]  # type: ignore[arg-type]
+    names = {setting.name: setting for setting in fields(kind)}  # type: ignore[arg-type]
     path = options.get("config") or environment.get(variable_name("config"))
     values: dict[str, str | bool | None] = {**_read_file(Path(path), names)} if path else {}
     sources = dict.fromkeys(values, str(path))
@@ -100,6 +101,21 @@ def parse_settings(kind: type[T], values: Mapping[str, str | bool | None]) -> T:
     return kind(**settings)
 
 
+def check_choice(option: str, value: str, choices: tuple[str, ...]) -> None:
+    if value not in choices:
+        raise ConfigError(f"{option}: {value!r} is not one of {', '.join(choices)}")
+
+
+def check_url(option: str, url: str, example: str) -> None:
+    try:
+        parts = urlsplit(url)
+        usable = parts.scheme in ("http", "https") and parts.hostname and (parts.port is None or parts.port > 0)
+    except ValueError:
+        usable = False
+    if not usable or parts.query or parts.fragment:
+        raise ConfigError(f"{option}: {url!r} is not a URL such as {example}")
+
+
 def _is_switch(setting: Field[Any]) -> bool:
     return setting.default is False
 
@@ -111,7 +127,7 @@ def _switch(option: str, given: str | bool) -> bool:
     return found
 
 
-def _read_file(path: Path, names: list[str]) -> dict[str, str]:
+def _read_file(path: Path, settings: Mapping[str, Field[Any]]) -> dict[str, str]:
     """The settings in the file, by field name, as the texts that options have. Raises ConfigError."""
     try:
         found = tomllib.loads(path.read_text("utf-8"))
@@ -119,21 +135,22 @@ def _read_file(path: Path, names: list[str]) -> dict[str, str]:
         raise ConfigError(f"config: {path} cannot be read: {error.strerror}") from error
     except ValueError as error:  # also of tomllib, and of the encoding
         raise ConfigError(f"config: {path} is not TOML, where texts have quotes: {error}") from error
-    known = {option_name(name): name for name in names}
+    known = {option_name(name): setting for name, setting in settings.items()}
     for option in found:
         if option not in known:
             close = difflib.get_close_matches(option, known, n=1)
             hint = f"did you mean {close[0]}?" if close else "see --help"
             raise ConfigError(f"config: {path} has {option}, and there is no such setting: {hint}")
-    return {known[option]: _text(path, option, value) for option, value in found.items()}
+    return {known[option].name: _text(path, known[option], value) for option, value in found.items()}
 
 
-def _text(path: Path, option: str, value: object) -> str:
+def _text(path: Path, setting: Field[Any], value: object) -> str:
     """Lists become texts with commas, as options have them. Raises ConfigError."""
     if isinstance(value, list) and all(isinstance(item, str) for item in value):
         return ",".join(value)
     if isinstance(value, str):
         return value
-    if isinstance(value, int):
+    if isinstance(value, int) or (isinstance(value, float) and setting.metadata["parse"] is float):
         return str(value).lower()  # true and false, too
+    option = option_name(setting.name)
     raise ConfigError(f"{option}: is neither a text, a whole number, true, false nor a list of texts (set by {path})")

@@ -77,7 +77,7 @@ class Endpoint:
         try:
             cluster = await self._clusters.at(home)
         except ConfigError as error:
-            return self.problem_response(request, Problem(400, str(error)))
+            return self.problem_response(request, Problem(400, str(error)), request.remote)
         return await (cluster.browser if looks else cluster.sqs).handle(request)
 
     def _caller(self, request: HttpRequest) -> Home:
@@ -102,8 +102,8 @@ class Endpoint:
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         return self._clusters.default.sqs.refuse(request)
 
-    def problem_response(self, request: HttpRequest | None, problem: Problem) -> HttpResponse:
-        return self._clusters.default.sqs.problem_response(request, problem)
+    def problem_response(self, request: HttpRequest | None, problem: Problem, client: str) -> HttpResponse:
+        return self._clusters.default.sqs.problem_response(request, problem, client)
 
     async def _health(self, _: HttpRequest) -> str:
         return "ready"

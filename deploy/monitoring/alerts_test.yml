@@ -115,3 +115,80 @@ tests:
             exp_annotations:
               summary: Queue orders was taken over 39 times within an hour
               runbook: docs/alerts.md#shadowqownerschange
+
+  - name: troubles that last a quarter of an hour raise their alerts, which end with them
+    interval: 1m
+    input_series:
+      - series: shadowq_requests_total{code="ServiceUnavailable"}
+        values: 0+60x15 900x15
+      - series: shadowq_queues_being_taken_over{instance="m1"}
+        values: 2x15 0x15
+      - series: shadowq_node_memory_has_room{instance="n1"}
+        values: 0x15 1x15
+      - series: shadowq_etcd_up{instance="m1"}
+        values: 0x15 1x15
+      - series: shadowq_files_refused{instance="m1"}
+        values: 1x15 0x15
+      - series: shadowq_node_quarantined{instance="n1"}
+        values: 3x15 0x15
+      - series: shadowq_queues_unlisted{instance="m1"}
+        values: 1x15 0x15
+      - series: shadowq_requests_total{code="InvalidParameterValue"}
+        values: 0+60x30
+    alert_rule_test:
+      - alertname: ShadowQRequestsFail
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, code: ServiceUnavailable}
+            exp_annotations:
+              summary: 'Clients get ServiceUnavailable, 1 times a second'
+              runbook: docs/alerts.md#shadowqrequestsfail
+      - {alertname: ShadowQRequestsFail, eval_time: 25m}
+      - alertname: ShadowQNoQuorum
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: '2 queues have no quorum of replicas, and serve nobody'
+              runbook: docs/alerts.md#shadowqnoquorum
+      - {alertname: ShadowQNoQuorum, eval_time: 25m}
+      - alertname: ShadowQNoRoom
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations:
+              summary: 'n1: disk or memory is nearly full, and sends may be refused'
+              runbook: docs/alerts.md#shadowqnoroom
+      - {alertname: ShadowQNoRoom, eval_time: 25m}
+      - alertname: ShadowQEtcdDown
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: m1}
+            exp_annotations:
+              summary: 'm1 cannot reach etcd'
+              runbook: docs/alerts.md#shadowqetcddown
+      - {alertname: ShadowQEtcdDown, eval_time: 25m}
+      - alertname: ShadowQFilesRefused
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: m1}
+            exp_annotations:
+              summary: 'm1 does not use a changed secret, certificate or keys file: it is not valid'
+              runbook: docs/alerts.md#shadowqfilesrefused
+      - {alertname: ShadowQFilesRefused, eval_time: 25m}
+      - alertname: ShadowQDataDamaged
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations:
+              summary: 'n1: 3 replicas or keys of etcd are not usable'
+              runbook: docs/alerts.md#shadowqdatadamaged
+      - {alertname: ShadowQDataDamaged, eval_time: 25m}
+      - alertname: ShadowQRestored
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: m1}
+            exp_annotations:
+              summary: 'm1 has found etcd or a disk in an older state, or a damaged disk'
+              runbook: docs/alerts.md#shadowqrestored
+      - {alertname: ShadowQRestored, eval_time: 25m}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -33,6 +34,9 @@ from shadowq.version import VERSION
 
 OPEN_PATHS = frozenset({"/healthz", "/readyz", "/metrics", "/link"})
 """Paths that need no secret. The link checks the secret itself."""
+OPEN_METRICS = "application/openmetrics-text"
+
+log = logging.getLogger(__name__)
 
 
 class AdminApi:
@@ -85,6 +89,8 @@ class AdminApi:
             return await handler(request)
         refused = self.operators.refuse(request)
         if refused is not None:
+            extra = {"client": request.remote, "status": refused.status}
+            log.info("the admin API refused %s %.200s", request.method, request.path, extra=extra)
             return refused
         try:
             return await handler(request)
@@ -110,7 +116,10 @@ class AdminApi:
     async def _readyz(self, _: web.Request) -> web.Response:
         return health_answer("ready", self._health.not_ready())
 
-    async def _metrics_page(self, _: web.Request) -> web.Response:
+    async def _metrics_page(self, request: web.Request) -> web.Response:
+        if OPEN_METRICS in request.headers.get("Accept", ""):
+            headers = {"Content-Type": f"{OPEN_METRICS}; version=1.0.0; charset=utf-8"}
+            return web.Response(body=await self._metrics.text(open_metrics=True), headers=headers)
         return web.Response(body=await self._metrics.text(), content_type="text/plain", charset="utf-8")
 
     async def _status(self, request: web.Request) -> web.Response:

@@ -8,7 +8,8 @@ Invariant: entries come in order, each once. If no node keeps an entry any more,
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections import ChainMap
+from collections.abc import AsyncIterator, Mapping
 from http import HTTPStatus
 
 import msgspec
@@ -89,7 +90,7 @@ class LogReader:
         Raises LogError if entries are missing, or if the queue is gone.
         """
         seq = max(0, after_seq - CALLERS_REPEATED_ENTRIES)
-        callers: dict[tuple[int, int], Caller] = {}
+        callers: ChainMap[tuple[int, int], Caller] = ChainMap()
         waited_s = 0.0
         while end_seq is None or seq < end_seq:
             page = await self._next_page(seq)
@@ -108,6 +109,8 @@ class LogReader:
             for data in page.entries:
                 entry = decode_entry(data)
                 seq = entry.seq
+                if seq % CALLERS_REPEATED_ENTRIES == 0:  # older callers are explained again before they are used
+                    callers = ChainMap({}, callers.maps[0])
                 callers |= {(entry.epoch, caller.number): caller for caller in entry.callers}
                 if seq > after_seq and (end_seq is None or seq <= end_seq):
                     yield _logged(entry, outcomes, callers)
@@ -161,7 +164,7 @@ def _page(answer: tuple[int, bytes] | None) -> LogPage | None:
 
 
 def _logged(
-    entry: Entry, outcomes: dict[int, list[tuple[int, OperationOutcome]]], callers: dict[tuple[int, int], Caller]
+    entry: Entry, outcomes: dict[int, list[tuple[int, OperationOutcome]]], callers: Mapping[tuple[int, int], Caller]
 ) -> LoggedEntry:
     numbers = {operation.caller for operation in entry.operations}
     mine = {number: callers[entry.epoch, number] for number in numbers if (entry.epoch, number) in callers}

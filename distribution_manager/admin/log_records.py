@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from distribution_manager.admin.log_reader import LoggedEntry
+from distribution_manager.core.cluster.manager_messages import Origin
 from shadowq.protocol import commands
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, OperationOutcome, Repeated, Taken
@@ -50,6 +51,9 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
             "key": None if caller is None else caller.key,
             "region": None if caller is None else caller.region,
         }
+        if caller is not None and caller.request_prefix:
+            origin = Origin(caller.client, caller.request_prefix, operation.request)
+            record |= {"client": origin.client, "request_id": origin.request_id}
         record |= _described(command, (entry.sessions[operation.session].id, operation.counter), bodies=bodies)
         yield record | _result(record, command, logged.outcomes.get(index), fifo=fifo)
 

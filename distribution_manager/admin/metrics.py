@@ -7,13 +7,16 @@ queue_metrics.py.
 from __future__ import annotations
 
 import asyncio
+import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 
 from prometheus_client import CollectorRegistry, Gauge, Histogram, Info, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.openmetrics.exposition import generate_latest as generate_open_metrics
 from prometheus_client.registry import Collector
+from prometheus_client.samples import Exemplar
 
 from distribution_manager.admin.queue_metrics import QueueMetrics
 from distribution_manager.core.manager import ManagerCore
@@ -30,10 +33,13 @@ class _Seconds:
     def __init__(self) -> None:
         self.buckets = [0] * (len(_SECONDS) + 1)
         self.sum = 0.0
+        self.exemplars: dict[int, Exemplar] = {}
+        """By bucket: its last request that was traced."""
 
-    def cumulative(self) -> list[tuple[str, float]]:
+    def cumulative(self) -> list[tuple[str, float] | tuple[str, float, Exemplar]]:
         bounds = [*map(str, _SECONDS), "+Inf"]
-        return list(zip(bounds, accumulate(self.buckets), strict=True))
+        buckets = enumerate(zip(bounds, accumulate(self.buckets), strict=True))
+        return [(*bucket, self.exemplars[index]) if index in self.exemplars else bucket for index, bucket in buckets]
 
 
 class Metrics(Collector):
@@ -42,8 +48,9 @@ class Metrics(Collector):
     def __init__(self, driver: ManagerDriver) -> None:
         self.registry = CollectorRegistry()
         self._queues = QueueMetrics(driver)
-        self._page: asyncio.Task[bytes] | None = None
-        """The page that is being made."""
+        self._pages: dict[bool, asyncio.Task[bytes]] = {}
+        """The pages that are being made, by their format."""
+        self._counters: list[tuple[str, str, Callable[[], float]]] = []
         self._requests: dict[tuple[str, str], int] = {}
         """Counts by operation and code."""
         self._seconds: dict[str, _Seconds] = {}
@@ -65,6 +72,13 @@ class Metrics(Collector):
 
     def add_gauge(self, name: str, text: str, read: Callable[[], float]) -> None:
         Gauge(name, text, registry=self.registry).set_function(read)
+
+    def add_counter(self, name: str, text: str, read: Callable[[], float]) -> None:
+        self._counters.append((name, text, read))
+
+    def add_exemplar(self, operation: str, seconds: float, trace_id: str) -> None:
+        exemplar = Exemplar({"trace_id": trace_id}, seconds, time.time())
+        self._seconds.setdefault(operation, _Seconds()).exemplars[bisect_left(_SECONDS, seconds)] = exemplar
 
     def observe_request(self, operation: str, code: str, seconds: float, queue: str) -> None:
         """``code`` is "" for success, ``queue`` "" if the request was for none that exists."""
@@ -96,16 +110,23 @@ class Metrics(Collector):
         for operation, times in list(self._seconds.items()):
             seconds.add_metric([operation or "unknown"], times.cumulative(), times.sum)
         yield seconds
+        for name, text, read in self._counters:
+            yield CounterMetricFamily(name, text, read())
 
-    async def text(self) -> bytes:
-        """The whole page. Whoever asks while it is being made gets the same one, so many questions cost no more."""
-        if self._page is None or self._page.done():
-            self._page = asyncio.create_task(self._make_page(), name="metrics page")
-        return await asyncio.shield(self._page)
+    async def text(self, *, open_metrics: bool = False) -> bytes:
+        """The whole page. Whoever asks while it is being made gets the same one, so many questions cost no more.
 
-    async def _make_page(self) -> bytes:
-        families = await self._queues.families()
-        return generate_latest(self.registry) + "".join(line for family in families for line in family.lines).encode()
+        ``open_metrics``: in that format, which alone has exemplars.
+        """
+        page = self._pages.get(open_metrics)
+        if page is None or page.done():
+            page = self._pages[open_metrics] = asyncio.create_task(self._make_page(open_metrics), name="metrics page")
+        return await asyncio.shield(page)
+
+    async def _make_page(self, open_metrics: bool) -> bytes:
+        queues = "".join(family.text(open_metrics=open_metrics) for family in await self._queues.families())
+        encode: Callable[[CollectorRegistry], bytes] = generate_open_metrics if open_metrics else generate_latest
+        return queues.encode() + encode(self.registry)
 
 
 class _CoreCollector(Collector):

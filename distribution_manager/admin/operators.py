@@ -86,7 +86,8 @@ class Operators:
                 "ask an administrator of the cluster",
             )
         if caller.operator and request.method == "POST":
-            log.info("operator %s: %s", caller.operator, request.path_qs, extra={"operator": caller.operator})
+            extra = {"operator": caller.operator, "client": request.remote}
+            log.info("operator %s: %s", caller.operator, request.path_qs, extra=extra)
         return None
 
     def add_to(self, app: web.Application) -> None:

@@ -51,7 +51,14 @@ class Family:
 
     def __init__(self, name: str, kind: str, text: str) -> None:
         self.name = name
-        self.lines = [f"# HELP {name} {text}\n# TYPE {name} {kind}\n"]
+        self.lines: list[str] = []
+        self._kind = kind
+        self._help = text
+
+    def text(self, *, open_metrics: bool = False) -> str:
+        """In the format OpenMetrics, only the series of a counter end in _total."""
+        name = self.name.removesuffix("_total") if open_metrics else self.name
+        return f"# HELP {name} {self._help}\n# TYPE {name} {self._kind}\n{''.join(self.lines)}"
 
     def add(self, labels: str, value: float) -> None:
         """``labels``: as ``queue="orders"``, or "". Names of queues and nodes, and error codes, need no quoting."""

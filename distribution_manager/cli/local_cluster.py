@@ -15,9 +15,11 @@ from distribution_manager.cli.arguments import add_local_command, fail, notify, 
 from distribution_manager.cli.manager_options import ChosenCluster, add_manager_options, choose_cluster
 from distribution_manager.devcluster import status
 from distribution_manager.devcluster.cluster import READY_TIMEOUT_S, LocalCluster
+from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.plan import PORT_DEFAULT, REGIONS_DEFAULT
 from distribution_manager.devcluster.processes import ProcessState
 from shadowq.client.admin import ClusterError
+from shadowq.telemetry_settings import TelemetrySettings
 
 WATCH_INTERVAL_S: Final = 0.1
 STATUS_POLL_S: Final = 0.5
@@ -47,6 +49,7 @@ def add_commands(commands: Any) -> None:
     up.add_argument("--port", type=int, help=f"the first manager's port; the others' follow (default: {PORT_DEFAULT})")
     up.add_argument("--regions", type=_names, help=f"comma-separated (default: {','.join(REGIONS_DEFAULT)})")
     up.add_argument("--detach", action="store_true", help="return when it is ready; stop it with: shadowq down")
+    up.add_argument("--trace-endpoint", metavar="URL", help="trace every request, to this receiver of OTLP over HTTP")
     add_wait_option(up)
 
     add = add_local_command(commands, "add", run_add, "start a node and a manager of a new region in a running cluster")
@@ -81,7 +84,11 @@ def add_wait_option(command: argparse.ArgumentParser) -> None:
 
 def run_up(options: argparse.Namespace) -> int:
     began = time.monotonic()
-    cluster = LocalCluster(options.data, regions=options.regions, port=options.port, detached=options.detach)
+    endpoint = TelemetrySettings(trace_endpoint=options.trace_endpoint).trace_endpoint  # raises ConfigError
+    commands = None if endpoint is None else Commands(["--trace-percent=100"], endpoint)
+    cluster = LocalCluster(
+        options.data, regions=options.regions, port=options.port, detached=options.detach, commands=commands
+    )
     signals = StopSignals()
     cluster.on_long_wait = notify
     cluster.start(options.wait_s)

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from distribution_manager.cli.arguments import add_local_command, notify, positive_number, print_result
 from distribution_manager.cli.manager_options import add_manager_options, admin_client, choose_cluster
+from distribution_manager.cli.recent_requests import list_requests
 from shadowq.client.admin import ClusterError, Record
 
 BAR_CHARACTERS: Final = 30
@@ -18,11 +19,17 @@ WHO_CHARACTERS: Final = 22
 
 
 def add_commands(commands: Any) -> None:
-    show = _command(commands, "log", run_log, "list what happened to a queue: operations, takeovers, promotions")
+    show = _command(commands, "log", run_log, "list what happened to a queue, or find clients' requests and errors")
+    show.add_argument("queue", nargs="?", metavar="QUEUE", help="without one, the managers' recent requests are listed")
+    show.add_argument("--requests", action="store_true", help="list recent requests instead of the queue's operations")
+    show.add_argument("--errors", action="store_true", help="list recent requests that failed")
+    show.add_argument("--request", metavar="ID", help="only the request with this id, which its client was told")
+    show.add_argument("--client", metavar="ADDRESS", help="only what came from this IP address")
     show.add_argument("--follow", action="store_true", help="keep listing new operations; Ctrl-C ends it")
     show.add_argument("--bodies", action="store_true", help="print the messages' bodies too")
 
     replay = _command(commands, "replay", run_replay, "copy the messages of a queue's log into another queue")
+    replay.add_argument("queue", metavar="QUEUE")
     replay.add_argument("--into", metavar="TARGET", required=True, help="an existing queue, of the same kind")
     replay.add_argument(
         "--rate", type=positive_number, default=0, metavar="N", help="messages per second (default: no limit)"
@@ -33,7 +40,6 @@ def add_commands(commands: Any) -> None:
 
 def _command(commands: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
     command = add_local_command(commands, name, run, text)
-    command.add_argument("queue", metavar="QUEUE")
     command.add_argument("--shard", type=int, metavar="N", help="which shard, if the queue has several")
     command.add_argument("--from", dest="first", type=positive_number, metavar="SEQ", help="begin with this log entry")
     command.add_argument("--to", dest="last", type=positive_number, metavar="SEQ", help="end with this log entry")
@@ -52,11 +58,13 @@ def _command(commands: Any, name: str, run: Any, text: str) -> argparse.Argument
 
 
 def run_log(options: argparse.Namespace) -> int:
+    if options.queue is None or options.requests or options.errors:
+        return list_requests(options, _range(options))
     query = _selection(options) | {name: "1" for name in ("follow", "bodies") if getattr(options, name)}
     listed = False
     try:
         for record in admin_client(options).read_log(options.queue, query):
-            if record["type"] == "operation":
+            if record["type"] == "operation" and _is_wanted(record, options):
                 listed = True
                 print(json.dumps(record) if options.json else _line(record), flush=options.follow)
             elif record["type"] == "notice":
@@ -66,9 +74,18 @@ def run_log(options: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         if not options.follow:
             raise
+    if not listed and options.request:
+        raise ClusterError(
+            f"the log of {options.queue} has no such request. If it failed or changed nothing, a manager may know it: "
+            f"shadowq log --request {options.request}"
+        )
     if not listed:
         notify(f"the log of {options.queue} has nothing in this range")
     return 0
+
+
+def _is_wanted(record: Record, options: argparse.Namespace) -> bool:
+    return options.request in (None, record.get("request_id")) and options.client in (None, record.get("client"))
 
 
 def _line(record: Record) -> str:
@@ -79,7 +96,8 @@ def _line(record: Record) -> str:
     reason = f" {record['reason']}" if "reason" in record else ""
     what = f"{record['operation']} {_detail(record)}".rstrip()
     head = f"{place:>8}  {record['time']}  epoch {record['epoch']:<3} {who:<{WHO_CHARACTERS}}"
-    return f"{head}  {what}  -> {record['result']}{reason}"
+    origin = f"  ({record['client']}, request {record['request_id']})" if "request_id" in record else ""
+    return f"{head}  {what}  -> {record['result']}{reason}{origin}"
 
 
 def _detail(record: Record) -> str:  # noqa: PLR0911 (a table)

@@ -21,7 +21,7 @@ from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
 from distribution_manager.core.timers import Timers
 from shadowq.now import Now
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import ToNode
+from shadowq.protocol.node_messages import Token, ToNode
 from shadowq.protocol.versions import OLDEST
 
 ConnectionId = int
@@ -71,6 +71,8 @@ class Environment:
         """What owners have reported since the last flush."""
         self.on_commit: Callable[[int, int], None] = lambda operations, wait_ms: None
         """Called for every committed entry, for metrics: how many operations, and how long its quorum took."""
+        self.on_traced: Callable[[ShardKey, Token, int, str], None] = lambda shard, token, seq, trace: None
+        """Called when a traced operation is put into an entry."""
         self._unix_offset_ms = 0
         self._unix_known_until_ms = 0
         self._nodes_offset_ms: int | None = None

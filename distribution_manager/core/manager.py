@@ -16,12 +16,14 @@ import msgspec
 from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.cluster.manager_messages import (
+    NO_ORIGIN,
     Forward,
     Greeting,
     Handoff,
     ManagerMessage,
     ManagerPing,
     ManagerPong,
+    Origin,
     Reply,
     Withdraw,
 )
@@ -321,12 +323,14 @@ class ManagerCore:
 
     # --- clients ---------------------------------------------------------------------------------------------------
 
-    def submit(self, shard: ShardKey, command: Command | None, answered: OnAnswer, *, key: str = "") -> None:
+    def submit(
+        self, shard: ShardKey, command: Command | None, answered: OnAnswer, *, key: str = "", origin: Origin = NO_ORIGIN
+    ) -> None:
         """Carries out a client's command, exactly once. None asks for the counts; receives have a method of their own.
 
         ``answered`` is called when the outcome is known or given up. ``key``: the client's access key id.
         """
-        self.router.send(shard, command, answered, key=key)
+        self.router.send(shard, command, answered, key=key, origin=origin)
 
     def receive(
         self,
@@ -337,10 +341,19 @@ class ManagerCore:
         wanted: Callable[[], bool] = lambda: True,
         *,
         key: str = "",
+        origin: Origin = NO_ORIGIN,
     ) -> LongPoll:
         """As ``submit``, but waits up to ``wait_ms`` for messages, as long as they are ``wanted``."""
         poll = LongPoll(
-            self.router, self.env, shard, command, wait_ms=wait_ms, answered=answered, wanted=wanted, key=key
+            self.router,
+            self.env,
+            shard,
+            command,
+            wait_ms=wait_ms,
+            answered=answered,
+            wanted=wanted,
+            key=key,
+            origin=origin,
         )
         poll.ask()
         return poll

@@ -13,9 +13,13 @@ from shadowq.client.admin import ClusterError
 
 
 class Commands:
-    """Each command starts with the program's path. ``manager_settings`` are further arguments for every manager."""
+    """Each command starts with the program's path. ``manager_settings`` are further arguments for every manager.
 
-    def __init__(self, manager_settings: Iterable[str] = ()) -> None:
+    ``trace_endpoint``: where managers and nodes send their spans.
+    """
+
+    def __init__(self, manager_settings: Iterable[str] = (), trace_endpoint: str | None = None) -> None:
+        self._tracing = {} if trace_endpoint is None else {"trace-endpoint": trace_endpoint}
         self._manager_settings = tuple(manager_settings)
 
     def command(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
@@ -46,7 +50,7 @@ class Commands:
         if member.joins:
             managers = (other for other in state.members.values() if other.kind == "manager")
             options["join"] = ",".join(f"{LOOPBACK}:{manager.ports['link']}" for manager in managers)
-        return [sys.executable, "-m", "shadow_nodes", *_arguments(options)]
+        return [sys.executable, "-m", "shadow_nodes", *_arguments(options | self._tracing)]
 
     def manager(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
         etcd = state.members["etcd"]
@@ -65,7 +69,7 @@ class Commands:
             "nodes": self.node_addresses(nodes),
             "secret-file": str(data_dir / SECRET_FILE),
         }
-        settings = [*_arguments(options), *self._manager_settings]
+        settings = [*_arguments(options | self._tracing), *self._manager_settings]
         return [sys.executable, "-m", "distribution_manager", "manager", *settings]
 
     def node_addresses(self, nodes: Iterable[Member]) -> str:

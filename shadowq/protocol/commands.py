@@ -288,6 +288,8 @@ class Operation(Value, frozen=True):
     caller: int = 0
     """The number of its Caller; 0: the owner itself. It is for people who read the log; the state machine ignores
     it."""
+    request: int = 0
+    """The number in the id of the client's request; 0: not known. It is for people, too."""
 
 
 class Session(Value, frozen=True):
@@ -310,6 +312,10 @@ class Caller(Value, frozen=True):
     number: int
     key: str
     region: str
+    client: str = ""
+    """Its IP address; "" if that is not known."""
+    request_prefix: str = ""
+    """How the ids of its requests begin."""
 
 
 class Entry(Value, frozen=True):

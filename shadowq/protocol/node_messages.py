@@ -98,6 +98,8 @@ class Append(Value, frozen=True, tag=4):
     commit_seq: int
     want_results: bool
     shard_ms: int = 0
+    traces: tuple[tuple[int, str], ...] = ()
+    """(seq, trace) of each traced operation in the entries: see shadowq/tracing.py. Cores ignore it."""
 
 
 class Ask(Value, frozen=True, tag=5):

@@ -21,10 +21,12 @@ import pytest
 from botocore.exceptions import ClientError
 
 from distribution_manager.devcluster.cluster import LocalCluster
+from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.ports import LOOPBACK, free_ports
 from distribution_manager.drills import faults
 from distribution_manager.drills.history import Recorder
 from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
+from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import wait_for
 
 PROGRAMS = ("prometheus", "prometheus-alertmanager")
@@ -82,9 +84,20 @@ class Monitoring:
             found: list[dict[str, Any]] = json.load(answer)["data"]["result"]
         return found
 
-    def alerts(self) -> set[str]:
+    def has_numbers(self, expression: str) -> bool:
+        """A quantile of no requests is NaN, for which Grafana draws nothing."""
+        return any(series["value"][1] != "NaN" for series in self.query(expression))
+
+    def exemplars(self) -> list[str]:
+        """Trace ids."""
+        page = f"http://{LOOPBACK}:{self.prometheus}/api/v1/query_exemplars?query=shadowq_request_seconds_bucket"
+        with urlopen(page, timeout=10) as answer:
+            return [one["labels"]["trace_id"] for series in json.load(answer)["data"] for one in series["exemplars"]]
+
+    def alerts(self, receiver: str = ".*") -> set[str]:
         """Those of which Alertmanager would notify people now."""
-        with urlopen(f"http://{LOOPBACK}:{self.alertmanager}/api/v2/alerts?active=true", timeout=10) as answer:
+        page = f"http://{LOOPBACK}:{self.alertmanager}/api/v2/alerts?active=true&inhibited=false&receiver={receiver}"
+        with urlopen(page, timeout=10) as answer:
             return {alert["labels"]["alertname"] for alert in json.load(answer)}
 
     def is_ready(self) -> bool:
@@ -97,8 +110,14 @@ class Monitoring:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster(tmp_path / "cluster", port=0) as running:
+def receiver() -> Iterator[Receiver]:
+    with receiving() as running:
+        yield running
+
+
+@pytest.fixture
+def cluster(receiver: Receiver, tmp_path: Path) -> Iterator[LocalCluster]:
+    with LocalCluster(tmp_path / "cluster", port=0, commands=Commands(["--trace-percent=5"], receiver.url)) as running:
         yield running
 
 
@@ -108,9 +127,9 @@ def monitoring(cluster: LocalCluster, tmp_path: Path) -> Iterator[Monitoring]:
     folder.mkdir()
     (folder / "alerts.yml").write_text(hurried((FOLDER / "alerts.yml").read_text("utf-8")), "utf-8")
     (folder / "prometheus.yml").write_text(json.dumps(configuration(cluster, made.alertmanager)), "utf-8")
-    (folder / "alertmanager.yml").write_text('{"route": {"receiver": "nobody"}, "receivers": [{"name": "nobody"}]}')
+    shutil.copy(FOLDER / "alertmanager.yml", folder)
     commands = [
-        [PROGRAMS[0], "--config.file=prometheus.yml", "--storage.tsdb.path=data"],
+        [PROGRAMS[0], "--config.file=prometheus.yml", "--storage.tsdb.path=data", "--enable-feature=exemplar-storage"],
         [PROGRAMS[1], "--config.file=alertmanager.yml", "--storage.path=alerts", "--cluster.listen-address="],
     ]
     with contextlib.ExitStack() as stack:
@@ -156,16 +175,32 @@ def metrics_of_rules() -> set[str]:
     return set(names) - {"shadowq_certificate_expiration_timestamp_seconds"}
 
 
+def wait_for_all_panels(monitoring: Monitoring) -> None:
+    for title, expression in queries():
+        wait_for(lambda e=expression: monitoring.has_numbers(e), WITHIN_S, f"data for {title}: {expression}")
+
+
+def check_conventions(cluster: LocalCluster) -> None:
+    """Names, units and help texts, as Prometheus wants them."""
+    for name in set(cluster.names) - {"etcd"}:
+        page = cluster.client(name).get_bytes("/metrics")
+        done = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True, check=False)
+        assert done.returncode == 0, f"{name}: {done.stderr.decode()}"
+
+
 def test_a_lost_region_raises_the_right_alerts_until_it_is_back(
-    cluster: LocalCluster, monitoring: Monitoring, tmp_path: Path
+    cluster: LocalCluster, monitoring: Monitoring, receiver: Receiver, tmp_path: Path
 ) -> None:
     with load(cluster, tmp_path / "history.jsonl"):
-        for title, expression in queries():
-            wait_for(lambda e=expression: monitoring.query(e), WITHIN_S, f"data for {title}: {expression}")
+        wait_for_all_panels(monitoring)
+        check_conventions(cluster)
+        wait_for(lambda: any(map(receiver.trace, monitoring.exemplars())), WITHIN_S, "an exemplar leads to its trace")
         assert {name for name in metrics_of_rules() if not monitoring.query(name)} == set()
         assert monitoring.alerts() <= SLOWNESS, "nothing is wrong"
         cluster.kill(f"manager-{LOST}", f"node-{LOST}")
-        wait_for(lambda: monitoring.alerts() >= LOSS, WITHIN_S, f"{LOSS}")
+        wait_for(lambda: monitoring.alerts("pager") >= LOSS, WITHIN_S, f"{LOSS}")
+        wait_for_all_panels(monitoring)
+        assert monitoring.alerts() <= LOSS | SLOWNESS, "nothing else is wrong"
         assert monitoring.query('max by (queue) (shadowq_queue_messages{queue="orders"})'), "another manager reports it"
         faults.start_everything(cluster)
         wait_for(lambda: not monitoring.alerts() & LOSS, WITHIN_S, "the alerts end")

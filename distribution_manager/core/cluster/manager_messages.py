@@ -34,6 +34,27 @@ class ManagerPong(Value, frozen=True, tag=3):
     sent_at: int
 
 
+class Origin(Value, frozen=True):
+    """The client's request from which an operation comes. It is for logs and traces, and decides nothing.
+
+    ``client``: an IP address. ``prefix`` is random for each manager process, which counts its requests by ``number``.
+    ``trace``: see shadowq/tracing.py; "" if the request is not traced.
+    """
+
+    client: str = ""
+    prefix: str = ""
+    number: int = 0
+    trace: str = ""
+
+    @property
+    def request_id(self) -> str:
+        """As the client is told it. It looks like a UUID."""
+        return f"{self.prefix}{self.number:012x}"
+
+
+NO_ORIGIN = Origin()
+
+
 class Forward(Value, frozen=True, tag=4):
     """Asks a shard's owner to carry out an operation. The answer is a Reply with the same ``request``.
 
@@ -59,6 +80,7 @@ class Forward(Value, frozen=True, tag=4):
     """The time left until the deadline. Managers' clocks may differ by more than that."""
     key: str = ""
     """The access key id that the client has signed with; "" if there was none."""
+    origin: Origin = NO_ORIGIN
 
 
 class Verdict(enum.IntEnum):

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LONG_POLL_SLICE_MS
 from distribution_manager.core.routing.request import Request
@@ -40,6 +40,7 @@ class LongPoll:
         "_hung_up",
         "_key",
         "_late_receives",
+        "_origin",
         "_request",
         "_router",
         "_shard",
@@ -58,9 +59,11 @@ class LongPoll:
         answered: OnAnswer,
         wanted: Callable[[], bool],
         key: str,
+        origin: Origin,
     ) -> None:
         self._shard = shard
         self._key = key
+        self._origin = origin
         self._router = router
         self._env = env
         self._command = command
@@ -83,7 +86,9 @@ class LongPoll:
         if not (command.again or (command.attempt_id and self._first)):
             wait_ms = min(max(0, self._until_ms - self._env.now.monotonic_ms), LONG_POLL_SLICE_MS)
         self._first = False
-        request = self._router.send(self._shard, command, self._slice_ended, wait_ms=wait_ms, key=self._key)
+        request = self._router.send(
+            self._shard, command, self._slice_ended, wait_ms=wait_ms, key=self._key, origin=self._origin
+        )
         self._request = None if request.finished else request  # no reference cycle stays
 
     def hang_up(self) -> None:

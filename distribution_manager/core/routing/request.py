@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from math import inf
 
-from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
 from shadowq.now import Now
 from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
 
@@ -27,6 +27,7 @@ class Request(ABC):
         "hops",
         "key",
         "may_find_more",
+        "origin",
         "region",
         "repeated",
         "session",
@@ -52,6 +53,7 @@ class Request(ABC):
         repeated: bool = False,
         left_ms: int | None = None,
         key: str = "",
+        origin: Origin = NO_ORIGIN,
     ) -> None:
         self.shard = shard
         self.session = session
@@ -70,6 +72,7 @@ class Request(ABC):
         self.region = region
         self.key = key
         """The access key id that signed the client's request; "" if none did."""
+        self.origin = origin
         self.finished = False
         self.forwarded = 0
         """The number of the Forward that carries it; 0 if none does."""

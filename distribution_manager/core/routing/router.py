@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from math import inf
 
-from distribution_manager.core.cluster.manager_messages import Forward, Reply, Verdict, Withdraw
+from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Forward, Origin, Reply, Verdict, Withdraw
 from distribution_manager.core.cluster.records import ManagerProcess
 from distribution_manager.core.environment import ConnectionId, Environment
 from distribution_manager.core.limits import FORWARD_HOPS_MAX, REROUTE_INTERVAL_MS
@@ -76,7 +76,14 @@ class Router:
     # --- clients ---------------------------------------------------------------------------------------------------
 
     def send(
-        self, shard: ShardKey, command: Command | None, answered: OnAnswer, *, wait_ms: int = 0, key: str = ""
+        self,
+        shard: ShardKey,
+        command: Command | None,
+        answered: OnAnswer,
+        *,
+        wait_ms: int = 0,
+        key: str = "",
+        origin: Origin = NO_ORIGIN,
     ) -> Request:
         """Sends an operation under a new id. ``wait_ms``: how long a receive may wait at the shard's owner."""
         now = self._env.now
@@ -98,6 +105,7 @@ class Router:
             hops=FORWARD_HOPS_MAX,
             region=self._env.region,
             key=key,
+            origin=origin,
         )
         request.router, request.answered = self, answered
         mine[counter] = request
@@ -138,6 +146,7 @@ class Router:
             repeated=message.repeated,
             left_ms=message.left_ms,
             key=message.key,
+            origin=message.origin,
         )
         request.router, request.connection, request.number = self, connection, message.request
         self._passing[connection, message.request] = request
@@ -208,6 +217,7 @@ class Router:
                 request.repeated,
                 max(0, request.expires_ms - self._env.now.monotonic_ms),
                 request.key,
+                request.origin,
             ),
         )
         return True

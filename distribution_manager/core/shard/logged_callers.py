@@ -1,12 +1,13 @@
 """Writes into the log who asked for each operation, in few bytes.
 
-Model: every caller (access key and region) has a number, and operations carry that number. An entry also says what the
-number means, unless one of the CALLERS_REPEATED_ENTRIES - 1 entries before it explains that.
+Model: every caller (access key, address and manager) has a number, and operations carry that number. An entry also says
+what the number means, unless one of the CALLERS_REPEATED_ENTRIES - 1 entries before it explains that.
 Invariant: among that many entries of one epoch, a number means one caller. So a reader of the log can begin anywhere.
 """
 
 from __future__ import annotations
 
+from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin
 from shadowq.protocol.commands import Caller
 from shadowq.protocol.limits import CALLERS_REPEATED_ENTRIES
 
@@ -17,13 +18,14 @@ CALLERS_MAX = 1_000
 class Callers:
     def __init__(self) -> None:
         self._numbers = 0
-        self._known: dict[tuple[str, str], tuple[int, int]] = {}
-        """By access key id and region: the number, and the entry that last explained it."""
+        self._known: dict[tuple[str, str, str, str], tuple[int, int]] = {}
+        """By the other fields of a Caller: the number, and the entry that last explained it."""
         self._unexplained: list[Caller] = []
 
-    def number(self, key: str, region: str, seq: int) -> int:
+    def number(self, key: str, region: str, seq: int, origin: Origin = NO_ORIGIN) -> int:
         """The caller's number, for an operation of the entry ``seq``."""
-        known = self._known.get((key, region))
+        who = key, region, origin.client, origin.prefix
+        known = self._known.get(who)
         if known is not None and seq - known[1] < CALLERS_REPEATED_ENTRIES:
             return known[0]
         if known is not None:
@@ -33,8 +35,8 @@ class Callers:
                 self._known.clear()
             self._numbers += 1
             number = self._numbers
-        self._known[key, region] = (number, seq)
-        self._unexplained.append(Caller(number, key, region))
+        self._known[who] = (number, seq)
+        self._unexplained.append(Caller(number, *who))
         return number
 
     def take(self) -> list[Caller]:

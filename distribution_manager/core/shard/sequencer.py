@@ -194,8 +194,11 @@ class Sequencer:
             elif request.answered_below > marks[index]:
                 marks[index] = request.answered_below
             assert request.command is not None
-            caller = self._callers.number(request.key, request.region, seq)
-            operations.append(Operation(index, request.counter, request.command, caller))
+            origin = request.origin
+            if origin.trace:
+                self._env.on_traced(replication.shard, replication.token, seq, origin.trace)
+            caller = self._callers.number(request.key, request.region, seq, origin)
+            operations.append(Operation(index, request.counter, request.command, caller, origin.number))
         internal, self._internal = self._internal, []
         for command in internal:
             index = sessions.setdefault(replication.token.attempt, len(sessions))

@@ -212,10 +212,13 @@ class HttpConnection(asyncio.Protocol):
             else:
                 self._turns.append(_Turn(request))
         else:
-            self._turns.append(_Turn(request, self._server.application.problem_response(request, request.problem)))
+            self._turns.append(_Turn(request, self._problem_response(request, request.problem)))
 
     def _introduce(self, request: HttpRequest) -> None:
         request.connection, request.remote, request.secure = self, self._remote, self._secure
+
+    def _problem_response(self, request: HttpRequest | None, problem: Problem) -> HttpResponse:
+        return self._server.application.problem_response(request, problem, self._remote)
 
     def _look_at(self, request: HttpRequest) -> None:
         """The head of a request has arrived, its body has not. Refuses it now if it would be refused anyway."""
@@ -228,7 +231,7 @@ class HttpConnection(asyncio.Protocol):
             self._continue = request.headers.get("expect", "").lower() == "100-continue"
             response = application.refuse(request) if request.problem is None else None
         if request.problem is not None and not self._refused:
-            response = application.problem_response(request, request.problem)
+            response = self._problem_response(request, request.problem)
         if response is not None:
             # a client that waits for status 100 may or may not send the body now: the next bytes are ambiguous
             self._refuse(request, response, last=self._continue)
@@ -244,7 +247,7 @@ class HttpConnection(asyncio.Protocol):
         if self._refused:
             self._turns.append(_Turn(None))
         else:
-            response = self._server.application.problem_response(error.request, error.problem)
+            response = self._problem_response(error.request, error.problem)
             self._turns.append(_Turn(error.request, response, last=True))
 
     # --- the budget for unchecked bytes ----------------------------------------------------------------------------
@@ -285,7 +288,7 @@ class HttpConnection(asyncio.Protocol):
             self._turns.append(_Turn(None))
         else:
             busy = Problem(503, "This manager has too many unfinished requests; repeat the request.")
-            self._turns.append(_Turn(None, self._server.application.problem_response(request, busy), last=True))
+            self._turns.append(_Turn(None, self._problem_response(request, busy), last=True))
         self._go_on()
 
     def _stop_reading(self) -> None:
@@ -407,7 +410,7 @@ class HttpConnection(asyncio.Protocol):
             self._due_in(LINGER_SECONDS)
             application = self._server.application
             late = Problem(408, f"The body took more than {application.body_seconds_max:g} s to arrive.")
-            self._refuse(self._partial, application.problem_response(self._partial, late), last=True)
+            self._refuse(self._partial, self._problem_response(self._partial, late), last=True)
             self._go_on()
         else:
             self.cut_off()

@@ -29,7 +29,7 @@ class Application(Protocol):
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Called before the body has arrived. Returns an answer if the request is refused whatever its body is."""
 
-    def problem_response(self, request: HttpRequest | None, problem: Problem) -> HttpResponse:
+    def problem_response(self, request: HttpRequest | None, problem: Problem, client: str) -> HttpResponse:
         """Makes the answer for a problem. ``request``: has no body; None if its head could not be read."""
 
 

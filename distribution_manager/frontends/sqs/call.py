@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import Principal
@@ -27,11 +27,12 @@ from distribution_manager.queues.errors import (
     InvalidQueueNameError,
     InvalidRedriveError,
     InvalidTagError,
+    NoSuchQueueError,
     OperationRefusedError,
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
-from distribution_manager.queues.results import RefusalReason
+from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
 
 RECENT_MAX = 10_000
@@ -74,7 +75,20 @@ class Call:
     ``query``: whether it came over the Query protocol.
     """
 
-    __slots__ = ("action", "conditions", "principal", "query", "queue_name", "queues", "request", "shared")
+    __slots__ = (
+        "action",
+        "conditions",
+        "named_queue",
+        "principal",
+        "query",
+        "queue_name",
+        "queues",
+        "received",
+        "request",
+        "shared",
+        "trace_header",
+        "trace_id",
+    )
 
     def __init__(
         self,
@@ -95,12 +109,18 @@ class Call:
         self.query = query
         self.queue_name = ""
         """The queue that the request is for, once it is known that it exists and that the principal may do this."""
+        self.named_queue = ""
+        """The queue that the request names, for the log. It may be any text."""
+        self.received: Sequence[Message] = ()
+        self.trace_id = ""
+        self.trace_header = ""
+        """If the request is traced: the AWSTraceHeader for its messages that have none."""
 
     async def queue(self, url: str | None) -> QueueMetadata:
         """The queue that a QueueUrl names, if the principal may do the call's action on it."""
         if not url:
             raise missing_parameter("QueueUrl")
-        name = url.rstrip("/").rpartition("/")[2]
+        name = self.named_queue = url.rstrip("/").rpartition("/")[2]
         try:
             queue = await self.queues.open_queue(name, self.action, self.principal, self.conditions)
         except InvalidQueueNameError as error:
@@ -110,6 +130,7 @@ class Call:
 
     def check_permission(self, queue_name: str = "", queue: QueueMetadata | None = None, action: str = "") -> None:
         """For operations on no queue or on several. ``action``: "" for the call's own. Raises AccessDeniedError."""
+        self.named_queue = self.named_queue or queue_name
         self.queues.access.check(self.principal, action or self.action, queue_name, queue, self.conditions)
 
     def queue_url(self, name: str) -> str:
@@ -136,10 +157,12 @@ _KINDS: dict[ErrorKind, type[Exception] | tuple[type[Exception], ...]] = {
 """SQS's errors, and the errors of ``queues/`` and ``access/`` for which they stand. The texts stay the same."""
 
 
-def sqs_error(error: Exception) -> SqsError:
+def sqs_error(error: Exception, *, query: bool = False) -> SqsError:
     """SQS's error for any exception. It is an INTERNAL_FAILURE for exceptions that only a bug can raise."""
     if isinstance(error, SqsError):
         return error
+    if isinstance(error, NoSuchQueueError):
+        return errors.queue_does_not_exist(query=query)
     if isinstance(error, OperationRefusedError):
         return refusal_error(error.reason)
     for kind, family in _KINDS.items():

@@ -2,29 +2,37 @@
 
 The content type of a request says which of SQS's two protocols it uses. Invalid requests get SQS's errors. Only a bug
 in this program gives status 500, and the log then has the request's id.
+Invariant: every request gets an id and one record in the request log, also if it is unreadable or its client hangs up.
 """
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import logging
 import time
 import uuid
-from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Protocol
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
+from distribution_manager.core.cluster.manager_messages import Origin
+from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.call import Call, Shared, sqs_error
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import decompressed
-from distribution_manager.frontends.sqs.errors import SqsError, queue_does_not_exist
+from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import ApiOperation
-from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService
+from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord, shortened
+from shadowq.logs import printable
+
+if TYPE_CHECKING:
+    from distribution_manager.frontends.sqs.traced_calls import TracedCalls
 
 Observe = Callable[[str, str, float, str], None]
 """Called for every request, for metrics, with: operation or "", error code or "", seconds, queue or ""."""
@@ -64,8 +72,10 @@ class SqsEndpoint:
         *,
         now_ms: Callable[[], int] | None = None,
         observe: Observe = lambda operation, code, seconds, queue: None,
+        request_log: RequestLog | None = None,
+        traced: TracedCalls | None = None,
     ) -> None:
-        """``now_ms``: the wall clock, for limits that last a minute."""
+        """``now_ms``: the wall clock, for limits that last a minute. ``traced``: None if tracing is off."""
         self.body_bytes_max = config.body_bytes_max
         self.body_seconds_max = config.body_seconds_max
         self._queues = queues
@@ -73,11 +83,44 @@ class SqsEndpoint:
         self._authenticator = authenticator
         self._everyone = Principal(config.account)
         self._observe = observe
+        self._request_log = request_log
+        self._traced = traced
         self._request_prefix = str(uuid.uuid4())[:24]
         self._requests = itertools.count(1)
 
-    def handle(self, request: HttpRequest) -> Coroutine[Any, Any, HttpResponse]:
-        return self._answer_json(request) if _is_json(request) else self._answer_query(request)
+    async def handle(self, request: HttpRequest) -> HttpResponse:
+        began_s, query = time.perf_counter(), not _is_json(request)
+        origin = Origin(request.remote, self._request_prefix, next(self._requests))
+        record = RequestRecord(origin.request_id, request.remote)
+        before = ORIGIN.set(origin)
+        code = ""
+        call: Call | None = None
+        try:
+            if request.method not in ("GET", "POST"):
+                raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
+            principal, conditions = self._authenticate(request)
+            record.key = principal.access_key_id
+            operation, decoded = self._decode(request, record, query=query)
+            call = Call(self._shared, request, principal, conditions, operation.action, query=query)
+            if self._traced is None:
+                result = await operation.run(call, decoded)
+            else:
+                result = await self._traced.run(operation, call, decoded, began_s)
+            response = _success(request, operation, result, record.request_id, query=query)
+            if failed := models.worst_failure(result):
+                record.fail(failed.code, f"entry {failed.id}: {failed.message}", sender=failed.sender_fault)
+        except asyncio.CancelledError:
+            record.status = HUNG_UP
+            raise
+        except Exception as error:
+            response = _failure(request, error, record)
+            code = record.code
+        finally:
+            ORIGIN.reset(before)
+            record.seconds = time.perf_counter() - began_s
+            self._log(record, request, call)
+        self._observe(record.operation, code, record.seconds, "" if call is None else call.queue_name)
+        return response
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Strangers get an error before their body is read."""
@@ -86,26 +129,18 @@ class SqsEndpoint:
             if self._authenticator is not None:
                 self._authenticator.check_head(request)
         except Exception as error:
-            return self._refused(request, error)
+            return self._refused(request, error, request.remote)
         return None
 
-    def problem_response(self, request: HttpRequest | None, problem: Problem) -> HttpResponse:
-        """The answer is plain text if the client's protocol is not known."""
-        kind = _PROBLEMS[problem.status]
-        if request is not None:
-            return self._refused(request, SqsError(kind, problem.reason))
-        self._observe("", kind.query_code, 0.0, "")
-        return HttpResponse(f"{problem.reason}\n".encode(), {"Content-Type": _PLAIN_TEXT}, problem.status)
+    def problem_response(self, request: HttpRequest | None, problem: Problem, client: str) -> HttpResponse:
+        return self._refused(request, SqsError(_PROBLEMS[problem.status], problem.reason), client)
 
-    def _refused(self, request: HttpRequest, error: Exception) -> HttpResponse:
-        request_id = self._request_id()
-        query = not _is_json(request)
-        refusal = self._refusal(error, request_id, query=query)
-        self._observe("", refusal.kind.query_code, 0.0, "")
-        return _query_error(request, refusal, request_id) if query else _json_error(refusal, request_id)
-
-    def _request_id(self) -> str:
-        return f"{self._request_prefix}{next(self._requests):012x}"
+    def _refused(self, request: HttpRequest | None, error: Exception, client: str) -> HttpResponse:
+        record = RequestRecord(Origin(client, self._request_prefix, next(self._requests)).request_id, client)
+        response = _failure(request, error, record)
+        self._log(record, request, None)
+        self._observe("", record.code, 0.0, "")
+        return response
 
     def _authenticate(self, request: HttpRequest) -> tuple[Principal, Mapping[str, str]]:
         """Who sent the request, and what policies may ask about it."""
@@ -116,56 +151,56 @@ class SqsEndpoint:
             return self._everyone, _NO_CONDITIONS
         return self._authenticator.authenticate(request), condition_keys(request)
 
-    async def _answer_json(self, request: HttpRequest) -> HttpResponse:
-        began_s, request_id = time.perf_counter(), self._request_id()
-        name = code = ""
-        call: Call | None = None
-        try:
-            principal, conditions = self._authenticate(request)
-            body = decompressed(request, self.body_bytes_max)
-            operation = json_codec.decode_operation(request.headers.get("x-amz-target", ""))
-            name = operation.name
-            call = Call(self._shared, request, principal, conditions, operation.action, query=False)
-            result = await operation.run(call, json_codec.decode_request(operation, body))
-            payload = b"{}" if result is None else json_codec.encode(result)
-            response = HttpResponse(payload, {"Content-Type": json_codec.CONTENT_TYPE, "x-amzn-RequestId": request_id})
-        except Exception as error:
-            refusal = self._refusal(error, request_id, query=False)
-            response, code = _json_error(refusal, request_id), refusal.kind.query_code
-        self._observe(name, code, time.perf_counter() - began_s, "" if call is None else call.queue_name)
-        return response
-
-    async def _answer_query(self, request: HttpRequest) -> HttpResponse:
-        began_s, request_id = time.perf_counter(), self._request_id()
-        name = code = ""
-        call: Call | None = None
-        try:
-            if request.method not in ("GET", "POST"):
-                raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
-            principal, conditions = self._authenticate(request)
-            form = query_codec.parse_form(request.query, decompressed(request, self.body_bytes_max))
-            path = unquote(request.path)
+    def _decode(
+        self, request: HttpRequest, record: RequestRecord, *, query: bool
+    ) -> tuple[ApiOperation, models.ApiRequest]:
+        """The record gets the operation's name even if the parameters cannot be read."""
+        body = decompressed(request, self.body_bytes_max)
+        if query:
+            form, path = query_codec.parse_form(request.query, body), unquote(request.path)
             operation = query_codec.decode_operation(form, path)
-            name = operation.name
-            call = Call(self._shared, request, principal, conditions, operation.action, query=True)
-            result = await operation.run(call, query_codec.decode_request(operation, form, path))
-            answers = _query_answers(request)
-            payload = answers.encode_result(operation, result, request_id)
-            response = HttpResponse(payload, {"Content-Type": answers.CONTENT_TYPE, "x-amzn-RequestId": request_id})
-        except Exception as error:
-            refusal = self._refusal(error, request_id, query=True)
-            response, code = _query_error(request, refusal, request_id), refusal.kind.query_code
-        self._observe(name, code, time.perf_counter() - began_s, "" if call is None else call.queue_name)
-        return response
+            record.operation = operation.name
+            return operation, query_codec.decode_request(operation, form, path)
+        operation = json_codec.decode_operation(request.headers.get("x-amz-target", ""))
+        record.operation = operation.name
+        return operation, json_codec.decode_request(operation, body)
 
-    def _refusal(self, error: Exception, request_id: str, *, query: bool) -> SqsError:
-        """The error that the client gets."""
-        if isinstance(error, NoSuchQueueError):
-            return queue_does_not_exist(query=query)
-        refusal = sqs_error(error)
-        if refusal.kind is errors.INTERNAL_FAILURE:
-            _log.error("request %s failed", request_id, exc_info=error)
-        return refusal
+    def _log(self, record: RequestRecord, request: HttpRequest | None, call: Call | None) -> None:
+        if self._request_log is None:
+            return
+        record.unix_s = time.time()
+        if call is not None:
+            record.queue, record.trace_id = call.queue_name or shortened(call.named_queue), call.trace_id
+        if request is not None and "x-forwarded-for" in request.headers:
+            end = slice(-TEXT_CHARACTERS_MAX, None)  # a proxy adds its client there
+            record.forwarded_for = printable(request.headers.getall("x-forwarded-for")[-1][end])[end]
+        self._request_log.add(record)
+
+
+def _success(
+    request: HttpRequest, operation: ApiOperation, result: models.ApiResult | None, request_id: str, *, query: bool
+) -> HttpResponse:
+    if query:
+        answers = _query_answers(request)
+        payload, content_type = answers.encode_result(operation, result, request_id), answers.CONTENT_TYPE
+    else:
+        payload, content_type = b"{}" if result is None else json_codec.encode(result), json_codec.CONTENT_TYPE
+    return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id})
+
+
+def _failure(request: HttpRequest | None, error: Exception, record: RequestRecord) -> HttpResponse:
+    """Writes the error into the record. The answer is plain text if the client's protocol is not known."""
+    query, request_id = request is not None and not _is_json(request), record.request_id
+    refusal = sqs_error(error, query=query)
+    record.status = refusal.kind.http_status
+    record.fail(refusal.kind.query_code, str(refusal), sender=refusal.kind.sender)
+    if refusal.kind is errors.INTERNAL_FAILURE:
+        extra = {"request_id": request_id, "client": record.client}
+        _log.error("request %s failed", request_id, exc_info=error, extra=extra)
+    if request is None:
+        headers = {"Content-Type": _PLAIN_TEXT, "x-amzn-RequestId": request_id}
+        return HttpResponse(f"{refusal}\n".encode(), headers, record.status)
+    return _query_error(request, refusal, request_id) if query else _json_error(refusal, request_id)
 
 
 def _is_json(request: HttpRequest) -> bool:

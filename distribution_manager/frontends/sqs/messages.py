@@ -150,7 +150,7 @@ def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | Sen
         message.message_group_id or "",
         message.message_deduplication_id or "",
         call.principal.sender_id,
-        trace or _http_trace(call),
+        trace or call.trace_header or _http_trace(call),
         _delay_ms(queue, message.delay_seconds),
     )
     return content, md5, system_md5
@@ -230,6 +230,7 @@ async def receive_message(call: Call, request: ReceiveMessageRequest) -> Receive
         wait_ms=None if wait is None else wait * 1000,
         attempt_id=attempt_id,
     )
+    call.received = received
     messages = []
     for message in received:
         content = message.content

@@ -289,3 +289,13 @@ class ListMessageMoveTasksResultEntry(ApiResult, kw_only=True):
 
 class ListMessageMoveTasksResult(ApiResult):
     results: list[ListMessageMoveTasksResultEntry] | None = None
+
+
+_BATCH_RESULTS = (BatchResult, SendMessageBatchResult)
+
+
+def worst_failure(result: ApiResult | None) -> FailedEntry | None:
+    """The first failed entry of a batch. Those that are not the sender's fault come first."""
+    if isinstance(result, _BATCH_RESULTS) and result.failed:
+        return min(result.failed, key=lambda entry: entry.sender_fault)
+    return None

@@ -34,7 +34,7 @@ def metrics_of(world: World, manager: str = "m1") -> QueueMetrics:
 
 async def page(metrics: QueueMetrics) -> Samples:
     """Each sample's value by name and values of labels. Prometheus' own parser for Python reads the page."""
-    text = "".join(line for family in await metrics.families() for line in family.lines)
+    text = "".join(family.text() for family in await metrics.families())
     return {
         (sample.name, *sample.labels.values()): sample.value
         for family in text_string_to_metric_families(text)

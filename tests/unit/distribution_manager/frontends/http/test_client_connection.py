@@ -69,7 +69,7 @@ class Echo:
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         return HttpResponse(b"stranger", {}, 403) if request.path == "/stranger" else None
 
-    def problem_response(self, request: HttpRequest | None, problem: Problem) -> HttpResponse:
+    def problem_response(self, request: HttpRequest | None, problem: Problem, client: str) -> HttpResponse:
         return HttpResponse(problem.reason.encode(), {"X-Path": request.path if request else ""}, problem.status)
 
 

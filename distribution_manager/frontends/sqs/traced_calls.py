@@ -1,0 +1,216 @@
+"""The spans of SQS requests: which requests are traced, and how a trace gets from a message's sender to its consumer.
+
+Model: a client names its span by traceparent, by X-Amzn-Trace-Id or by a message's AWSTraceHeader. The first of these
+that is valid counts, with its decision on sampling. Of the other requests, a share is traced. A message keeps its trace
+in AWSTraceHeader. Each delivery is a span in that trace, linked with the span of the receive.
+Invariants: only authenticated requests come here. Whatever clients ask for, the traces per second are bounded. An
+AWSTraceHeader that a sender gave is never changed. No span has a message's body or attributes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+import time
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+from msgspec.structs import replace
+from opentelemetry.context import Context
+from opentelemetry.trace import (
+    INVALID_SPAN_CONTEXT,
+    Link,
+    NonRecordingSpan,
+    Span,
+    SpanContext,
+    SpanKind,
+    TraceFlags,
+    Tracer,
+    get_current_span,
+    set_span_in_context,
+)
+
+from distribution_manager.access.rate_limits import TokenBucket
+from distribution_manager.driver import ORIGIN
+from distribution_manager.frontends.sqs import models
+from distribution_manager.frontends.sqs.call import Call, sqs_error
+from distribution_manager.frontends.sqs.messages import TRACE_HEADER_CHARACTERS_MAX
+from distribution_manager.frontends.sqs.operation_table import ApiOperation
+from distribution_manager.frontends.sqs.validation import TRACE_HEADER
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.tracing import W3C, mark_failed, trace_of
+
+TRACESTATE_CHARACTERS_MAX = 512
+"""What W3C asks everybody to pass on. A longer one is dropped."""
+_ROOT = re.compile(r"\bRoot=1-([0-9a-fA-F]{8})-([0-9a-fA-F]{24})\b")
+_PARENT = re.compile(r"\bParent=([0-9a-fA-F]{16})\b")
+_SAMPLED = re.compile(r"\bSampled=([01])\b")
+
+
+class Parent(NamedTuple):
+    """A client's span. ``sampled``: None if the client leaves the decision to us."""
+
+    span: SpanContext
+    sampled: bool | None
+
+    @property
+    def context(self) -> Context:
+        return set_span_in_context(NonRecordingSpan(self.span))
+
+
+_NO_PARENT = Parent(INVALID_SPAN_CONTEXT, None)
+
+
+def read_x_ray(header: str) -> Parent | None:
+    """None if it names no span, like the header that AWS's load balancers add.
+
+    OpenTelemetry's propagator for X-Ray takes a missing decision for "no", and lets negative ids pass.
+    """
+    if not 0 < len(header) <= TRACE_HEADER_CHARACTERS_MAX:
+        return None
+    root, parent, sampled = _ROOT.search(header), _PARENT.search(header), _SAMPLED.search(header)
+    if root is None or parent is None:
+        return None
+    span = SpanContext(int(root[1] + root[2], 16), int(parent[1], 16), True, TraceFlags(TraceFlags.SAMPLED))
+    return Parent(span, None if sampled is None else sampled[1] == "1") if span.is_valid else None
+
+
+def _x_ray_header(span: SpanContext) -> str:
+    trace_id = f"{span.trace_id:032x}"
+    return f"Root=1-{trace_id[:8]}-{trace_id[8:]};Parent={span.span_id:016x};Sampled=1"
+
+
+def _read_w3c(headers: dict[str, str]) -> Parent | None:
+    if "traceparent" not in headers:
+        return None
+    state = headers.get("tracestate", "")
+    state = state if len(state) <= TRACESTATE_CHARACTERS_MAX else ""
+    span = get_current_span(W3C.extract({"traceparent": headers["traceparent"], "tracestate": state}))
+    found = span.get_span_context()
+    return Parent(found, found.trace_flags.sampled) if found.is_valid else None
+
+
+def _senders(request: models.ApiRequest) -> list[Parent]:
+    """The spans that the request's messages name, sampled ones first. The request is not validated yet."""
+    if isinstance(request, models.SendMessageRequest) and request.message_system_attributes:
+        given = [request.message_system_attributes]
+    elif isinstance(request, models.SendMessageBatchRequest) and request.entries:
+        given = [entry.message_system_attributes or {} for entry in request.entries[:BATCH_MESSAGES_MAX]]
+    else:
+        return []
+    found = (read_x_ray(one[TRACE_HEADER].string_value or "") for one in given if TRACE_HEADER in one)
+    return sorted(filter(None, found), key=lambda parent: not parent.sampled)
+
+
+class TracedCalls:
+    """``share``: of the requests whose clients have not decided, from 0 to 1. ``per_second``: 0 for no limit.
+
+    ``on_traced`` gets the operation, the seconds and the trace id of each traced request, for exemplars.
+    """
+
+    def __init__(
+        self, tracer: Tracer, share: float, per_second: int, on_traced: Callable[[str, float, str], None]
+    ) -> None:
+        self.left_out = 0
+        """Requests and deliveries that were beyond ``per_second``."""
+        self._tracer = tracer
+        self._share = share
+        self._budget = TokenBucket(per_second, time.monotonic())
+        self._on_traced = on_traced
+
+    def run(
+        self, operation: ApiOperation, call: Call, request: models.ApiRequest, began_s: float
+    ) -> Awaitable[models.ApiResult | None]:
+        """As ``operation.run``. ``began_s``: when the request had arrived, by ``time.perf_counter``."""
+        headers = call.request.headers
+        x_ray, senders = read_x_ray(headers.get("x-amzn-trace-id", "")), _senders(request)
+        parent = _read_w3c(headers) or x_ray or (senders[0] if senders else _NO_PARENT)
+        wanted = random.random() < self._share if parent.sampled is None else parent.sampled
+        if not (wanted and self._within_budget()):
+            work = operation.run(call, request)
+            return self._receive(call, work) if isinstance(request, models.ReceiveMessageRequest) else work
+        span = self._tracer.start_span(
+            operation.name,
+            parent.context,
+            SpanKind.SERVER,
+            {"rpc.system": "aws-api", "rpc.service": "SQS", "rpc.method": operation.name},
+            [Link(sender.span) for sender in senders if sender is not parent],
+            time.time_ns() - int((time.perf_counter() - began_s) * 1e9),
+        )
+        mine = span.get_span_context()
+        call.trace_id = f"{mine.trace_id:032x}"
+        if not (x_ray and x_ray.sampled and x_ray.span.trace_id == mine.trace_id):
+            call.trace_header = _x_ray_header(mine)
+        return self._traced(span, operation, call, request, began_s)
+
+    def _within_budget(self) -> bool:
+        within = self._budget.take(time.monotonic())
+        self.left_out += not within
+        return within
+
+    async def _receive(self, call: Call, work: Awaitable[models.ApiResult | None]) -> models.ApiResult | None:
+        """A receive that is not traced may get messages that are."""
+        result = await work
+        self._deliver(call, None)
+        return result
+
+    async def _traced(
+        self, span: Span, operation: ApiOperation, call: Call, request: models.ApiRequest, began_s: float
+    ) -> models.ApiResult | None:
+        before = ORIGIN.set(replace(ORIGIN.get(), trace=trace_of(span)))
+        try:
+            result = await operation.run(call, request)
+        except asyncio.CancelledError:
+            span.add_event("the client hung up")
+            raise
+        except Exception as error:
+            kind = sqs_error(error).kind
+            _note_error(span, kind.query_code, sender=kind.sender)
+            raise
+        else:
+            if isinstance(result, models.SendMessageResult):
+                span.set_attribute("messaging.message.id", result.message_id)
+            elif failed := models.worst_failure(result):
+                _note_error(span, failed.code, sender=failed.sender_fault)
+            self._deliver(call, span)
+            return result
+        finally:
+            ORIGIN.reset(before)
+            span.set_attributes(_facts(call))
+            span.end()
+            self._on_traced(operation.name, time.perf_counter() - began_s, call.trace_id)
+
+    def _deliver(self, call: Call, receive: Span | None) -> None:
+        for message in call.received:
+            sender = read_x_ray(message.content.trace_header)
+            if sender is None or not sender.sampled:
+                continue
+            links = []
+            if receive is not None:
+                receive.add_link(sender.span, {"messaging.message.id": message.message_id})
+                links.append(Link(receive.get_span_context()))
+            if self._within_budget():
+                span = self._tracer.start_span("deliver", sender.context, SpanKind.CONSUMER, _facts(call), links)
+                span.set_attribute("messaging.message.id", message.message_id)
+                span.set_attribute("shadowq.receive_count", message.receive_count)
+                span.end()
+
+
+def _note_error(span: Span, code: str, *, sender: bool) -> None:
+    """By OpenTelemetry's conventions, a client's mistake is no error of the server's span."""
+    if sender:
+        span.set_attribute("error.type", code)
+    else:
+        mark_failed(span, code)
+
+
+def _facts(call: Call) -> dict[str, str]:
+    facts = {
+        "messaging.system": "aws_sqs",
+        "messaging.destination.name": call.queue_name,
+        "aws.request_id": ORIGIN.get().request_id,
+        "client.address": call.request.remote,
+        "shadowq.access_key_id": call.principal.access_key_id,
+    }
+    return {name: value for name, value in facts.items() if value}

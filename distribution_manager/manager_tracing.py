@@ -1,0 +1,29 @@
+"""Creates the parts of a manager that trace. It is imported only if tracing is on: OpenTelemetry is an extra."""
+
+from __future__ import annotations
+
+from distribution_manager.admin.metrics import Metrics
+from distribution_manager.config import ManagerConfig
+from distribution_manager.coordination.interface import Coordination
+from distribution_manager.core.manager import CoreConfig
+from distribution_manager.driver import ManagerDriver
+from distribution_manager.frontends.sqs.traced_calls import TracedCalls
+from distribution_manager.links.interface import Links
+from distribution_manager.traced_driver import TracedDriver
+from shadowq.tracing import Tracing
+
+
+class ManagerTracing(Tracing):
+    def __init__(self, endpoint: str, config: ManagerConfig) -> None:
+        super().__init__(endpoint, "manager", name=config.name, region=config.region, cluster=config.cluster)
+        self._config = config
+
+    def driver(self, config: CoreConfig, cluster: str, coordination: Coordination, links: Links) -> ManagerDriver:
+        return TracedDriver(config, cluster, coordination, links, self.tracer)
+
+    def calls(self, metrics: Metrics) -> TracedCalls:
+        config = self._config
+        calls = TracedCalls(self.tracer, config.trace_percent / 100, config.traces_per_second, metrics.add_exemplar)
+        text = "Requests and deliveries that were not traced because of traces-per-second"
+        metrics.add_counter("shadowq_traces_left_out", text, lambda: calls.left_out)
+        return calls

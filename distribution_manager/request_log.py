@@ -1,0 +1,86 @@
+"""The requests that a manager has answered lately, for ``shadowq log``, and their lines on stderr.
+
+Model: successes, clients' mistakes and the cluster's own failures are kept apart, in memory. So many of one kind do not
+push out the others. What changes a queue is also in the queue's log, which outlives this process.
+Invariant: the memory is bounded, whatever clients send. No record has a message's body.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from http import HTTPStatus
+from typing import Any, Final
+
+import msgspec
+
+from shadowq.logs import printable
+
+SUCCESSES_KEPT: Final = 50_000
+ERRORS_KEPT: Final = 10_000
+"""Of clients' mistakes, and as many of the cluster's failures."""
+TEXT_CHARACTERS_MAX: Final = 200
+"""Of each text that a client can choose."""
+HUNG_UP: Final = 499
+"""The status of a request whose client did not wait for the answer, as nginx has it."""
+WRITTEN: Final = ("errors", "all", "none")
+"""Which requests may get a line on stderr."""
+
+log = logging.getLogger(__name__)
+
+
+class RequestRecord(msgspec.Struct, gc=False):
+    """``unix_s``: when it ended. ``code`` and ``text``: of the error, or of the worst failed entry of a batch.
+
+    ``forwarded_for``: the header X-Forwarded-For, which anybody can write. ``key``: the authenticated access key id.
+    """
+
+    request_id: str
+    client: str
+    unix_s: float = 0.0
+    seconds: float = 0.0
+    status: int = HTTPStatus.OK.value
+    operation: str = ""
+    queue: str = ""
+    key: str = ""
+    code: str = ""
+    text: str = ""
+    our_fault: bool = False
+    forwarded_for: str = ""
+    trace_id: str = ""
+
+    def fail(self, code: str, text: str, *, sender: bool) -> None:
+        self.code, self.text, self.our_fault = code, shortened(text), not sender
+
+    def fields(self) -> dict[str, Any]:
+        """As logs name them, without those that are empty."""
+        names = ("request_id", "client", "forwarded_for", "key", "operation", "queue", "status", "code", "trace_id")
+        found = {name: value for name in names if (value := getattr(self, name))}
+        return found | {"took_ms": round(self.seconds * 1000, 3)}
+
+
+def shortened(text: str) -> str:
+    """A client's text as it is kept."""
+    return printable(text[:TEXT_CHARACTERS_MAX])[:TEXT_CHARACTERS_MAX]
+
+
+class RequestLog:
+    """``written``: one of WRITTEN."""
+
+    def __init__(self, written: str) -> None:
+        self.successes: deque[RequestRecord] = deque(maxlen=SUCCESSES_KEPT)
+        self.mistakes: deque[RequestRecord] = deque(maxlen=ERRORS_KEPT)
+        self.failures: deque[RequestRecord] = deque(maxlen=ERRORS_KEPT)
+        self._writes_successes = written == "all"
+        self._writes_errors = written != "none"
+
+    def add(self, record: RequestRecord) -> None:
+        if not record.code:
+            self.successes.append(record)
+            if self._writes_successes:
+                log.info("request", extra=record.fields())
+            return
+        (self.failures if record.our_fault else self.mistakes).append(record)
+        if self._writes_errors:
+            level = logging.WARNING if record.our_fault else logging.INFO
+            log.log(level, "request failed: %s", record.text, extra=record.fields())

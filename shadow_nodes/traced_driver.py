@@ -1,0 +1,70 @@
+"""The driver of a node whose tracing is on.
+
+Model: an Append names the traced operations of its entries. Each gets a span "write", until the node answers that the
+entry is on its disk.
+Invariant: the core gets and sends the same messages as without tracing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from opentelemetry.trace import SpanKind
+
+from shadow_nodes.config import NodeSettings
+from shadow_nodes.core.copies import Pull
+from shadow_nodes.core.node import NodeCore
+from shadow_nodes.core.pending import LinkId
+from shadow_nodes.driver import LinkWriter, Metrics, NodeDriver
+from shadowq.protocol.node_messages import Append, Hello, ToManager, ToNode
+from shadowq.tracing import OpenSpans, Tracing
+
+
+class TracedDriver(NodeDriver):
+    def __init__(
+        self,
+        settings: NodeSettings,
+        core: NodeCore,
+        metrics: Metrics,
+        on_pull: Callable[[Pull], None],
+        on_fatal: Callable[[BaseException], None],
+    ) -> None:
+        super().__init__(core, metrics, on_pull, on_fatal)
+        assert settings.trace_endpoint is not None
+        self._tracing = Tracing(
+            settings.trace_endpoint, "node", name=settings.node, region=settings.region, cluster=settings.cluster
+        )
+        self._spans = OpenSpans(self._tracing.tracer, "write", SpanKind.SERVER)
+
+    def connected(self, link: LinkId, hello: Hello, writer: LinkWriter) -> None:
+        super().connected(link, hello, _TracedWriter(link, writer, self._spans))
+
+    def disconnected(self, link: LinkId) -> None:
+        super().disconnected(link)
+        self._spans.link_closed(link)
+
+    def step(self, link: LinkId, messages: list[ToNode]) -> None:
+        for message in messages:
+            if isinstance(message, Append):
+                for seq, trace in message.traces:
+                    facts: dict[str, str | int] = {"shadowq.shard": message.shard, "shadowq.seq": seq}
+                    self._spans.begin(trace, link, message.shard, facts, seq)
+        super().step(link, messages)
+
+    async def stop(self) -> None:
+        await super().stop()
+        await self._tracing.close()
+
+
+class _TracedWriter:
+    def __init__(self, link: LinkId, writer: LinkWriter, spans: OpenSpans) -> None:
+        self._link = link
+        self._writer = writer
+        self._spans = spans
+
+    def send(self, messages: list[ToManager]) -> None:
+        self._spans.node_answered(self._link, messages)
+        self._writer.send(messages)
+
+    def abort(self, reason: str) -> None:
+        self._writer.abort(reason)
