@@ -14,7 +14,6 @@ from distribution_manager.devcluster.cluster import LocalCluster
 MIB = 1024 * 1024
 KINDS = ("manager", "node", "etcd")
 """The kinds of processes of a ShadowQ cluster."""
-_TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -75,9 +74,11 @@ def peak_resident_bytes(pid: int) -> int:
 
 
 def cpu_seconds(pid: int) -> float:
-    """User and system time of all threads of the process."""
-    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS_PER_SECOND
+    """User and system time of all threads of the process. /proc has it only in steps of 10 ms."""
+    try:
+        return time.clock_gettime(~pid << 3 | 2)  # the clock that clock_getcpuclockid(3) returns on Linux
+    except OSError as error:
+        raise ProcessLookupError(pid) from error
 
 
 def written_bytes(pid: int) -> int:
