@@ -225,3 +225,5 @@ def test_a_silent_receiver_stops_nothing_and_the_queues_log_outlives_the_manager
     assert "manager-b are missing" in cluster.admin.get("/admin/requests")["notices"][0]
     (operation,) = log(queue, "--request", sent[200]["id"])
     assert operation["messages"][0]["id"] == sent[200]["MessageId"]
+    ids = [answer["id"] for answer in sent]
+    assert [record["request_id"] for record in log(queue) if record["operation"] == "send"] == ids
