@@ -105,6 +105,10 @@ class ManagerConfig:
     lease_ttl_s: int = field(
         default=10, metadata=about("seconds after which a manager that has failed is removed from etcd", int)
     )
+    usage_etcd_bytes_max: int = field(
+        default=1024 * MIB,
+        metadata=about("no usage is saved while etcd's database is larger; make it half of etcd's quota", int),
+    )
 
     # nodes
     nodes: tuple[Address, ...] = field(
@@ -338,7 +342,7 @@ class ManagerConfig:
         for name in ("key_requests_per_second", "key_connections_max", "name_reuse_s", "heal_after_s", "stop_delay_s"):
             if getattr(self, name) < 0:
                 raise ConfigError(f"{option_name(name)}: must not be negative")
-        for name in ("connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s"):
+        for name in ("connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s", "usage_etcd_bytes_max"):
             if getattr(self, name) < 1:
                 raise ConfigError(f"{option_name(name)}: must be at least 1")
         if self.request_bytes_max < REQUEST_BYTES_MAX_MIN:

@@ -17,12 +17,14 @@ from aiohttp import web
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.key_sources import make_key_ring, open_keys_file, read_cipher
 from distribution_manager.admin.access_keys import AccessKeysApi
+from distribution_manager.admin.activity import ActivityApi
 from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.checkup import CHECKUP_PATH, CheckupApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
 from distribution_manager.admin.node_registry import Nodes
 from distribution_manager.admin.nodes import NodesApi
+from distribution_manager.admin.usage import UsageApi
 from distribution_manager.config import ManagerConfig
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
@@ -48,6 +50,8 @@ from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.queues.deletion_recovery import DeletionRecovery
 from distribution_manager.queues.redrive import RedriveRunner
 from distribution_manager.queues.service import QueueService
+from distribution_manager.usage.ledger import Ledger
+from distribution_manager.usage.recorder import Recorder
 from shadowq.background_tasks import BackgroundTasks
 from shadowq.gc_pauses import GcPauses
 from shadowq.logs import log_to_stderr
@@ -124,6 +128,7 @@ class Manager:
         )
         self._tasks = BackgroundTasks(log, "a background task failed and has ended: restart this manager")
         self._cluster_begun = False
+        self._start_usage()
         self.keys_file = open_keys_file(config, self.files)
         await self._listen_for_health()
         await self._listen_for_links()
@@ -147,10 +152,26 @@ class Manager:
         self._client_listener.close()
         await asyncio.gather(self.clients.shutdown(SHUTDOWN_SECONDS_MAX), self._link_listener.stop())
         await self._tasks.cancel()
+        await self.usage.close()
         await self.driver.close()
         await self.coordination.close()
         if self._health_listener is not None:
             await self._health_listener.stop()
+
+    def _start_usage(self) -> None:
+        etcd, core = self.coordination, self.driver.core
+
+        def unix_ms() -> int:
+            """As most nodes know it, so that a manager with a wrong clock counts in the right hour."""
+            now = self.driver.now()
+            return now.monotonic_ms + core.env.unix_offset_ms() if core.env.links.nodes else now.clock_ms
+
+        ledger = Ledger(etcd.beside("usage"))
+        self.usage = Recorder(ledger, self.process_id, unix_ms, etcd.database_bytes, self.config.usage_etcd_bytes_max)
+        text = "1: usage cannot be saved, and waits in this manager's memory"
+        self.metrics.add_gauge("shadowq_usage_unsaved", text, lambda: bool(self.usage.problem))
+        self._tasks.start(self.usage.follow_clock())
+        self._tasks.start(self.usage.keep_saving(lambda: len(core.directory.managers)))
 
     async def _release_shards(self) -> None:
         """Other managers take the shards while this one still serves, so that no operation waits for a takeover."""
@@ -173,7 +194,9 @@ class Manager:
         app.router.add_get("/link", self.links.listener.handle)
         self.admin.add_to(app)
         NodesApi(self.nodes).add_to(app)
-        checkup = CheckupApi(self.driver, self.metrics, self.peers, self.coordination.members)
+        UsageApi(self.usage).add_to(app)
+        ActivityApi(self.driver, self.usage.meter, self.peers, self.admin.node_rows).add_to(app)
+        checkup = CheckupApi(self.driver, self.metrics, self.peers, self.coordination.members, self.usage)
         app.router.add_get(CHECKUP_PATH, checkup.handle)
         AccessKeysApi(self.driver, read_cipher(self.config), file=self.config.keys_file).add_to(app)
         cert, key, ca = self.config.link_tls_cert, self.config.link_tls_key, self.config.link_tls_ca
@@ -188,7 +211,11 @@ class Manager:
     async def _listen_for_clients(self) -> None:
         config = self.config
         endpoint = SqsEndpoint(
-            self.queues, _sqs_config(config), self._authenticator(), observe=self.metrics.observe_request
+            self.queues,
+            _sqs_config(config),
+            self._authenticator(),
+            observe=self.metrics.observe_request,
+            meter=self.usage.meter,
         )
         bounds = ConnectionBounds(
             config.connections_max,

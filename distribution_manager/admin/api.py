@@ -133,7 +133,7 @@ class AdminApi:
         return web.json_response(
             {
                 "managers": self._managers(),
-                "nodes": self._nodes(),
+                "nodes": self.node_rows(),
                 "etcd": self._etcd(),
                 "unreadable": self._unreadable(),
                 "set_back": self._restored.waiting_queues(),
@@ -163,7 +163,7 @@ class AdminApi:
             for name, record in sorted(core.directory.managers.items())
         ]
 
-    def _nodes(self) -> list[dict[str, Any]]:
+    def node_rows(self) -> list[dict[str, Any]]:
         core = self._core
         rows = []
         for name, record in sorted(core.directory.nodes.items()):

@@ -23,6 +23,7 @@ from distribution_manager.admin.refusal import refusal
 from distribution_manager.core.cluster.clock_offset import OffsetRange
 from distribution_manager.core.cluster.records import NodeRecord
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.usage.recorder import Recorder
 from shadowq.net.peer_http import PeerHttp
 from shadowq.version import VERSION
 
@@ -47,7 +48,9 @@ class CheckupApi:
         metrics: Metrics,
         peers: PeerHttp,
         etcd_members: AskEtcd,
+        usage: Recorder,
     ) -> None:
+        self._usage = usage
         self._driver = driver
         self._core = driver.core
         self._metrics = metrics
@@ -85,6 +88,7 @@ class CheckupApi:
             "version": VERSION,
             "clock_off_ms": self._off_ms((own_ms, own_ms)),
             "etcd": etcd,
+            "usage_problem": self._usage.problem,
             "managers": managers,
             "nodes": nodes,
             **_vitals(self._metrics.registry.collect()),

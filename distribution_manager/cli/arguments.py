@@ -9,7 +9,9 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+import time
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
@@ -20,6 +22,8 @@ FAILED: Final = 1
 MISUSED: Final = 2
 ATTENTION: Final = 3
 """The command worked, and has found what needs a person."""
+ERASE_LINE: Final = "\r\x1b[K"
+"""On a terminal, the line may have a progress bar."""
 
 
 class Parser(argparse.ArgumentParser):
@@ -48,9 +52,25 @@ def positive_number(text: str) -> int:
     return int(text)
 
 
+_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def time_ms(text: str) -> int:
+    """Unix milliseconds, from a time (UTC without a time zone) or from an age such as 15m."""
+    if text[-1:] in _UNITS and text[:-1].isdigit():
+        return int((time.time() - int(text[:-1]) * _UNITS[text[-1]]) * 1000)
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a time: write 2026-01-31T12:00:00Z, or an age such as 90s, 15m, 2h, 1d"
+        ) from None
+    return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)
+
+
 def notify(text: str) -> None:
     """Prints a line for people on standard error, apart from the command's output."""
-    print(f"shadowq: {text}", file=sys.stderr, flush=True)
+    print(f"{ERASE_LINE if sys.stderr.isatty() else ''}shadowq: {text}", file=sys.stderr, flush=True)
 
 
 def fail(message: str) -> int:

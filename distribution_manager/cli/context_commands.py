@@ -23,7 +23,6 @@ def add_commands(commands: Any) -> None:
 
     show = actions.add_parser("list", help="list all contexts; * is the chosen one")
     show.set_defaults(run=run_list)
-    show.add_argument("--json", action="store_true", help="print the result as JSON")
 
     add = actions.add_parser("add", help="add a context, or replace it")
     add.set_defaults(run=run_add)
@@ -38,6 +37,8 @@ def add_commands(commands: Any) -> None:
         action = actions.add_parser(name, help=text)
         action.set_defaults(run=run)
         action.add_argument("name", metavar="NAME")
+    for action in actions.choices.values():
+        action.add_argument("--json", action="store_true", help="print the result as JSON")
 
 
 def run_list(options: argparse.Namespace) -> int:
@@ -67,7 +68,7 @@ def run_add(options: argparse.Namespace) -> int:
     contexts = load_contexts()
     contexts.named[name] = Context(**values)
     save_contexts(contexts)
-    print(f"{name} is added. To work on it: shadowq context use {name}")
+    print_result(options, {"added": name}, f"{name} is added. To work on it: shadowq context use {name}")
     return 0
 
 
@@ -76,7 +77,7 @@ def run_use(options: argparse.Namespace) -> int:
     contexts.find(options.name)
     contexts.current = options.name
     save_contexts(contexts)
-    print(f"commands work on {options.name} now")
+    print_result(options, {"current": options.name}, f"commands work on {options.name} now")
     return 0
 
 
@@ -89,5 +90,6 @@ def run_remove(options: argparse.Namespace) -> int:
     if contexts.current == options.name:
         contexts.current = LOCAL
     save_contexts(contexts)
-    print(f"{options.name} is removed; commands work on {contexts.current}")
+    value = {"removed": options.name, "current": contexts.current}
+    print_result(options, value, f"{options.name} is removed; commands work on {contexts.current}")
     return 0

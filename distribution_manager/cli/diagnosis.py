@@ -105,6 +105,14 @@ def _etcd(look: Look) -> Iterator[Finding]:
         yield Finding("etcd-member", endpoint, f"this member of etcd does not answer {first_names(managers)}", remedy)
 
 
+def _unsaved_usage(look: Look) -> Iterator[Finding]:
+    """An etcd that is away has a finding of its own."""
+    for manager, checkup in sorted(look.checkups.items()):
+        if checkup.get("usage_problem") and any(checkup["etcd"].values()):
+            remedy = "Mend that before you restart this manager: the counts wait in its memory. See docs/usage.md."
+            yield Finding("usage", manager, f"usage is not saved: {checkup['usage_problem']}", remedy)
+
+
 def _nodes_away(look: Look) -> Iterator[Finding]:
     for name, rows in look.nodes.items():
         if not any(row["linked"] for row in rows):
@@ -261,5 +269,5 @@ def _queues(names: list[str]) -> str:
 
 CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
     *(_replicas, _decisions, _etcd, _nodes_away, _silent_managers, _links),
-    *(_room, _consumers, _certificates, _clocks, _releases),
+    *(_room, _consumers, _certificates, _clocks, _unsaved_usage, _releases),
 )

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from distribution_manager.cli.arguments import add_local_command, fail, print_result
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
-from distribution_manager.cli.progress import STALLED_S, watch_moves
+from distribution_manager.cli.progress import MOVES_GO_ON, STALLED_S, watch_moves
 from distribution_manager.devcluster.status import first_names
 from shadowq.client.admin import Record
 
@@ -31,6 +31,7 @@ def run_evacuate(options: argparse.Namespace) -> int:
         print_result(options, begun, f"{name} is not evacuated any more: new replicas and primaries may come to it")
         return 0
     progress = begun
+    options.goes_on = MOVES_GO_ON
     for progress, unchanged_s in watch_moves(begun, lambda: admin.evacuation_progress(name), "evacuated", _describe):
         problem = _problem(progress, unchanged_s)
         if problem:

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import argparse
 import json
-import sys
-import time
-from datetime import UTC, datetime
 from typing import Any, Final
 
-from distribution_manager.cli.arguments import add_local_command, notify, positive_number, print_result
+from distribution_manager.cli.arguments import add_local_command, notify, positive_number, print_result, time_ms
 from distribution_manager.cli.manager_options import add_manager_options, admin_client, choose_cluster
+from distribution_manager.cli.progress import ProgressBar
 from shadowq.client.admin import ClusterError, Record
 
-BAR_CHARACTERS: Final = 30
 WHO_CHARACTERS: Final = 22
 
 
@@ -39,11 +36,11 @@ def _command(commands: Any, name: str, run: Any, text: str) -> argparse.Argument
     command.add_argument("--to", dest="last", type=positive_number, metavar="SEQ", help="end with this log entry")
     command.add_argument(
         "--since",
-        type=_time,
+        type=time_ms,
         metavar="TIME",
         help="begin at 2026-01-31T12:00:00Z, for example, or 15m: fifteen minutes ago",
     )
-    command.add_argument("--until", type=_time, metavar="TIME", help="end at this time")
+    command.add_argument("--until", type=time_ms, metavar="TIME", help="end at this time")
     add_manager_options(command)
     return command
 
@@ -125,7 +122,7 @@ def run_replay(options: argparse.Namespace) -> int:
     query = _selection(options) | {"rate": str(options.rate)}
     query |= {"id": options.resume} if options.resume else {}
     query |= {"dry_run": "1"} if options.dry_run else {}
-    bar = _ProgressBar()
+    bar = ProgressBar()
     start: Record = {}
     progress: Record = {}
     # a manager counts only its own messages, so the counts are complete only if one manager did the whole replay
@@ -133,13 +130,15 @@ def run_replay(options: argparse.Namespace) -> int:
     try:
         for record in admin_client(options).replay(options.queue, options.into, query):
             if record["type"] == "notice":
-                bar.notify(record["text"])
+                notify(record["text"])
             elif record["type"] == "replay":
                 counts_complete = counts_complete and not start
                 start = start or record
             else:
                 progress = record
-                bar.show(record, start)
+                if "messages" in record:
+                    entries = start["to"] - start["from"] + 1
+                    bar.show(record["next"] - start["from"], entries, f"{record['messages']} messages")
             if record["type"] == "failed":
                 raise ClusterError(record["text"])
     except (KeyboardInterrupt, ClusterError) as error:
@@ -175,33 +174,6 @@ def _how_to_resume(options: argparse.Namespace, start: Record, progress: Record)
     )
 
 
-class _ProgressBar:
-    """Shown only on a terminal."""
-
-    def __init__(self) -> None:
-        self._shown = False
-        self._terminal = sys.stderr.isatty()
-
-    def show(self, progress: Record, start: Record) -> None:
-        if not self._terminal or "messages" not in progress:
-            return
-        entries = max(1, start["to"] - start["from"] + 1)
-        share = min(1.0, max(0.0, (progress["next"] - start["from"]) / entries))
-        filled = round(share * BAR_CHARACTERS)
-        bar = "#" * filled + "." * (BAR_CHARACTERS - filled)
-        print(f"\r[{bar}] {share:4.0%}  {progress['messages']} messages", end="", file=sys.stderr, flush=True)
-        self._shown = True
-
-    def notify(self, text: str) -> None:
-        self.end()
-        notify(text)
-
-    def end(self) -> None:
-        if self._shown:
-            print(file=sys.stderr)
-            self._shown = False
-
-
 # --- arguments -----------------------------------------------------------------------------------------------------
 
 
@@ -213,19 +185,3 @@ def _range(options: argparse.Namespace) -> Record:
         raise ClusterError("--since is later than --until: swap them")
     found = {"from": options.first, "to": options.last, "since_ms": options.since, "until_ms": options.until}
     return {name: value for name, value in found.items() if value is not None}
-
-
-_UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-
-
-def _time(text: str) -> int:
-    """Unix milliseconds, from a time (UTC without a time zone) or from an age such as 15m."""
-    if text[-1:] in _UNITS and text[:-1].isdigit():
-        return int((time.time() - int(text[:-1]) * _UNITS[text[-1]]) * 1000)
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a time: write 2026-01-31T12:00:00Z, or an age such as 90s, 15m, 2h, 1d"
-        ) from None
-    return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)

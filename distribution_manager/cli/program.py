@@ -1,7 +1,8 @@
 """The command ``shadowq``.
 
 Model: each module in GROUPS has a group of commands. Its ``add_commands`` adds them to argparse's subparsers. A command
-is a function from parsed arguments to an exit status.
+is a function from parsed arguments to an exit status. Long work sets their ``goes_on``: what people must know after
+Ctrl-C.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ from distribution_manager.cli import (
     processes,
     queues,
     restored,
+    top,
     upgrade,
+    usage,
     why,
 )
 from distribution_manager.cli.arguments import FAILED, Parser, fail
@@ -37,6 +40,8 @@ GROUPS = (
     members,
     doctor,
     why,
+    top,
+    usage,
     context_commands,
     upgrade,
     restored,
@@ -53,12 +58,16 @@ GROUPS = (
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Returns the exit status. Does not handle KeyboardInterrupt."""
+    """Returns the exit status. Handles KeyboardInterrupt only for commands that have set ``goes_on``."""
     options = build_parser().parse_args(argv)
     try:
         return int(options.run(options))
     except (ConfigError, ShadowQError) as error:
         return fail(str(error))
+    except KeyboardInterrupt:
+        if "goes_on" not in options:
+            raise
+        return fail(f"interrupted: {options.goes_on}")
     except BrokenPipeError:
         # the reader of our output (less, head) has ended; without this, Python would report it again at exit
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

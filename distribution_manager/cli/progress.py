@@ -6,11 +6,13 @@ at any time.
 
 from __future__ import annotations
 
+import shutil
+import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, Self
 
-from distribution_manager.cli.arguments import notify
+from distribution_manager.cli.arguments import ERASE_LINE, notify
 from shadowq.client.admin import Record
 
 POLL_S: Final = 0.5
@@ -20,6 +22,38 @@ REPORT_S: Final = 2.0
 """How often a command prints what is left, at most."""
 STALLED_S: Final = 60.0
 """Without progress for this long, a command says what is left, and fails. The managers go on."""
+BAR_CHARACTERS: Final = 20
+MOVES_GO_ON: Final = "the managers go on. Repeat the command to watch them, or add --undo to stop them"
+
+
+class ProgressBar:
+    """One line on standard error, if that is a terminal. Its end erases it, and so does ``notify``."""
+
+    def __init__(self) -> None:
+        self.visible = sys.stderr.isatty()
+        self._left_max = 1
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
+
+    def show(self, done: int, total: int, text: str) -> None:
+        share = min(1.0, max(0.0, done / max(1, total)))
+        self._draw(f"[{'#' * round(share * BAR_CHARACTERS):.<{BAR_CHARACTERS}}] {share:4.0%}  {text}")
+
+    def show_left(self, left: int, text: str) -> None:
+        """For work of which only the rest is known."""
+        self._left_max = max(self._left_max, left)
+        self.show(self._left_max - left, self._left_max, text)
+
+    def end(self) -> None:
+        self._draw("")
+
+    def _draw(self, line: str) -> None:
+        if self.visible:
+            print(ERASE_LINE + line[: shutil.get_terminal_size().columns - 1], end="", file=sys.stderr, flush=True)
 
 
 def polls(
@@ -47,15 +81,17 @@ def watch_moves(
     ``describe`` says the progress in words. People see it on standard error.
     """
     done_polls, printed, printed_s = 0, "", -REPORT_S
-    for progress, unchanged_s in polls(begun, look, _left, POLL_S):
-        now_s, line = time.monotonic(), f"{progress['name']}: {describe(progress)}"
-        if line != printed and now_s - printed_s >= REPORT_S:
-            printed, printed_s = line, now_s
-            notify(line)
-        yield progress, unchanged_s
-        done_polls = done_polls + 1 if progress[done] else 0
-        if done_polls == DONE_POLLS:
-            return
+    with ProgressBar() as bar:
+        for progress, unchanged_s in polls(begun, look, _left, POLL_S):
+            now_s, line = time.monotonic(), f"{progress['name']}: {describe(progress)}"
+            bar.show_left(sum(map(len, _left(progress))), line)
+            if not bar.visible and line != printed and now_s - printed_s >= REPORT_S:
+                printed, printed_s = line, now_s
+                notify(line)
+            yield progress, unchanged_s
+            done_polls = done_polls + 1 if progress[done] else 0
+            if done_polls == DONE_POLLS:
+                return
 
 
 def _left(progress: Record) -> list[list[str]]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from distribution_manager.cli.arguments import add_local_command, fail, notify, print_result
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
-from distribution_manager.cli.progress import STALLED_S, watch_moves
+from distribution_manager.cli.progress import MOVES_GO_ON, STALLED_S, ProgressBar, watch_moves
 from distribution_manager.devcluster.status import first_names
 from shadowq.client.admin import ClusterError, Record
 
@@ -43,6 +43,7 @@ def run_drain(options: argparse.Namespace) -> int:
     if options.undo:
         print_result(options, begun, f"{name} is not drained any more: shadowq rebalance moves primaries back to it")
         return 0
+    options.goes_on = MOVES_GO_ON
     for progress, unchanged_s in watch_moves(begun, lambda: admin.drain_progress(name), "drained", _describe):
         if unchanged_s >= STALLED_S:
             queues = first_names(sorted({*progress["primaries"], *progress["owners"]}))
@@ -87,8 +88,12 @@ def run_rebalance(options: argparse.Namespace) -> int:
         notify(f"{step['queue']}: {result['primary']} is primary, {result['owner']} owner: {step['why']}")
         return ""
 
-    with ThreadPoolExecutor(REBALANCE_CONCURRENCY) as pool:
-        errors = list(pool.map(move, steps))
+    options.goes_on = "queues that have moved stay there. Repeat the command to move the others"
+    errors: list[str] = []
+    with ProgressBar() as bar, ThreadPoolExecutor(REBALANCE_CONCURRENCY) as pool:
+        for error in pool.map(move, steps):
+            errors.append(error)
+            bar.show(len(errors), len(steps), f"{len(errors)} of {len(steps)} queues")
     moved = [step for step, error in zip(steps, errors, strict=True) if not error]
     print_result(options, {"steps": moved}, f"queues moved: {len(moved)} of {len(steps)}")
     return fail(next(filter(None, errors))) if len(moved) < len(steps) else 0

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from distribution_manager.cli.arguments import add_local_command, fail, print_result
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
-from distribution_manager.cli.progress import STALLED_S, polls
+from distribution_manager.cli.progress import STALLED_S, ProgressBar, polls
 from shadowq.client.admin import AdminClient, Record
 
 PAUSE_S: Final = 0.2
@@ -37,8 +37,12 @@ def run_upgrade(options: argparse.Namespace) -> int:
 
 def _finish(options: argparse.Namespace, admin: AdminClient) -> int:
     report: Record = {}
+    bar = ProgressBar()
+    options.goes_on = "the upgrade may be finished for some queues only. That is safe: repeat the command"
     for report, unchanged_s in polls(admin.finish_upgrade(), admin.finish_upgrade, _shards_behind, PAUSE_S):
+        bar.show_left(_shards_behind(report), f"shards to upgrade: {_shards_behind(report)}")
         if not _shards_behind(report):
+            bar.end()
             break
         if unchanged_s >= STALLED_S:
             return fail(

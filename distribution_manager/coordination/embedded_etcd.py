@@ -77,6 +77,7 @@ def etcd_command(
         "initial-cluster": ",".join(f"{member}=http://127.0.0.1:{port}" for member, port in members.items()),
         "heartbeat-interval": str(max(HEARTBEAT_MS, election_ms // 10)),
         "election-timeout": str(election_ms),
+        "auto-compaction-retention": "1h",
         "log-level": "warn",
     }
     return [str(find_etcd()), *(f"--{key}={value}" for key, value in options.items())]

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from copy import copy
 from typing import Any, TypeVar
 
 from tenacity import AsyncRetrying, retry_if_exception, stop_before_delay, wait_random_exponential
@@ -92,6 +93,21 @@ class EtcdCoordination:
     async def members(self) -> dict[str, bool]:
         """Whether each endpoint answers and has a leader, which it has only with a quorum."""
         return await self._connections.members()
+
+    async def database_bytes(self) -> int:
+        """What counts against etcd's quota, at one member. Raises CoordinationUnavailable or another RejectedError."""
+        timeout_s = self._settings.call_timeout_s
+        ask = (lambda client: client.maintenancestub.Status), etcdrpc.StatusRequest(), timeout_s / 2
+        return int((await self._repeat(time.monotonic() + timeout_s, self._connections.read, *ask)).dbSize)
+
+    def beside(self, name: str) -> EtcdCoordination:
+        """For reads and transactions on keys that no watch sees: ``/shadowq/CLUSTER:NAME/``.
+
+        No cluster has a colon in its name. The result shares our connections: neither start nor close it.
+        """
+        other = copy(self)
+        other._prefix = f"{self._prefix.removesuffix('/')}:{name}/"
+        return other
 
     async def start(self) -> None:
         await self._names.start(self._connections)

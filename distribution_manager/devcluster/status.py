@@ -202,10 +202,12 @@ def _shadows(queue: Report) -> str:
     return text
 
 
-def table(header: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
-    """Text with aligned columns."""
+def table(header: Sequence[str], rows: Sequence[Sequence[object]], *, numbers_from: int | None = None) -> str:
+    """Text with aligned columns. ``numbers_from``: this column and those after it are aligned at the right."""
     lines = [header, *([str(cell) for cell in row] for row in rows)]
     widths = [max(len(line[column]) for line in lines) for column in range(len(header))]
+    left = len(header) if numbers_from is None else numbers_from
+    formats = [f"{'<' if column < left else '>'}{width}" for column, width in enumerate(widths)]
     return "\n".join(
-        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in lines
+        "  ".join(format(cell, form) for cell, form in zip(line, formats, strict=True)).rstrip() for line in lines
     )

@@ -1,12 +1,12 @@
 #!/bin/bash
-# Becomes a machine: machine.sh FOLDER ADDRESS GATEWAY SOURCE PACKAGES AWS ETCD. `unshare` has given it its own processes,
+# Becomes a machine: machine.sh FOLDER ADDRESS GATEWAY [SOURCE PACKAGES AWS ETCD]. `unshare` has given it its own processes,
 # network and mounts.
 #
 # Its disk is this machine's, with what it writes kept apart in memory. systemd starts first-start.service, which runs
-# FOLDER/user-data, as cloud-init does. Four things are installed already: ShadowQ from the folder SOURCE, with Python packages
+# FOLDER/user-data, as cloud-init does. Four things may be installed already: ShadowQ from the folder SOURCE, with Python packages
 # from PACKAGES, the AWS command line from AWS, and etcd from ETCD.
 set -euo pipefail
-folder=$1 address=$2 gateway=$3 source=$4 packages=$5 aws=$6 etcd=$7
+folder=$1 address=$2 gateway=$3
 
 until ip link show eth0 >/dev/null 2>&1; do sleep 0.1; done
 ip link set lo up
@@ -38,21 +38,24 @@ ln -s fd/0 dev/stdin
 
 rm -f etc/resolv.conf
 echo "nameserver $gateway" >etc/resolv.conf
-install -m 0755 "$etcd/etcd" "$etcd/etcdctl" usr/local/bin/
-mkdir -p opt/shadowq/{bin,source,packages} opt/aws
-mount --bind "$source" opt/shadowq/source
-mount --bind "$packages" opt/shadowq/packages
-mount --bind "$aws" opt/aws
-cat >usr/local/bin/aws <<EOF
+if (($# > 3)); then
+  source=$4 packages=$5 aws=$6 etcd=$7
+  install -m 0755 "$etcd/etcd" "$etcd/etcdctl" usr/local/bin/
+  mkdir -p opt/shadowq/{bin,source,packages} opt/aws
+  mount --bind "$source" opt/shadowq/source
+  mount --bind "$packages" opt/shadowq/packages
+  mount --bind "$aws" opt/aws
+  cat >usr/local/bin/aws <<EOF
 #!/bin/sh
 export AWS_ENDPOINT_URL=http://$gateway:5000 AWS_ACCESS_KEY_ID=machine AWS_SECRET_ACCESS_KEY=machine AWS_PAGER=
 PYTHONPATH=/opt/aws exec /usr/bin/python3 -m awscli "\$@"
 EOF
-cat >opt/shadowq/bin/shadowq <<'EOF'
+  cat >opt/shadowq/bin/shadowq <<'EOF'
 #!/bin/sh
 PYTHONPATH=/opt/shadowq/source:/opt/shadowq/packages exec /usr/bin/python3 -m distribution_manager "$@"
 EOF
-chmod 0755 opt/shadowq/bin/shadowq usr/local/bin/aws
+  chmod 0755 opt/shadowq/bin/shadowq usr/local/bin/aws
+fi
 
 install -m 0700 "$folder/user-data" root/user-data
 rm -rf etc/systemd/system/*

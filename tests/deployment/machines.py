@@ -62,13 +62,13 @@ class Machines:
 
     def run_command(self, instance: str, command: str) -> subprocess.Popen[str] | None:
         """Starts a shell command on a machine. None if that is not up yet."""
-        inner = self._inner(instance)
+        inner = self.first_process(instance)
         if inner is None:
             return None
         enter = ["nsenter", f"--target={inner}", "--mount", "--pid", "--net", "--root", "--wd", "bash", "-c", command]
         return subprocess.Popen(enter, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
-    def _inner(self, instance: str) -> int | None:
+    def first_process(self, instance: str) -> int | None:
         """Process 1 of a machine, as this machine counts, once its systemd works."""
         outer = self._running.get(instance)
         if outer is None:
@@ -102,7 +102,7 @@ class Machines:
         run("ip", "link", "set", port, "master", "bridge", "up")
 
     def _attach(self, instance: str, volume: str) -> None:
-        inner = self._inner(instance)
+        inner = self.first_process(instance)
         if inner is None:
             return
         disk = self._folder / f"{volume}.disk"
@@ -117,7 +117,7 @@ class Machines:
 
     def _stop(self, names: list[str]) -> None:
         for name in names:
-            inner = self._inner(name)
+            inner = self.first_process(name)
             if inner is not None:
                 os.kill(inner, POWER_OFF)
         for name in names:

@@ -33,6 +33,7 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.service import QueueService
+from distribution_manager.usage.counts import Counts
 
 RECENT_MAX = 10_000
 """How many names each ``Recent`` keeps. Beyond that, outdated names are dropped."""
@@ -74,7 +75,7 @@ class Call:
     ``query``: whether it came over the Query protocol.
     """
 
-    __slots__ = ("action", "conditions", "principal", "query", "queue_name", "queues", "request", "shared")
+    __slots__ = ("action", "conditions", "principal", "query", "queue_name", "queues", "request", "shared", "used")
 
     def __init__(
         self,
@@ -95,6 +96,8 @@ class Call:
         self.query = query
         self.queue_name = ""
         """The queue that the request is for, once it is known that it exists and that the principal may do this."""
+        self.used = Counts(operations=1)
+        """What the request adds to the usage. Operations on messages add theirs."""
 
     async def queue(self, url: str | None) -> QueueMetadata:
         """The queue that a QueueUrl names, if the principal may do the call's action on it."""

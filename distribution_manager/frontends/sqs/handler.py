@@ -25,6 +25,7 @@ from distribution_manager.frontends.sqs.errors import SqsError, queue_does_not_e
 from distribution_manager.frontends.sqs.operation_table import ApiOperation
 from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService
+from distribution_manager.usage.meter import Meter
 
 Observe = Callable[[str, str, float, str], None]
 """Called for every request, for metrics, with: operation or "", error code or "", seconds, queue or ""."""
@@ -64,6 +65,7 @@ class SqsEndpoint:
         *,
         now_ms: Callable[[], int] | None = None,
         observe: Observe = lambda operation, code, seconds, queue: None,
+        meter: Meter | None = None,
     ) -> None:
         """``now_ms``: the wall clock, for limits that last a minute."""
         self.body_bytes_max = config.body_bytes_max
@@ -73,6 +75,7 @@ class SqsEndpoint:
         self._authenticator = authenticator
         self._everyone = Principal(config.account)
         self._observe = observe
+        self._meter = meter
         self._request_prefix = str(uuid.uuid4())[:24]
         self._requests = itertools.count(1)
 
@@ -133,6 +136,7 @@ class SqsEndpoint:
             refusal = self._refusal(error, request_id, query=False)
             response, code = _json_error(refusal, request_id), refusal.kind.query_code
         self._observe(name, code, time.perf_counter() - began_s, "" if call is None else call.queue_name)
+        self._count_usage(call, code, began_s)
         return response
 
     async def _answer_query(self, request: HttpRequest) -> HttpResponse:
@@ -156,7 +160,13 @@ class SqsEndpoint:
             refusal = self._refusal(error, request_id, query=True)
             response, code = _query_error(request, refusal, request_id), refusal.kind.query_code
         self._observe(name, code, time.perf_counter() - began_s, "" if call is None else call.queue_name)
+        self._count_usage(call, code, began_s)
         return response
+
+    def _count_usage(self, call: Call | None, code: str, began_s: float) -> None:
+        if call is not None and self._meter is not None:
+            call.used.failed = 1 if code else 0
+            self._meter.count(call.queue_name, call.principal, call.used, time.perf_counter() - began_s)
 
     def _refusal(self, error: Exception, request_id: str, *, query: bool) -> SqsError:
         """The error that the client gets."""

@@ -33,6 +33,7 @@ async def delete_message(call: Call, request: DeleteMessageRequest) -> None:
     (refusal,) = await call.queues.delete(queue, [receipt], call.principal)
     if refusal is not None:
         raise refusal_error(refusal, receipt)
+    call.used.deleted = 1
 
 
 async def delete_message_batch(call: Call, request: DeleteMessageBatchRequest) -> BatchResult:
@@ -46,6 +47,7 @@ async def delete_message_batch(call: Call, request: DeleteMessageBatchRequest) -
         ids.append(entry.id or "")
         receipts.append(entry.receipt_handle)
     refusals = await call.queues.delete(queue, receipts, call.principal)
+    call.used.deleted = refusals.count(None)
     return _batch_result(ids, receipts, refusals, [], refusal_error)
 
 

@@ -1,0 +1,195 @@
+"""``GET /admin/activity``: what the whole cluster does right now, for ``shadowq top``.
+
+Model: the manager that is asked asks all managers twice. First each watches its requests for WINDOW_SECONDS
+(``/requests``). Then each says what its own queues hold (``/contents``): the busiest, the deepest and the oldest.
+Invariant: it costs nothing while nobody asks. Those who ask at the same time share the work. An answer's size does not
+grow with the number of queues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import http
+import time
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable
+from heapq import heappushpop
+from typing import Any, Final
+
+from aiohttp import web
+from msgspec.structs import asdict
+
+from distribution_manager.admin.queue_metrics import in_slices
+from distribution_manager.driver import ManagerDriver
+from distribution_manager.usage.counts import COUNTERS, ROWS_MAX, Counts, busiest
+from distribution_manager.usage.meter import Meter
+from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol.answers import decode_json
+from shadowq.protocol.errors import ProtocolError
+
+PATH: Final = "/admin/activity"
+WINDOW_SECONDS: Final = 2.0
+PEER_SECONDS_MAX: Final = WINDOW_SECONDS + 3.0
+QUEUES_MAX: Final = 50
+"""Of each kind: busiest, deepest, oldest. So many names fit into a URL."""
+QUEUES_REPORTED_MAX: Final = 4 * QUEUES_MAX
+"""Each manager reports the requests of more queues, because one that is busy in the cluster may be less so there."""
+SEARCHED_QUEUES_PER_SECOND: Final = 5_000
+"""A manager with many queues looks for the deepest and oldest less often."""
+
+Report = dict[str, Any]
+
+
+class _Window:
+    """The requests of one window. ``sends``, ``send_seconds``: successful send requests, and their time together."""
+
+    def __init__(self) -> None:
+        self.total = Counts()
+        self.queues: dict[str, Counts] = defaultdict(Counts)
+        self.sends: Counter[str] = Counter()
+        self.send_seconds: dict[str, float] = defaultdict(float)
+
+    def count(self, queue: str, used: Counts, seconds: float) -> None:
+        self.total.add(used)
+        if queue and (queue in self.queues or len(self.queues) < ROWS_MAX):
+            self.queues[queue].add(used)
+            if used.sent:
+                self.sends[queue] += 1
+                self.send_seconds[queue] += seconds
+
+
+class ActivityApi:
+    """``nodes``: returns the nodes as ``/admin/status`` has them."""
+
+    def __init__(self, driver: ManagerDriver, meter: Meter, peers: PeerHttp, nodes: Callable[[], list[Report]]) -> None:
+        self._driver = driver
+        self._core = driver.core
+        self._meter = meter
+        self._peers = peers
+        self._nodes = nodes
+        self._watching: asyncio.Task[Report] | None = None
+        self._fullest: set[str] = set()
+        self._next_search_s = 0.0
+
+    def add_to(self, app: web.Application) -> None:
+        app.router.add_get(PATH, self._cluster)
+        app.router.add_get(f"{PATH}/requests", self._own_requests)
+        app.router.add_get(f"{PATH}/contents", self._own_contents)
+
+    async def _cluster(self, _: web.Request) -> web.Response:
+        managers = dict(sorted(self._core.directory.managers.items()))
+        addresses = {name: record.address for name, record in managers.items()}
+        requests = await self._ask_all(addresses, "requests", {}, self._requests)
+        rates: dict[str, Counter[str]] = defaultdict(Counter)
+        for report in requests.values():
+            for name, row in report.pop("queues").items():
+                rates[name].update(row)
+        busy = sorted(rates, key=lambda name: -rates[name]["operations"])[:QUEUES_MAX]
+        answering = {name: addresses[name] for name in requests}
+        contents = await self._ask_all(answering, "contents", {"queues": ",".join(busy)}, lambda: self._contents(busy))
+        held = {name: row | {"owner": owner} for owner, rows in contents.items() for name, row in rows.items()}
+        return web.json_response(
+            {
+                "managers": [
+                    {"name": name, "region": record.region, **requests.get(name, {"state": "silent"})}
+                    for name, record in managers.items()
+                ],
+                "nodes": self._nodes(),
+                "queue_count": len(self._core.directory.queues),
+                "queues": [_queue_row(name, rates[name]) | held.get(name, {}) for name in sorted({*busy, *held})],
+            }
+        )
+
+    async def _ask_all(
+        self, addresses: dict[str, str], part: str, query: dict[str, str], own: Callable[[], Awaitable[Report]]
+    ) -> dict[str, Report]:
+        """The reports by manager. Those that are away, or of release 0.1, give none."""
+
+        async def ask(name: str) -> Report | None:
+            if name == self._core.config.manager:
+                return dict(await own())
+            try:
+                path = f"{PATH}/{part}"
+                status, body = await self._peers.ask(addresses[name], "GET", path, PEER_SECONDS_MAX, query=query)
+                return decode_json(body, dict[str, Any]) if status == http.HTTPStatus.OK else None
+            except (OSError, ProtocolError):
+                return None
+
+        reports = await asyncio.gather(*map(ask, addresses))
+        return {name: report for name, report in zip(addresses, reports, strict=True) if report is not None}
+
+    async def _own_requests(self, _: web.Request) -> web.Response:
+        return web.json_response(await self._requests())
+
+    async def _requests(self) -> Report:
+        if self._watching is None or self._watching.done():
+            self._watching = asyncio.create_task(self._watch(), name="activity")
+        return await asyncio.shield(self._watching)
+
+    async def _watch(self) -> Report:
+        window, began_s, cpu_s = _Window(), time.monotonic(), time.process_time()
+        self._meter.watcher = window.count
+        try:
+            await asyncio.sleep(WINDOW_SECONDS)
+        finally:
+            self._meter.watcher = None
+        seconds = time.monotonic() - began_s
+
+        def rates(counts: Counts) -> Report:
+            return {counter: round(count / seconds, 2) for counter, count in asdict(counts).items()}
+
+        return {
+            "state": "up",
+            "cpu": round((time.process_time() - cpu_s) / seconds, 3),
+            "owned": len(self._core.ownership.owners),
+            "per_second": rates(window.total),
+            "queues": {
+                name: rates(window.queues[name]) | {"sends": window.sends[name], "send_s": window.send_seconds[name]}
+                for name in busiest(window.queues, QUEUES_REPORTED_MAX)
+            },
+        }
+
+    async def _own_contents(self, request: web.Request) -> web.Response:
+        return web.json_response(await self._contents(request.query.get("queues", "").split(",")))
+
+    async def _contents(self, busy: list[str]) -> Report:
+        """What the queues hold that this manager owns, by name. A queue has one shard, today."""
+        owners = self._core.ownership.owners
+        if time.monotonic() >= self._next_search_s:
+            self._next_search_s = time.monotonic() + len(owners) / SEARCHED_QUEUES_PER_SECOND
+            self._fullest = await self._search_fullest()
+        self._driver.enter()
+        directory, rows = self._core.directory, {}
+        named = filter(None, (directory.queues.get(directory.queue_ids.get(name, "")) for name in busy))
+        for shard in self._fullest.union(*(queue.shard_keys for queue in named)):
+            queue, leader = directory.metadata(shard), owners[shard].leader if shard in owners else None
+            if queue is None or leader is None or leader.summary is None:
+                continue
+            rows[queue.name] = {
+                "depth": leader.summary.held,
+                "in_flight": leader.summary.in_flight,
+                "oldest_s": leader.oldest_age_ms() / 1000,
+            }
+            if leader.summary_is_outdated:
+                leader.renew_summary()
+        return rows
+
+    async def _search_fullest(self) -> set[str]:
+        """The shards with most messages, and with the oldest."""
+        deepest, oldest = [(-1, "")] * QUEUES_MAX, [(-1, "")] * QUEUES_MAX
+        async for owners in in_slices(list(self._core.ownership.owners.values())):
+            for owner in owners:
+                if owner.leader is not None and owner.leader.summary is not None:
+                    heappushpop(deepest, (owner.leader.summary.held, owner.shard))
+                    heappushpop(oldest, (owner.leader.oldest_age_ms(), owner.shard))
+        return {shard for _, shard in deepest + oldest if shard}
+
+
+def _queue_row(name: str, rates: Counter[str]) -> Report:
+    """What the queue holds is null until an owner says it."""
+    return {
+        "name": name,
+        "per_second": {counter: round(rates[counter], 2) for counter in COUNTERS},
+        "send_ms": round(1000 * rates["send_s"] / rates["sends"], 2) if rates["sends"] else None,
+        **dict.fromkeys(("owner", "depth", "in_flight", "oldest_s")),
+    }
