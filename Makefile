@@ -21,7 +21,7 @@ RELEASE_READY := .venv-release/.ready
 PYTHON ?= $(firstword $(foreach python,python3 python3.14 python3.13 python3.12 python3.11,$(shell \
 	$(python) -c 'import sys; sys.version_info >= (3, 11) and print("$(python)")' 2>/dev/null)) no-python)
 
-.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-terraform test-deployment lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
+.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-terraform test-deployment test-production lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
 
 help:
 	@echo "make up        start etcd and three regions here; Ctrl-C stops them (DATA=.shadowq PORT=9324)"
@@ -34,6 +34,7 @@ help:
 	@echo "make sim       simulate clusters under faults, seed after seed (MINUTES=10 JOBS=2, or ARGS='--seeds 1-10000')"
 	@echo "make test-terraform   test Terraform's AWS provider, if it is installed; takes minutes"
 	@echo "make test-deployment  apply, upgrade and destroy terraform/ on machines that run here; takes up to half an hour"
+	@echo "make test-production  follow docs/production.md on machines that run here, then try every command; 10 minutes"
 	@echo "make lint      ruff, mypy --strict, import-linter, terraform fmt"
 	@echo "make format    format the code with ruff and terraform"
 	@echo "make bench-failover   how long clients have no successful call after a failure (ARGS='--times 5')"
@@ -92,6 +93,10 @@ test-deployment: $(READY)
 		apt-get install --yes --quiet --no-install-recommends xfsprogs || echo "xfsprogs: not installed"; \
 	fi
 	$(BIN)/pytest -m terraform -rs tests/deployment $(ARGS)
+
+# Part of test-long. Skipped without root on Debian. It installs packages only inside its machines.
+test-production: $(READY)
+	$(BIN)/pytest -rs tests/deployment/test_production.py $(ARGS)
 
 lint: $(READY)
 	$(BIN)/ruff check .

@@ -107,7 +107,7 @@ class ManagerConfig:
     )
     usage_etcd_bytes_max: int = field(
         default=1024 * MIB,
-        metadata=about("no usage is saved while etcd's database is larger; make it half of etcd's quota", int),
+        metadata=about("no usage is saved while etcd's database is larger: half of its quota; 0: no limit", int),
     )
 
     # nodes
@@ -322,6 +322,8 @@ class ManagerConfig:
             raise ConfigError("etcd-ca: is needed with etcd-cert and etcd-server-name")
         if (self.etcd_user is None) != (self.etcd_password_file is None):
             raise ConfigError("etcd-user: goes with etcd-password-file: give both or neither")
+        if self.usage_etcd_bytes_max < 0:
+            raise ConfigError("usage-etcd-bytes-max: must not be negative")
         if not LEASE_TTL_S_MIN <= self.lease_ttl_s <= LEASE_TTL_S_MAX:
             raise ConfigError(f"lease-ttl-s: {self.lease_ttl_s} is not within {LEASE_TTL_S_MIN} to {LEASE_TTL_S_MAX}")
         for name in ("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file", "secret_file"):
@@ -342,7 +344,7 @@ class ManagerConfig:
         for name in ("key_requests_per_second", "key_connections_max", "name_reuse_s", "heal_after_s", "stop_delay_s"):
             if getattr(self, name) < 0:
                 raise ConfigError(f"{option_name(name)}: must not be negative")
-        for name in ("connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s", "usage_etcd_bytes_max"):
+        for name in ("connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s"):
             if getattr(self, name) < 1:
                 raise ConfigError(f"{option_name(name)}: must be at least 1")
         if self.request_bytes_max < REQUEST_BYTES_MAX_MIN:

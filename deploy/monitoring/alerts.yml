@@ -87,6 +87,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot reach etcd'
           runbook: docs/alerts.md#shadowqetcddown
+      - alert: ShadowQUsageUnsaved
+        expr: shadowq_usage_unsaved == 1 and shadowq_etcd_up == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save its usage counts"
+          runbook: docs/alerts.md#shadowqusageunsaved
       - alert: ShadowQCertificateEnds
         expr: shadowq_certificate_expiration_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -29,6 +29,7 @@ from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.now import utc_text
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.joining import JOIN_PATH
 
 OPERATORS_PATH: Final = "/admin/operators"
 REMOVE_PATH: Final = "/admin/operators/remove"
@@ -72,21 +73,24 @@ class Operators:
         return None
 
     def refuse(self, request: web.Request) -> web.Response | None:
-        """The answer to somebody unknown, or whose role is too low. Otherwise logs who changes what."""
+        """The answer to somebody unknown, or whose role is too low. Logs who changes what, or reads bodies."""
         if not self._directory.synchronized:
             return refusal(503, "this manager has not read etcd yet: try again, or see in its log what is wrong")
         caller = self.find(request)
         if caller is None:
             return web.Response(status=401, text="the request has another secret than this manager, or none\n")
         needed = needed_role(request.method, request.path, request.query)
-        if ROLES.index(caller.role) < ROLES.index(needed):
+        allowed = ROLES.index(caller.role) >= ROLES.index(needed)
+        if needed != "look" and (caller.operator or request.path != JOIN_PATH):  # nodes announce themselves all day
+            who = f"operator {caller.operator}" if caller.operator else "a holder of the cluster's secret"
+            fields = {"operator": caller.operator, "client": request.remote}
+            log.info("%s%s: %s", who, "" if allowed else " is refused", request.path_qs, extra=fields)
+        if not allowed:
             return refusal(
                 403,
                 f"operator {caller.operator} has the role {caller.role}, and this needs {needed}: "
                 "ask an administrator of the cluster",
             )
-        if caller.operator and request.method == "POST":
-            log.info("operator %s: %s", caller.operator, request.path_qs, extra={"operator": caller.operator})
         return None
 
     def add_to(self, app: web.Application) -> None:

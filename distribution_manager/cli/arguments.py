@@ -80,5 +80,6 @@ def fail(message: str) -> int:
 
 
 def print_result(options: argparse.Namespace, value: Any, text: str) -> None:
-    """Prints the value as JSON if there is ``--json``, otherwise the text."""
-    print(json.dumps(value, indent=2, ensure_ascii=False) if options.json else text, flush=True)
+    """Prints the value as JSON if there is ``--json``, otherwise the text, unless it is empty."""
+    if options.json or text:
+        print(json.dumps(value, indent=2, ensure_ascii=False) if options.json else text, flush=True)

@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import select
 import signal
+import sys
 import time
 from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
 from distribution_manager.cli.arguments import add_local_command, fail, notify, positive_number, print_result
-from distribution_manager.cli.manager_options import ChosenCluster, add_manager_options, choose_cluster
+from distribution_manager.cli.manager_options import (
+    ChosenCluster,
+    add_manager_options,
+    add_process_command,
+    choose_cluster,
+)
 from distribution_manager.devcluster import status
 from distribution_manager.devcluster.cluster import READY_TIMEOUT_S, LocalCluster
 from distribution_manager.devcluster.plan import PORT_DEFAULT, REGIONS_DEFAULT
@@ -43,20 +50,22 @@ for message in there.receive_message(QueueUrl=queue, WaitTimeSeconds=5)["Message
 
 
 def add_commands(commands: Any) -> None:
-    up = add_local_command(commands, "up", run_up, "start etcd, and a node and a manager per region, on this machine")
+    up = add_process_command(commands, "up", run_up, "start etcd, and a node and a manager per region, on this machine")
     up.add_argument("--port", type=int, help=f"the first manager's port; the others' follow (default: {PORT_DEFAULT})")
     up.add_argument("--regions", type=_names, help=f"comma-separated (default: {','.join(REGIONS_DEFAULT)})")
     up.add_argument("--detach", action="store_true", help="return when it is ready; stop it with: shadowq down")
     add_wait_option(up)
 
-    add = add_local_command(commands, "add", run_add, "start a node and a manager of a new region in a running cluster")
+    add = add_process_command(
+        commands, "add", run_add, "start a node and a manager of a new region in a running cluster"
+    )
     add.add_argument("region", metavar="REGION")
     add_wait_option(add)
 
-    remove = add_local_command(commands, "remove", run_remove, "stop an evacuated region's node and manager for good")
+    remove = add_process_command(commands, "remove", run_remove, "stop an evacuated region's node and manager for good")
     remove.add_argument("region", metavar="REGION")
 
-    add_local_command(commands, "down", run_down, "stop the cluster; its data stays")
+    add_process_command(commands, "down", run_down, "stop the cluster; its data stays")
 
     show = add_local_command(commands, "status", run_status, "show processes and queues")
     show.add_argument(
@@ -86,12 +95,12 @@ def run_up(options: argparse.Namespace) -> int:
     cluster.on_long_wait = notify
     cluster.start(options.wait_s)
     signals.stop_in_order()
-    for region, endpoint in cluster.endpoints.items():
-        print(f"{region:<16} {endpoint}")
+    lines = [f"{region:<16} {endpoint}" for region, endpoint in cluster.endpoints.items()]
     ending = f"stop it with: shadowq down --data {options.data}" if options.detach else "Ctrl-C stops it"
-    print(f"ready after {time.monotonic() - began:.1f} s; data and logs are in {options.data}; {ending}\n")
-    print(snippet(cluster.endpoints), flush=True)
-    return 0 if options.detach else _watch(cluster, signals)
+    lines.append(f"ready after {time.monotonic() - began:.1f} s; data and logs are in {options.data}; {ending}\n")
+    print_result(options, {"endpoints": cluster.endpoints}, "\n".join([*lines, snippet(cluster.endpoints)]))
+    with contextlib.redirect_stdout(sys.stderr if options.json else sys.stdout):
+        return 0 if options.detach else _watch(cluster, signals)
 
 
 def run_add(options: argparse.Namespace) -> int:
@@ -99,14 +108,21 @@ def run_add(options: argparse.Namespace) -> int:
     cluster = LocalCluster.attach(options.data)
     cluster.on_long_wait = notify
     cluster.add(options.region, options.wait_s)
-    print(f"{options.region:<16} {cluster.endpoints[options.region]}")
-    print(f"node-{options.region} and manager-{options.region} are ready after {time.monotonic() - began:.1f} s")
+    text = (
+        f"{options.region:<16} {cluster.endpoints[options.region]}\n"
+        f"node-{options.region} and manager-{options.region} are ready after {time.monotonic() - began:.1f} s"
+    )
+    print_result(options, {"endpoints": cluster.endpoints}, text)
     return 0
 
 
 def run_remove(options: argparse.Namespace) -> int:
     LocalCluster.attach(options.data).remove(options.region)
-    print(f"{options.region} is removed; the data of its node is still in {options.data / f'node-{options.region}'}")
+    print_result(
+        options,
+        {"removed": options.region},
+        f"{options.region} is removed; the data of its node is still in {options.data / f'node-{options.region}'}",
+    )
     return 0
 
 
@@ -116,7 +132,7 @@ def run_down(options: argparse.Namespace) -> int:
         if not any(cluster.pids.values()):
             raise ClusterError(f"{options.data} is not running: start it with: shadowq up --data {options.data}")
         cluster.stop()
-    print("stopped")
+    print_result(options, {"stopped": str(options.data)}, "stopped")
     return 0
 
 

@@ -13,13 +13,14 @@ import argparse
 import os
 import shlex
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from distribution_manager.cli.arguments import DATA_DEFAULT, add_local_command
 from distribution_manager.cli.contexts import load_contexts
 from distribution_manager.devcluster.cluster import LocalCluster
 from shadowq.client.admin import AdminClient, ClusterError
@@ -55,6 +56,33 @@ def add_manager_options(command: argparse.ArgumentParser) -> None:
     group.add_argument("--context", metavar="NAME", default="", help="its name, as shadowq context list shows it")
     add_place_options(group)
     command.set_defaults(data=None)
+
+
+def add_process_command(
+    commands: Any, name: str, run: Callable[[argparse.Namespace], int], text: str
+) -> argparse.ArgumentParser:
+    """Adds a command that starts or stops processes of this machine. ``run`` finds their directory in ``data``."""
+
+    def run_there(options: argparse.Namespace) -> int:
+        options.data = _local_data(options, name)
+        return run(options)
+
+    command = add_local_command(commands, name, run_there, text)
+    command.add_argument("--context", metavar="NAME", default="", help="instead of --data: a context on this machine")
+    command.add_argument("--json", action="store_true", help="print the result as JSON")
+    command.set_defaults(data=None, **dict.fromkeys(VARIABLES))
+    return command
+
+
+def _local_data(options: argparse.Namespace, command: str) -> Path:
+    """Raises ClusterError if the chosen cluster is elsewhere: whoever means that one must not stop another."""
+    cluster = choose_cluster(options)
+    if cluster.is_local:
+        return cluster.data
+    raise ClusterError(
+        f"{command} is for clusters of shadowq up, but {cluster.settings['manager'].source} names another kind: "
+        f"use systemctl or the like on its machines, or add --data {DATA_DEFAULT} for a cluster here"
+    )
 
 
 def add_place_options(command: argparse._ActionsContainer) -> None:
@@ -117,10 +145,15 @@ class ChosenCluster:
             [f"{'https' if tls else 'http'}://{address}" for address in addresses],
             secret=self._secret(),
             tls=tls,
-            hint=f"start one, or correct {', '.join(used)}"
-            + ("" if tls else ". If they use TLS, name their authority with --tls-ca"),
+            hint=f"start one, or correct {', '.join(used)}{self._tls_hint()}",
             secret_hint=f"correct {secret.source}" if secret else "name the managers' secret with --secret-file",
         )
+
+    def _tls_hint(self) -> str:
+        """A manager that misses TLS or our certificate only closes the connection."""
+        if "tls_ca" not in self.settings:
+            return ". If they use TLS, name their authority with --tls-ca"
+        return "" if "tls_cert" in self.settings else ". They want a certificate, too: add --tls-cert and --tls-key"
 
     def _secret(self) -> ClusterSecret | None:
         """Raises ClusterError."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from distribution_manager.cli.arguments import add_local_command, notify, print_result
 from distribution_manager.cli.local_cluster import add_wait_option
-from distribution_manager.cli.manager_options import add_manager_options, admin_client
+from distribution_manager.cli.manager_options import add_manager_options, add_process_command, admin_client
 from distribution_manager.devcluster.cluster import LocalCluster
 
 
@@ -18,7 +18,7 @@ def add_commands(commands: Any) -> None:
         ("freeze", run_freeze, "suspend processes (SIGSTOP), to try a failure"),
         ("resume", run_resume, "let frozen processes continue (SIGCONT)"),
     ):
-        command = add_local_command(commands, name, run, text)
+        command = add_process_command(commands, name, run, text)
         command.add_argument("names", metavar="NAME", nargs="+", help="as status shows it, e.g. node-us-east-1")
         if name == "restart":
             add_wait_option(command)
@@ -34,22 +34,26 @@ def run_restart(options: argparse.Namespace) -> int:
     cluster.on_long_wait = notify
     for name in names:
         cluster.restart(name, options.wait_s)
-        print(f"{name} is ready, process {cluster.pids[name]}")
+    pids = {name: cluster.pids[name] for name in names}
+    print_result(options, {"restarted": pids}, "\n".join(f"{name} is ready, process {pids[name]}" for name in pids))
     return 0
 
 
 def run_kill(options: argparse.Namespace) -> int:
     LocalCluster.attach(options.data).kill(*options.names)
+    print_result(options, {"killed": options.names}, "")
     return 0
 
 
 def run_freeze(options: argparse.Namespace) -> int:
     LocalCluster.attach(options.data).freeze(*options.names)
+    print_result(options, {"frozen": options.names}, "")
     return 0
 
 
 def run_resume(options: argparse.Namespace) -> int:
     LocalCluster.attach(options.data).resume(*options.names)
+    print_result(options, {"resumed": options.names}, "")
     return 0
 
 

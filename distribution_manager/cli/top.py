@@ -39,7 +39,9 @@ RATES: Final = {"operations": "OPS/s", "failed": "FAIL/s", "sent": "SENT/s", "re
 
 def add_commands(commands: Any) -> None:
     top = add_local_command(commands, "top", run_top, "watch managers, nodes and the busiest queues, live")
-    top.add_argument("--sort", choices=ORDERS, default="operations", help="the order of queues (default: operations)")
+    top.add_argument(
+        "--sort", choices=list(ORDERS), default="operations", help="the order of queues (default: operations)"
+    )
     top.add_argument("--once", action="store_true", help="print one report, as with --json or without a terminal")
     add_manager_options(top)
 

@@ -155,6 +155,8 @@ def missing(report: Report) -> str:
     away = [part["name"] for part in parts if part["state"] != ProcessState.UP]
     if away:
         return f"not up: {first_names(away)}"
+    if not report["nodes"]:
+        return "no node has joined"
     waiting = _waiting(report)
     return f"not up to date: {first_names(waiting)}" if waiting else ""
 

@@ -105,12 +105,20 @@ class Recorder:
             log.info("usage is saved again")
         self.problem = problem
 
-    async def _save_hour(self, hour: int) -> None:
-        size = await self._etcd_bytes()
+    async def _check_room(self) -> None:
+        """An etcd at its quota would refuse takeovers, too. Raises RejectedError."""
+        try:
+            size = await self._etcd_bytes()
+        except RejectedError as error:
+            raise RejectedError(f"etcd does not tell its size: {error}") from error
         if size > self._etcd_bytes_max:
             raise RejectedError(
                 f"etcd's database has {size / MIB:.1f} MiB, more than usage-etcd-bytes-max: compact and defragment it"
             )
+
+    async def _save_hour(self, hour: int) -> None:
+        if self._etcd_bytes_max:
+            await self._check_room()
         if hour in self._batches:
             await self._add(self._batches[hour])
         if self._open.get(hour):

@@ -185,3 +185,21 @@ async def test_who_is_refused_hears_what_is_missing(bench: Bench) -> None:
     with pytest.raises(RejectedError, match="authentication failed"):
         await mistaken.get("key")
     assert not mistaken.healthy, "the status does not call this etcd up"
+
+
+async def test_the_documented_role_is_enough_for_usage(bench: Bench) -> None:
+    etcd = bench.etcd()
+    await etcd.start()
+    client = etcd3.client(port=etcd.client_port, timeout=2)
+    auth, keys = etcdrpc.AuthStub(client.channel), {"key": b"/shadowq/", "range_end": b"/shadowq0"}
+    auth.UserAdd(etcdrpc.AuthUserAddRequest(name="manager", password="secret"), 2)
+    auth.RoleAdd(etcdrpc.AuthRoleAddRequest(name="queues"), 2)
+    grant = etcdrpc.AuthRoleGrantPermissionRequest(name="queues", perm={"permType": "READWRITE", **keys})
+    auth.RoleGrantPermission(grant, 2)
+    auth.UserGrantRole(etcdrpc.AuthUserGrantRoleRequest(user="manager", role="queues"), 2)
+    client.close()
+    enable_passwords(etcd.client_port)
+    coordination = await bench.connect(etcd.endpoint, user="manager", password="secret")
+    assert (await coordination.beside("usage").transact(PUT)).succeeded
+    assert (await coordination.list_prefix("")).items == [], "managers do not hold usage in memory"
+    assert await coordination.database_bytes() > 0

@@ -14,6 +14,7 @@ import pytest
 from distribution_manager import cli
 from distribution_manager.cli import local_cluster, processes, program
 from distribution_manager.cli.arguments import FAILED, MISUSED
+from distribution_manager.cli.manager_options import choose_cluster
 from distribution_manager.config import ManagerConfig
 from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.plan import PORT_DEFAULT, add_region, plan, remove_region
@@ -27,7 +28,8 @@ from shadowq.version import VERSION
 
 def test_defaults() -> None:
     options = program.build_parser().parse_args(["up"])
-    assert (options.data, options.port, options.regions, options.detach) == (Path(".shadowq"), None, None, False)
+    assert choose_cluster(options).data == Path(".shadowq")
+    assert (options.port, options.regions, options.detach) == (None, None, False)
     state = plan(None, None, None)
     assert state.regions == ["us-east-1", "eu-west-1", "ap-southeast-1"]
     clients = [member.ports["client"] for member in state.members.values() if member.kind == "manager"]

@@ -1,0 +1,225 @@
+"""docs/production.md is true, and every command works on the cluster that it makes.
+
+The page's commands run unchanged, in one shell, on a fourth machine that stands for the reader's computer. systemd,
+ssh, apt, pip, etcd and Prometheus are Debian's. The tests share the cluster; the last one takes a region away.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import shutil
+import subprocess
+import tomllib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from distribution_manager.cli.program import build_parser
+from tests.deployment.empty_machines import ROOT, Machine, download, empty_machines
+
+pytestmark = pytest.mark.timeout(2400)
+
+BLOCKS: list[str] = re.findall(r"^```\w*\n(.*?)^```", (ROOT / "docs/production.md").read_text(), re.S | re.M)
+NAMES = ["pager.example.org", "q1.example.org", "q2.example.org", "q3.example.org"]
+WAIT_FOR_ALERTS = """
+timeout 400 python - <<END
+import http.server
+senders = set()
+class Pager(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        alert = self.rfile.read(int(self.headers["Content-Length"]))
+        if b"ShadowQProcessDown" in alert and b"q3.example.org:9" in alert and b"q1.example.org:9" not in alert:
+            senders.add(self.client_address[0])
+        self.send_response(200)
+        self.end_headers()
+server = http.server.HTTPServer(("", 8080), Pager)
+while len(senders) < 2:
+    server.handle_request()
+print("paged by both")
+END
+"""
+"""What the reader does while a machine is away."""
+
+NOT_FOR_DEPLOYMENTS = {"up", "add", "remove", "down", "restart", "kill", "freeze", "resume"}
+ELSEWHERE = {"manager", "node", "completion", "dev"}
+"""systemd runs the first two, the third has a test below, and the last is no part of any cluster."""
+MANAGERS = "--manager q1.example.org:9424"
+TLS = "--tls-ca ca.crt --tls-cert me.crt --tls-key me.key"
+SHOP = "python -c 'from shop import *; {}'"
+
+TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
+    ("status", lambda out: [node["state"] for node in out["nodes"]] == ["up"] * 3),
+    ("doctor", lambda out: len(out["managers"]) == 3 and not out["findings"]),
+    (
+        "usage --queue orders",
+        lambda out: [(row["user"], row["sent"], row["deleted"]) for row in out] == [("shop", 2, 2)],
+    ),
+    ("top", lambda out: [row["state"] for row in out["managers"]] == ["up"] * 3 and out["queues"][0]["depth"] == 0),
+    ("why orders", lambda out: "node-paris" in str(out)),
+    ("latency", lambda out: sorted(out["regions"]) == ["frankfurt", "london", "paris"]),
+    ("explain orders", lambda out: any(row["current"] for row in out["candidates"])),
+    ("log orders --bodies", lambda out: "it works" in str(out)),
+    SHOP.format('here.create_queue(QueueName="orders-again")'),
+    ("replay orders --into orders-again", lambda out: out["messages"] == 3),
+    ("promote orders --to paris", lambda out: out["primary"] == "node-paris"),
+    ("drain paris", lambda out: out["safe"] and not out["primaries"]),
+    ("drain paris --undo", lambda out: out["name"] == "paris"),
+    ("rebalance", lambda out: "steps" in out),
+    ("upgrade", lambda out: out["version"] == out["newest"]),
+    ("upgrade --finish", lambda out: out["shards_behind"] == 0),
+    ("restored", lambda out: not any(out.values())),
+    ("keys create audit --allow 'Get*:*'", lambda out: out["SecretAccessKey"]),
+    ("keys revoke $(shadowq keys list | grep audit | grep -o 'SQKA[A-Z0-9]*')", lambda out: len(out["revoked"]) == 1),
+    ("keys list", lambda out: [key["user"] for key in out] == ["shop"]),
+    ("operators add bob", lambda out: out["role"] == "look"),
+    ("operators list", lambda out: {"bob", "root"} <= {row["name"] for row in out}),
+    ("operators remove bob", lambda out: out["removed"] == ["bob"]),
+    (f"context add one {MANAGERS} {TLS} --secret-file me.token", lambda out: out["added"] == "one"),
+    ("context use one", lambda out: out["current"] == "one"),
+    ("context remove live", lambda out: out["removed"] == "live"),
+    ("context list", lambda out: set(out["contexts"]) == {"local", "one"}),
+    SHOP.format('here.delete_queue(QueueUrl=queue + "-again")'),
+    SHOP.format('here.set_queue_attributes(QueueUrl=queue, Attributes={"ShadowFactor": "1"})'),
+    ("evacuate london", lambda out: out["evacuated"]),
+    "ssh q3.example.org systemctl stop shadowq-{manager,node}",
+    ("forget node-london", lambda out: out["forgotten"] == "node-london"),
+    ("status --wait-s 60", lambda out: len(out["nodes"]) == 2),
+]
+"""Commands of ``shadowq`` with what must hold for their JSON, and between them lines for the shell."""
+
+
+class Desk:
+    """The reader's computer, after the page. ``printed``: by the page's commands."""
+
+    def __init__(self, machine: Machine, printed: str) -> None:
+        self._machine = machine
+        self.printed = printed
+
+    def run(self, script: str, status: int = 0) -> subprocess.CompletedProcess[str]:
+        return self._machine.run(f"cd ~/shadowq-live; source venv/bin/activate; umask 077; {script}", status)
+
+
+@pytest.fixture(scope="module")
+def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
+    programs = ("apt-get", "nsenter", "ip", "ssh-keygen", "/lib/systemd/systemd", "/usr/bin/python3")
+    if os.geteuid() != 0 or not all(map(shutil.which, programs)):
+        pytest.skip("machines need root on Debian, with systemd, iproute2, openssh-client and python3-venv")
+    script = "".join(block + (WAIT_FOR_ALERTS if "systemctl stop" in block else "") for block in BLOCKS)
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    given = pytestconfig.cache.mkdir("production")
+    debian = " ".join(re.findall(r"--no-install-recommends (.*)", script)).split()
+    download(given, debian, [*project["project"]["dependencies"], *project["build-system"]["requires"], "boto3"])
+    with empty_machines(tmp_path_factory.mktemp("machines"), given, NAMES) as (own, *_):
+        _clone(own.path("/root/clone"))
+        yield Desk(own, own.run(f"cd ~/clone; set -x\n{script}").stdout)
+
+
+def _clone(folder: Path) -> None:
+    """With changes that are not committed yet."""
+    folder.mkdir()
+    subprocess.run(f"git ls-files -z | xargs -0 cp --parents -t {folder}", shell=True, cwd=ROOT, check=True)
+
+
+def _commands(parser: argparse.ArgumentParser, path: str = "") -> Iterator[str]:
+    groups = [action for action in parser._actions if isinstance(action, argparse._SubParsersAction)]
+    if not groups:
+        yield path.strip()
+    for group in groups:
+        for name, command in group.choices.items():
+            yield from _commands(command, f"{path} {name}")
+
+
+def test_the_tour_has_every_command() -> None:
+    """This one needs no machines, so ``make test`` fails as soon as a command is added without a line in TOUR."""
+    lines = [f"{step[0]} " for step in TOUR if not isinstance(step, str)]
+    left_out = {name for name in _commands(build_parser()) if not any(line.startswith(f"{name} ") for line in lines)}
+    assert left_out == NOT_FOR_DEPLOYMENTS | ELSEWHERE
+
+
+@pytest.mark.long
+def test_the_page_leads_to_a_watched_cluster_that_survives_a_machine(desk: Desk) -> None:
+    seen = ["it works", "nothing is wrong with 3 managers, 3 nodes", "it works", "exit status 3", "paged by both"]
+    assert re.search(".*".join(seen), desk.printed, re.S), desk.printed[-5000:]
+    desk.run("grep -q queues/orders etcd.backup")
+
+
+@pytest.mark.long
+def test_every_port_refuses_strangers(desk: Desk) -> None:
+    def status(options: str, place: str) -> str:
+        return desk.run(
+            f"curl -sk -o /dev/null -w '%{{http_code}}' {options} https://q1.example.org:{place} || :"
+        ).stdout
+
+    operator, member = "--cert me.crt --key me.key", "--cert q1.example.org/etcd.crt --key q1.example.org/etcd.key"
+    sockets = desk.run("ssh q1.example.org ss -Hltn").stdout
+    assert set(re.findall(r"(?:0\.0\.0\.0|\*|\[::\]):(\d+)", sockets)) == {"22", "2379", "2380", "9324", "9424", "9524"}
+    assert status("", "9324/?Action=ListQueues") == "403"
+    assert [status("", f"{port}/metrics") for port in (9424, 9524, 2379, 2380)] == ["000"] * 4
+    assert status(operator, "9424/admin/status") == status(operator, "9524/identity") == "401"
+    assert (status(operator, "2379/version"), status(member, "2379/version")) == ("000", "200")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("options", "remedy"),
+    [
+        ("--secret-file encryption", "correct --secret-file"),
+        ("--context lvie", "choose one of local, live"),
+        (f"--manager q1.example.org:1 {TLS}", "start one, or correct --manager"),
+        (f"{MANAGERS} {TLS}", "name the managers' secret with --secret-file"),
+        (MANAGERS, "name their authority with --tls-ca"),
+        (f"{MANAGERS} --tls-ca ca.crt", "--tls-cert and --tls-key"),
+        ("--tls-ca etcd-ca.crt", "--tls-ca"),
+    ],
+)
+def test_a_mistake_gets_one_line_that_says_what_to_do(desk: Desk, options: str, remedy: str) -> None:
+    for command in ("status", "doctor", "top", "usage", "why orders", "log orders", "drain paris", "keys list"):
+        done = desk.run(f"shadowq {command} {options}", status=1)
+        assert (done.stdout, done.stderr.count("\n")) == ("", 1), done
+        assert remedy in done.stderr
+
+
+@pytest.mark.long
+def test_commands_for_local_processes_say_what_to_use_instead(desk: Desk) -> None:
+    for command in NOT_FOR_DEPLOYMENTS:
+        name = "" if command in {"up", "down"} else "paris"
+        assert "use systemctl" in desk.run(f"shadowq {command} {name}", status=1).stderr
+
+
+@pytest.mark.long
+def test_bash_completes_commands(desk: Desk) -> None:
+    script = 'set +u; eval "$(shadowq completion)"; COMP_WORDS=(shadowq us) COMP_CWORD=1; _shadowq; echo $COMPREPLY'
+    assert desk.run(script).stdout == "usage\n"
+
+
+@pytest.mark.long
+def test_roles_hold_and_the_log_says_who_did_what(desk: Desk) -> None:
+    desk.run("shadowq operators add ann --role read > ann.token; shadowq log orders --bodies --secret-file ann.token")
+    assert "ask an administrator" in desk.run("shadowq drain paris --secret-file ann.token", status=1).stderr
+    journal = desk.run("ssh q1.example.org journalctl -u shadowq-manager -o cat").stdout
+    for line in (
+        "a holder of the cluster's secret: /admin/operators?name=root&role=administer",
+        "operator root: /admin/keys?id=SQKA",
+        "operator ann: /admin/log?queue=orders&bodies=1",
+        "operator ann is refused: /admin/drain?name=paris",
+    ):
+        assert line in journal
+
+
+@pytest.mark.long
+def test_every_command(desk: Desk) -> None:
+    wrong = {}
+    for step in TOUR:
+        if isinstance(step, str):
+            desk.run(step)
+            continue
+        command, holds = step
+        printed = desk.run(f"shadowq {command} --json").stdout
+        if not holds(list(map(json.loads, printed.splitlines())) if command.startswith("log") else json.loads(printed)):
+            wrong[command] = printed
+    assert wrong == {}
