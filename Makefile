@@ -34,7 +34,7 @@ help:
 	@echo "make sim       simulate clusters under faults, seed after seed (MINUTES=10 JOBS=2, or ARGS='--seeds 1-10000')"
 	@echo "make test-terraform   test Terraform's AWS provider, if it is installed; takes minutes"
 	@echo "make test-deployment  apply, upgrade and destroy terraform/ on machines that run here; takes up to half an hour"
-	@echo "make test-production  follow docs/production.md on machines that run here, then try every command; 10 minutes"
+	@echo "make test-production  follow docs/production.md on machines that run here, then try every command; 15 minutes"
 	@echo "make lint      ruff, mypy --strict, import-linter, terraform fmt"
 	@echo "make format    format the code with ruff and terraform"
 	@echo "make bench-failover   how long clients have no successful call after a failure (ARGS='--times 5')"
