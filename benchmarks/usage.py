@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 
 from distribution_manager.access.principals import Principal
-from distribution_manager.queues.message_rules import size_bytes
+from distribution_manager.queues.message_rules import content_bytes
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.ledger import Batch, decode_hour, with_batch
 from distribution_manager.usage.meter import Meter
@@ -28,7 +28,7 @@ def main() -> None:
 
     def count_a_send() -> None:
         used = Counts(operations=1)
-        used.sent, used.sent_bytes = 1, size_bytes(content)
+        used.sent, used.sent_bytes = 1, content_bytes(content)
         meter.count("orders", keys[0], used, time.perf_counter())
 
     print(f"counting a send: {cpu_seconds(count_a_send, 100_000) * 1e6:.2f} µs")

@@ -49,7 +49,7 @@ def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[Invalid
     limit_bytes = int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))
     sizes = [utf8_length(content.body) + len(content.attributes) for content in messages]
     if sum(sizes) > limit_bytes:  # packed attributes are a little longer than what counts
-        sizes = [size_bytes(content) for content in messages]
+        sizes = [content_bytes(content) for content in messages]
     errors: list[InvalidMessageError | None] = []
     for content, size_bytes in zip(messages, sizes, strict=True):
         try:
@@ -67,7 +67,7 @@ def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[Invalid
     return errors
 
 
-def size_bytes(content: Content) -> int:
+def content_bytes(content: Content) -> int:
     """Of the body, and of the attributes' names, types and values."""
     size = utf8_length(content.body)
     for name, data_type, value in unpack_attributes(content.attributes):

@@ -39,8 +39,8 @@ from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import (
     Attribute,
     check_id,
+    content_bytes,
     pack_attributes,
-    size_bytes,
     unpack_attributes,
 )
 from distribution_manager.queues.results import Message, RefusalReason, SentMessage
@@ -69,7 +69,7 @@ async def send_message(call: Call, request: SendMessageRequest) -> SendMessageRe
         raise sent
     if isinstance(sent, RefusalReason):
         raise refusal_error(sent)
-    call.used.sent, call.used.sent_bytes = 1, size_bytes(content)
+    call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
     number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
     return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
 
@@ -100,7 +100,7 @@ async def send_message_batch(call: Call, request: SendMessageBatchRequest) -> Se
                 failed.append(failed_entry(entry_id, why))
                 continue
             call.used.sent += 1
-            call.used.sent_bytes += size_bytes(content)
+            call.used.sent_bytes += content_bytes(content)
             md5 = text_md5(content.body)
             number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
             successful.append(SendResultEntry(entry_id, sent.message_id, md5, attributes, system_attributes, number))
@@ -238,7 +238,7 @@ async def receive_message(call: Call, request: ReceiveMessageRequest) -> Receive
     for message in received:
         content = message.content
         call.used.received += 1
-        call.used.received_bytes += size_bytes(content)
+        call.used.received_bytes += content_bytes(content)
         attributes = _filtered(unpack_attributes(content.attributes), filters) if filters else []
         messages.append(
             ReceivedMessage(
