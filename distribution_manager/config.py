@@ -105,6 +105,10 @@ class ManagerConfig(TelemetrySettings):
     lease_ttl_s: int = field(
         default=10, metadata=about("seconds after which a manager that has failed is removed from etcd", int)
     )
+    usage_etcd_bytes_max: int = field(
+        default=1024 * MIB,
+        metadata=about("no usage is saved while etcd's database is larger: half of its quota; 0: no limit", int),
+    )
 
     # nodes
     nodes: tuple[Address, ...] = field(
@@ -327,6 +331,8 @@ class ManagerConfig(TelemetrySettings):
             raise ConfigError("etcd-ca: is needed with etcd-cert and etcd-server-name")
         if (self.etcd_user is None) != (self.etcd_password_file is None):
             raise ConfigError("etcd-user: goes with etcd-password-file: give both or neither")
+        if self.usage_etcd_bytes_max < 0:
+            raise ConfigError("usage-etcd-bytes-max: must not be negative")
         if not LEASE_TTL_S_MIN <= self.lease_ttl_s <= LEASE_TTL_S_MAX:
             raise ConfigError(f"lease-ttl-s: {self.lease_ttl_s} is not within {LEASE_TTL_S_MIN} to {LEASE_TTL_S_MAX}")
         for name in ("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file", "secret_file"):

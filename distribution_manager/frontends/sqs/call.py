@@ -34,6 +34,7 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
+from distribution_manager.usage.counts import Counts
 
 RECENT_MAX = 10_000
 """How many names each ``Recent`` keeps. Beyond that, outdated names are dropped."""
@@ -88,6 +89,7 @@ class Call:
         "shared",
         "trace_header",
         "trace_id",
+        "used",
     )
 
     def __init__(
@@ -115,6 +117,8 @@ class Call:
         self.trace_id = ""
         self.trace_header = ""
         """If the request is traced: the AWSTraceHeader for its messages that have none."""
+        self.used = Counts(operations=1)
+        """What the request adds to the usage. Operations on messages add theirs."""
 
     async def queue(self, url: str | None) -> QueueMetadata:
         """The queue that a QueueUrl names, if the principal may do the call's action on it."""

@@ -29,6 +29,7 @@ from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import ApiOperation
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord, shortened
+from distribution_manager.usage.meter import Meter
 from shadowq.logs import printable
 
 if TYPE_CHECKING:
@@ -74,6 +75,7 @@ class SqsEndpoint:
         observe: Observe = lambda operation, code, seconds, queue: None,
         request_log: RequestLog | None = None,
         traced: TracedCalls | None = None,
+        meter: Meter | None = None,
     ) -> None:
         """``now_ms``: the wall clock, for limits that last a minute. ``traced``: None if tracing is off."""
         self.body_bytes_max = config.body_bytes_max
@@ -85,6 +87,7 @@ class SqsEndpoint:
         self._observe = observe
         self._request_log = request_log
         self._traced = traced
+        self._meter = meter
         self._request_prefix = str(uuid.uuid4())[:24]
         self._requests = itertools.count(1)
 
@@ -120,6 +123,9 @@ class SqsEndpoint:
             record.seconds = time.perf_counter() - began_s
             self._log(record, request, call)
         self._observe(record.operation, code, record.seconds, "" if call is None else call.queue_name)
+        if call is not None and self._meter is not None:
+            call.used.failed = 1 if code else 0
+            self._meter.count(call.queue_name, call.principal, call.used, record.seconds)
         return response
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:

@@ -39,6 +39,7 @@ from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import (
     Attribute,
     check_id,
+    content_bytes,
     pack_attributes,
     unpack_attributes,
 )
@@ -68,6 +69,7 @@ async def send_message(call: Call, request: SendMessageRequest) -> SendMessageRe
         raise sent
     if isinstance(sent, RefusalReason):
         raise refusal_error(sent)
+    call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
     number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
     return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
 
@@ -97,6 +99,8 @@ async def send_message_batch(call: Call, request: SendMessageBatchRequest) -> Se
                 why = refusal_error(sent) if isinstance(sent, RefusalReason) else sqs_error(sent)
                 failed.append(failed_entry(entry_id, why))
                 continue
+            call.used.sent += 1
+            call.used.sent_bytes += content_bytes(content)
             md5 = text_md5(content.body)
             number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
             successful.append(SendResultEntry(entry_id, sent.message_id, md5, attributes, system_attributes, number))
@@ -234,6 +238,8 @@ async def receive_message(call: Call, request: ReceiveMessageRequest) -> Receive
     messages = []
     for message in received:
         content = message.content
+        call.used.received += 1
+        call.used.received_bytes += content_bytes(content)
         attributes = _filtered(unpack_attributes(content.attributes), filters) if filters else []
         messages.append(
             ReceivedMessage(
