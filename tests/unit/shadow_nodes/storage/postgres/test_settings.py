@@ -24,7 +24,7 @@ NOWHERE = "postgresql://u@127.0.0.1:1/d"
 @pytest.fixture
 def refusal(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Refusal:
     """Starts a node with further options, and returns the line with which it ends."""
-    monkeypatch.setattr(program, "log_to_stderr", lambda *_, **__: None)
+    monkeypatch.setattr(program.NodeSettings, "start_logging", lambda *_, **__: None)
     monkeypatch.setattr(program, "watch_loading", lambda *_: None)
 
     def run(*options: str) -> str:
