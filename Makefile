@@ -21,7 +21,7 @@ RELEASE_READY := .venv-release/.ready
 PYTHON ?= $(firstword $(foreach python,python3 python3.14 python3.13 python3.12 python3.11,$(shell \
 	$(python) -c 'import sys; sys.version_info >= (3, 11) and print("$(python)")' 2>/dev/null)) no-python)
 
-.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-postgresql postgresql test-terraform chart-programs test-chart test-deployment lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
+.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-postgresql postgresql test-terraform chart-programs test-chart test-deployment test-production lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
 
 help:
 	@echo "make up        start etcd and three regions here; Ctrl-C stops them (DATA=.shadowq PORT=9324)"
@@ -36,6 +36,7 @@ help:
 	@echo "make test-terraform   test Terraform's AWS provider, if it is installed; takes minutes"
 	@echo "make test-chart       lint, install and upgrade the Helm chart, with Kubernetes' own control plane"
 	@echo "make test-deployment  apply, upgrade and destroy terraform/ on machines that run here, and more of the chart; 40 minutes"
+	@echo "make test-production  follow docs/production.md on machines that run here, then try every command; 15 minutes"
 	@echo "make lint      ruff, mypy --strict, import-linter, terraform fmt"
 	@echo "make format    format the code with ruff and terraform"
 	@echo "make bench-failover   how long clients have no successful call after a failure (ARGS='--times 5')"
@@ -80,11 +81,11 @@ test-long: $(READY) postgresql
 	fi
 	$(BIN)/pytest -m "long and not chart" --durations=12 $(ARGS)
 
-# The drills that are left out handle the embedded store's disk, or need release 0.1 or Prometheus.
+# The drills that are left out handle the embedded store's files, or need release 0.1 or Prometheus.
 test-postgresql: $(READY) postgresql
 	$(BIN)/pytest -rs -k postgres tests/unit/shadow_nodes/storage tests/drills/test_postgresql.py $(ARGS)
 	$(BIN)/pytest --on-postgresql tests/drills $(ARGS) \
-		-k "not (postgresql or damaged_store or full_disk or restored_disks or rolling_upgrade or doctor or monitoring)"
+		-k "not (postgresql or damaged_store or full_ or restored_disks or rolling_upgrade or doctor or monitoring)"
 
 # Tests and benchmarks start servers of their own. Without these programs, they leave PostgreSQL out, and say so.
 postgresql:
@@ -119,7 +120,11 @@ test-deployment: $(READY) chart-programs postgresql
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v mkfs.xfs >/dev/null; then \
 		apt-get install --yes --quiet --no-install-recommends xfsprogs || echo "xfsprogs: not installed"; \
 	fi
-	$(CHART_PATH) $(BIN)/pytest -m "terraform or long" -rs tests/deployment $(ARGS)
+	$(CHART_PATH) $(BIN)/pytest -m "terraform or (chart and long)" -rs tests/deployment $(ARGS)
+
+# Part of test-long. Skipped without root on Debian. It installs packages only inside its machines.
+test-production: $(READY)
+	$(BIN)/pytest -rs tests/deployment/test_production.py $(ARGS)
 
 lint: $(READY)
 	$(BIN)/ruff check .

@@ -22,7 +22,6 @@ from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.data_directory import DirectoryInUseError
 from shadow_nodes.store_choice import move_store, open_store
 from shadowq.gc_pauses import GcPauses
-from shadowq.logs import log_to_stderr
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError
 from shadowq.version import VERSION
@@ -48,8 +47,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(settings: NodeSettings) -> None:
-    as_text = settings.log_format == "text"
-    log_to_stderr(settings.log_level, as_text=as_text, node=settings.node, region=settings.region)
+    settings.start_logging(node=settings.node, region=settings.region)
     allow_open_files()
     if settings.move_store:
         print(_with_store(move_store, settings))

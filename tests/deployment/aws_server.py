@@ -28,7 +28,7 @@ from moto.server import main
 from moto.ssm.exceptions import SSMException
 from moto.ssm.models import SimpleSystemManagerBackend
 
-from tests.deployment.machines import GATEWAY, Instance, Machines, run
+from tests.deployment.machines import GATEWAY, Instance, Machines, resolve_at_gateway, run
 from tests.dns_server import DnsServer
 
 ACCOUNT = "123456789012"
@@ -128,6 +128,7 @@ def start(folder: Path, installed: list[str]) -> None:
     run("mount", "-t", "cgroup2", "cgroup2", str(groups))
     machines = Machines(folder, installed)
     answer_dns()
+    resolve_at_gateway(folder)
     add_run_command(machines)
     Route53._get_bool_param = _is_private
     DBCluster.endpoint = GATEWAY  # where a test runs PostgreSQL in place of Aurora

@@ -1,12 +1,12 @@
 #!/bin/bash
-# Becomes a machine: machine.sh FOLDER ADDRESS GATEWAY WHEELS AWS ETCD. `unshare` has given it its own processes,
+# Becomes a machine: machine.sh FOLDER ADDRESS GATEWAY [WHEELS AWS ETCD]. `unshare` has given it its own processes,
 # network and mounts.
 #
 # Its disk is this machine's, with what it writes kept apart in memory. systemd starts first-start.service, which runs
-# FOLDER/user-data, as cloud-init does. The AWS command line from the folder AWS and etcd from ETCD are installed already.
+# FOLDER/user-data, as cloud-init does. The AWS command line from the folder AWS and etcd from ETCD may be installed already.
 # pip finds its packages in WHEELS. The Python that the boot script asks dnf for is this machine's.
 set -euo pipefail
-folder=$1 address=$2 gateway=$3 wheels=$4 aws=$5 etcd=$6
+folder=$1 address=$2 gateway=$3
 
 until ip link show eth0 >/dev/null 2>&1; do sleep 0.1; done
 ip link set lo up
@@ -38,21 +38,24 @@ ln -s fd/0 dev/stdin
 
 rm -f etc/resolv.conf
 echo "nameserver $gateway" >etc/resolv.conf
-install -m 0755 "$etcd/etcd" "$etcd/etcdctl" usr/local/bin/
-ln -sf /bin/true usr/local/bin/dnf
-ln -sf /usr/bin/python3 usr/local/bin/python3.12
-rm -rf etc/xdg/pip root/.config/pip root/.pip
-printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >etc/pip.conf
-cp "$folder/../ca.crt" etc/ssl/rds-bundle.pem
-mkdir -p srv/wheels opt/aws
-mount --bind "$wheels" srv/wheels
-mount --bind "$aws" opt/aws
-cat >usr/local/bin/aws <<EOF
+if (($# > 3)); then
+  wheels=$4 aws=$5 etcd=$6
+  install -m 0755 "$etcd/etcd" "$etcd/etcdctl" usr/local/bin/
+  ln -sf /bin/true usr/local/bin/dnf
+  ln -sf /usr/bin/python3 usr/local/bin/python3.12
+  rm -rf etc/xdg/pip root/.config/pip root/.pip
+  printf '[global]\nno-index = true\nfind-links = /srv/wheels\n' >etc/pip.conf
+  cp "$folder/../ca.crt" etc/ssl/rds-bundle.pem
+  mkdir -p srv/wheels opt/aws
+  mount --bind "$wheels" srv/wheels
+  mount --bind "$aws" opt/aws
+  cat >usr/local/bin/aws <<EOF
 #!/bin/sh
 export AWS_ENDPOINT_URL=http://$gateway:5000 AWS_ACCESS_KEY_ID=machine AWS_SECRET_ACCESS_KEY=machine AWS_PAGER=
 PYTHONPATH=/opt/aws exec /usr/bin/python3 -m awscli "\$@"
 EOF
-chmod 0755 usr/local/bin/aws
+  chmod 0755 usr/local/bin/aws
+fi
 
 install -m 0700 "$folder/user-data" root/user-data
 rm -rf etc/systemd/system/*

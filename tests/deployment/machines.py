@@ -42,7 +42,7 @@ class Machines:
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._loops: dict[tuple[str, str], str] = {}
         """(instance, volume) -> loop device"""
-        make_network(folder)
+        make_network()
 
     def reconcile(self, wanted: Iterable[Instance]) -> None:
         by_id = {instance.id: instance for instance in wanted}
@@ -59,13 +59,13 @@ class Machines:
 
     def run_command(self, instance: str, command: str) -> subprocess.Popen[str] | None:
         """Starts a shell command on a machine. None if that is not up yet."""
-        inner = self._inner(instance)
+        inner = self.first_process(instance)
         if inner is None:
             return None
         enter = ["nsenter", f"--target={inner}", "--mount", "--pid", "--net", "--root", "--wd", "bash", "-c", command]
         return subprocess.Popen(enter, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
-    def _inner(self, instance: str) -> int | None:
+    def first_process(self, instance: str) -> int | None:
         """Process 1 of a machine, as this machine counts, once its systemd works."""
         outer = self._running.get(instance)
         if outer is None:
@@ -99,7 +99,7 @@ class Machines:
         run("ip", "link", "set", port, "master", "bridge", "up")
 
     def _attach(self, instance: str, volume: str) -> None:
-        inner = self._inner(instance)
+        inner = self.first_process(instance)
         if inner is None:
             return
         disk = self._folder / f"{volume}.disk"
@@ -114,7 +114,7 @@ class Machines:
 
     def _stop(self, names: list[str]) -> None:
         for name in names:
-            inner = self._inner(name)
+            inner = self.first_process(name)
             if inner is not None:
                 os.kill(inner, POWER_OFF)
         for name in names:
@@ -128,13 +128,17 @@ class Machines:
                 run("losetup", "--detach", self._loops.pop(key))
 
 
-def make_network(folder: Path) -> None:
-    """A bridge with the address GATEWAY, where names are looked up. The process needs its own network and mounts."""
+def make_network() -> None:
+    """A bridge with the address GATEWAY. The process needs its own network."""
     run("ip", "link", "set", "lo", "up")
     # without an address of its own, a bridge takes that of a port, and changes it when ports come and go
     run("ip", "link", "add", "bridge", "address", "02:00:00:00:00:01", "type", "bridge")
     run("ip", "addr", "add", f"{GATEWAY}/8", "dev", "bridge")
     run("ip", "link", "set", "bridge", "up")
+
+
+def resolve_at_gateway(folder: Path) -> None:
+    """Names are then looked up at GATEWAY. The process needs its own mounts."""
     (folder / "resolv.conf").write_text(f"nameserver {GATEWAY}\n")
     run("mount", "--bind", str(folder / "resolv.conf"), "/etc/resolv.conf")
 

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.deployment.chart.pods import API, POLL_S, TOKEN, Pod, api
-from tests.deployment.machines import GATEWAY, make_network, run
+from tests.deployment.machines import GATEWAY, make_network, resolve_at_gateway, run
 from tests.dns_server import DnsServer
 from tests.waiting import wait_for
 
@@ -152,7 +152,8 @@ async def serve(folder: Path) -> None:
 
 def main(folder: Path) -> None:
     os.chdir(folder)
-    make_network(folder)
+    make_network()
+    resolve_at_gateway(folder)
     Path("/run/netns").mkdir(exist_ok=True)
     run("mount", "-t", "tmpfs", "tmpfs", "/run/netns")
     run("ip", "route", "add", "local", SERVICES, "dev", "lo")
