@@ -444,6 +444,8 @@ class Summary(Value, frozen=True):
     """When the oldest of them was sent. 0: there is none, or the node runs release 0.1."""
     dead_letters: int = 0
     """How many of them were dead-lettered from another queue."""
+    tail: int = 0
+    """How many of them wait in the tail of a deep queue, and so take no memory."""
 
 
 # --- codec ---------------------------------------------------------------------------------------------------------

@@ -19,7 +19,6 @@ from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.takeover import Step, Takeover
 from distribution_manager.core.shard.traffic import Traffic
 from shadowq.protocol.commands import Accept, Receive, Refusal, Refused, Seal, Send, ShardKey
-from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
 from shadowq.protocol.node_messages import FromReplica
 
 
@@ -88,6 +87,8 @@ class ShardOwner:
             self._arrived.append(request)
         elif type(command) is Receive and not request.repeated and self._takes_too_much_memory(leader):
             request.finish(Verdict.DONE, Refused(Refusal.OVER_LIMIT))
+            if leader.summary_is_outdated:
+                leader.renew_summary()  # no entry may come that would show that timeouts have ended
         else:
             leader.take(request)
         return True
@@ -95,12 +96,11 @@ class ShardOwner:
     def _takes_too_much_memory(self, leader: Leader) -> bool:
         """Whether a receive would bring messages of a deep queue into a memory that is full."""
         summary = leader.summary
-        return (
-            summary is not None
-            and summary.in_flight + summary.outbox >= TAKEN_WITHOUT_MEMORY_MAX
-            and summary.held > STANDARD_WINDOW_MESSAGES
-            and self._env.links.lacks_memory(leader.record)
-        )
+        if summary is None or not summary.tail:
+            return False
+        # a FIFO queue's window does not grow with its messages in flight
+        taken = summary.outbox + (0 if leader.is_fifo else summary.in_flight)
+        return taken >= TAKEN_WITHOUT_MEMORY_MAX and self._env.links.lacks_memory(leader.record)
 
     # --- what comes from nodes -------------------------------------------------------------------------------------
 

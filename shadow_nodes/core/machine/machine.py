@@ -237,6 +237,7 @@ class Machine:
             state.outbox.id,
             state.table.oldest_ms() or 0,
             state.table.dead_letters_count + state.tail.dead_letters,
+            state.tail.count,
         )
 
     def _due(self, now_ms: int) -> tuple[int, int, int]:

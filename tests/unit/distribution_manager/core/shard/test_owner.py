@@ -9,6 +9,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import encode_record, meta_key, shard_record_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import TAKEN_WITHOUT_MEMORY_MAX
+from shadow_nodes.core.machine import window
 from shadow_nodes.core.memory_room import MemoryRoom
 from shadowq.protocol.commands import (
     Batch,
@@ -103,18 +104,55 @@ def test_sends_are_refused_while_a_quorum_has_no_disk_space() -> None:
     assert world.ask(SEND) == DONE
 
 
-def test_receives_do_not_bring_a_deep_queue_into_a_full_memory() -> None:
-    world = serving()
-    world.ask(Send([Content("")] * (STANDARD_WINDOW_MESSAGES + 100)))
+def fill_memory(world: World) -> None:
     for node in world.nodes.values():
         node.memory = MemoryRoom(has_room=False)
         node.measure()
     world.run(2 * HEARTBEAT_INTERVAL_MS)
+
+
+def test_receives_do_not_bring_a_deep_queue_into_a_full_memory() -> None:
+    world = serving()
+    world.ask(Send([Content("")] * (STANDARD_WINDOW_MESSAGES + 100)))
+    fill_memory(world)
     batches = [world.ask(Receive(10))[1] for _ in range(TAKEN_WITHOUT_MEMORY_MAX // 10)]
     assert world.ask(Receive())[1] == Refused(Refusal.OVER_LIMIT)
     world.ask(Delete([(message.key, message.delivery) for message in batches[-1].messages]))
     world.run(1_000)
     assert len(world.ask(Receive())[1].messages) == 1
+
+
+def test_with_a_full_memory_receives_go_on_when_visibility_timeouts_have_ended() -> None:
+    """Sends and receives are refused, so no entry brings the owner a new summary."""
+    world = serving()
+    world.ask(Send([Content("")] * (STANDARD_WINDOW_MESSAGES + 100)))
+    fill_memory(world)
+    for _ in range(TAKEN_WITHOUT_MEMORY_MAX // 10):
+        world.submit(Receive(10, visibility_timeout_ms=2_000))
+    world.run(3_000)
+    world.ask(Receive())
+    world.run(100)
+    assert isinstance(world.ask(Receive())[1], Batch)
+
+
+def test_a_full_memory_does_not_slow_the_consumers_of_a_backlog_that_is_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such as one from release 0.1. Only they can free that memory."""
+    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 2 * STANDARD_WINDOW_MESSAGES)
+    world = serving()
+    world.ask(Send([Content("")] * (STANDARD_WINDOW_MESSAGES + 100)))
+    fill_memory(world)
+    for _ in range(TAKEN_WITHOUT_MEMORY_MAX // 10 + 1):
+        assert isinstance(world.ask(Receive(10))[1], Batch)
+
+
+def test_a_full_memory_does_not_limit_what_a_fifo_queue_has_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its messages in flight are a part of its window."""
+    monkeypatch.setattr(window, "FIFO_WINDOW_MESSAGES", STANDARD_WINDOW_MESSAGES)
+    world = World(name="q.fifo")
+    world.ask(Send([Content("", b"", f"{number}", f"{number}") for number in range(STANDARD_WINDOW_MESSAGES + 100)]))
+    fill_memory(world)
+    for _ in range(TAKEN_WITHOUT_MEMORY_MAX // 10 + 1):
+        assert isinstance(world.ask(Receive(10))[1], Batch)
 
 
 def test_a_backlog_expires_quickly_although_no_client_uses_the_queue() -> None:
