@@ -128,9 +128,9 @@ class ReplicaRoutes:
     async def _next_part(self, thread: ThreadPoolExecutor, reader: _SnapshotReader) -> bytes | None:
         loop = asyncio.get_running_loop()
         began = loop.time()
-        self._driver.core.copies.keep_log(reader.shard)
         try:
             part = await loop.run_in_executor(thread, reader.next_part)
+            self._driver.core.copies.keep_log(reader.shard, reader.checkpoint_seq)
             await asyncio.sleep((loop.time() - began) * REST_PER_READ)
             return part
         except KeyError:
@@ -163,6 +163,8 @@ class _SnapshotReader:
     def __init__(self, store: Store, shard: ShardKey) -> None:
         self._store = store
         self.shard = shard
+        self.checkpoint_seq = 0
+        """Known once the first part is read."""
         self._parts: Generator[bytes] | None = None
 
     def next_part(self) -> bytes | None:
@@ -173,6 +175,7 @@ class _SnapshotReader:
 
     def _read_parts(self) -> Generator[bytes]:
         record, chunks = self._store.snapshot(self.shard, SNAPSHOT_CHUNK_BYTES)
+        self.checkpoint_seq = record.checkpoint.seq
         first = next(chunks, [])
         yield pack(SnapshotHead(self.shard, record.checkpoint, rows_version(first)))
         rows = 0

@@ -19,7 +19,7 @@ from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Appended, Learn, Position, Quarantined, Token
 
 LOG_KEPT_MS = 60_000
-"""A log is kept for a copy until the other node has read nothing for this long."""
+"""After each read of a copy, the log that it still needs is kept for this long."""
 
 
 class Pull(msgspec.Struct, frozen=True):
@@ -67,7 +67,8 @@ class Copies:
         self._started = 0
         self._loads: list[SnapshotLoad] = []
         self._now_ms = 0
-        self._logs_kept_until_ms: dict[Replica, int] = {}
+        self._log_needs: dict[Replica, dict[int, int]] = {}
+        """For each replica that is copied: until when its log is kept after which seq."""
 
     def take_pulls(self) -> list[Pull]:
         pulls, self._pulls = self._pulls, []
@@ -181,19 +182,22 @@ class Copies:
 
     # --- as the source of another node's copy ----------------------------------------------------------------------
 
-    def keep_log(self, shard: ShardKey) -> None:
-        """Another node reads a snapshot, or the log after one. Meanwhile the log is trimmed only for a full disk.
+    def keep_log(self, shard: ShardKey, after_seq: int) -> None:
+        """Another node reads the snapshot at this seq, or the log after it. Only a full disk trims that part meanwhile.
 
         A deep queue takes minutes to copy. Without the entries of that time, the copy would begin again and again.
         """
         replica = self._replicas.get(shard)
-        if replica is not None:
-            replica.keeps_log = True
-            self._logs_kept_until_ms[replica] = self._now_ms + LOG_KEPT_MS
+        if replica is not None and after_seq >= replica.log.start.seq:
+            needs, until_ms = self._log_needs.setdefault(replica, {}), self._now_ms + LOG_KEPT_MS
+            needs[until_ms] = min(after_seq, needs.get(until_ms, after_seq))
+            replica.log_needed_after = min(needs.values())
 
     def tick(self, monotonic_ms: int) -> None:
         self._now_ms = monotonic_ms
-        for replica, until_ms in list(self._logs_kept_until_ms.items()):
-            if until_ms <= monotonic_ms:
-                replica.keeps_log = False
-                del self._logs_kept_until_ms[replica]
+        for replica, needs in list(self._log_needs.items()):
+            for until_ms in [until_ms for until_ms in needs if until_ms <= monotonic_ms]:
+                del needs[until_ms]
+            replica.log_needed_after = min(needs.values(), default=None)
+            if not needs:
+                del self._log_needs[replica]

@@ -311,8 +311,8 @@ class NodeCore:
     def log_for(self, shard: ShardKey, after_seq: int) -> list[LogEntry] | None:
         """Committed entries for another node's Pull. []: there are no more. None: that node needs a snapshot."""
         replica = self.replicas.get(shard)
-        if replica is not None and replica.keeps_log:
-            self.copies.keep_log(shard)
+        if replica is not None and replica.log_needed_after is not None:
+            self.copies.keep_log(shard, after_seq)
         return None if replica is None else replica.committed_log(after_seq)
 
     def page_for(self, shard: ShardKey, after_seq: int, since_ms: int | None) -> LogPage | None:

@@ -104,8 +104,8 @@ class Replica:
         """It is quarantined because it has committed a history that differs from its owner's."""
         self._store = store
         self._log_retained_bytes = log_retained_bytes
-        self.keeps_log = False
-        """Another node copies a snapshot, and needs the log after it: see Copies.keep_log."""
+        self.log_needed_after: int | None = None
+        """Other nodes' copies need the log after this seq: see Copies.keep_log."""
         self._write: ShardWrite | None = None
         self._writing_from: int | None = None
         """The seq of the first entry of the write in progress. Until that ends, the store may have an older entry
@@ -555,12 +555,18 @@ class Replica:
         self._log_segments.append((self.checkpoint, self._log_bytes))
         self._log_bytes = 0
         kept = 0 if upgraded or (trim_log and self._log_segments[-1][1] > SHORT_LOG_BYTES_MAX) else 1
-        retained = 0 if self.keeps_log else sum(size for _, size in self._log_segments)
-        while len(self._log_segments) > kept and (trim_log or upgraded or retained > self._log_retained_bytes):
+        retained = sum(size for _, size in self._log_segments)
+        while len(self._log_segments) > kept and (trim_log or upgraded or self._may_trim(retained)):
             position, size = self._log_segments.popleft()
             retained -= size
             self._pending().trim = position
             self.log.trim(position)
+
+    def _may_trim(self, retained_bytes: int) -> bool:
+        """Whether the log is too long, and no copy needs its oldest piece."""
+        end, _ = self._log_segments[0]
+        needed = self.log_needed_after is not None and end.seq > self.log_needed_after
+        return retained_bytes > self._log_retained_bytes and not needed
 
     def checkpoint_written(self) -> None:
         """The checkpoint is on disk: its outcomes, and contents beyond this shard's part, leave the memory."""

@@ -21,7 +21,7 @@ from shadow_nodes.core.machine.order import Container
 from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import Kind
 from shadowq.protocol.commands import Content
-from shadowq.protocol.limits import CONTENT_BYTES_MAX
+from shadowq.protocol.limits import MIB
 
 _KEY_BITS = 64
 _KEY_MASK = (1 << _KEY_BITS) - 1
@@ -31,6 +31,8 @@ GARBAGE_FREED_PER_ENTRY_MAX = 2_000
 """After a purge, each entry frees the memory of at most this many objects."""
 READ_AHEAD_KEYS = 64
 """When a content is read, those of the window's messages with so many following keys are read, too."""
+READ_AHEAD_BELOW_BYTES = 16 * MIB
+"""Nothing is read ahead while so many bytes of contents are in memory. A FIFO group may not need its next ones soon."""
 STALE_MAX = 1_000
 """An index is rebuilt once it has more than twice as many keys as there are messages, plus this many."""
 
@@ -40,12 +42,12 @@ decode_content = msgspec.msgpack.Decoder(Content).decode
 class MessageTable:
     __slots__ = (
         "_accepted",
-        "_contents_bytes_max",
         "_entries",
         "_garbage",
         "_keys",
         "_new",
         "_purged",
+        "_read_ahead_below",
         "_resident",
         "_rows",
         "_senders",
@@ -76,7 +78,7 @@ class MessageTable:
         """How many messages purges have deleted since the last checkpoint."""
         self.contents_bytes = 0
         """Of the contents in ``_new``, and of those that older messages of the window hold."""
-        self._contents_bytes_max = CONTENT_BYTES_MAX
+        self._read_ahead_below = READ_AHEAD_BELOW_BYTES
         self.checkpoint_key = 1
         self._new: dict[int, Content] = {}
         """The contents of the messages that came after the last checkpoint, sorted by key."""
@@ -182,7 +184,7 @@ class MessageTable:
         """The message's content; read from its row if it is not in memory."""
         key = message.key
         content = message.content or self._new.get(key) or self._writing.get(key)
-        if content is None and read_ahead and key in self.messages and self.contents_bytes < self._contents_bytes_max:
+        if content is None and read_ahead and key in self.messages and self.contents_bytes < self._read_ahead_below:
             self._read_ahead(key)
             content = message.content
         return content or decode_content(self._rows.read(Kind.CONTENT, key))
@@ -344,7 +346,7 @@ class MessageTable:
 
         Returns how many bytes remain.
         """
-        self._contents_bytes_max = bytes_max
+        self._read_ahead_below = min(bytes_max, READ_AHEAD_BELOW_BYTES)
         resident = self._resident
         while self.contents_bytes > bytes_max and resident:
             message = self.messages.get(resident.pop())

@@ -6,12 +6,13 @@ import pytest
 
 from shadow_nodes.core.copies import LOG_KEPT_MS
 from shadow_nodes.core.machine import Kind
+from shadow_nodes.core.machine.message_table import READ_AHEAD_BELOW_BYTES
 from shadow_nodes.core.machine.paged_queue import PAGE_MESSAGES
 from shadow_nodes.core.machine.window import REFILL_MESSAGES
 from shadowq.now import Now
-from shadowq.protocol.commands import Content, Delete, Purge, Receive, Send, Upgrade
+from shadowq.protocol.commands import Configure, Content, Delete, Purge, Receive, Send, Settings, Upgrade
 from shadowq.protocol.errors import UnreadableError
-from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
+from shadowq.protocol.limits import MIB, STANDARD_WINDOW_MESSAGES
 from shadowq.protocol.versions import NEWEST
 from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, Node
 
@@ -88,8 +89,35 @@ def test_the_log_is_kept_while_another_node_copies(node: Node) -> None:
         return node.log_start() > 0
 
     node.core.replicas[SHARD]._log_retained_bytes = 0
-    node.core.copies.keep_log(SHARD)
+    node.core.copies.keep_log(SHARD, 0)
     assert not trims_after(LOG_KEPT_MS - 1)
     assert node.core.log_for(SHARD, 0)
     assert not trims_after(LOG_KEPT_MS + 1)
     assert trims_after(2 * LOG_KEPT_MS)
+
+
+def test_copies_that_fail_again_and_again_do_not_keep_the_log_for_ever(node: Node) -> None:
+    """The other node may have too little disk or memory. Each attempt needs only the log after its own snapshot."""
+    replica = node.core.replicas[SHARD]
+    replica._log_retained_bytes = 0
+    fill(node, 2_000)
+    snapshots = []
+    for attempt in range(4):
+        node.core.tick(Now(attempt * LOG_KEPT_MS // 2, NOW.clock_ms))
+        assert node.core.log_for(SHARD, 0) is None
+        snapshots.append(replica.checkpoint.seq)
+        node.core.copies.keep_log(SHARD, snapshots[-1])
+        fill(node, 2_000)
+    assert node.log_start() == snapshots[-2]
+
+
+def test_receives_from_many_groups_do_not_fill_the_memory_by_reading_ahead() -> None:
+    node, groups = Node(), 100
+    node.do(Configure(Settings(version=1, fifo=True)))
+    for group in range(groups):
+        node.do(Send([Content("x" * 8_000, b"", f"{group}", f"{group}.{number}") for number in range(40)]))
+    node.write()
+    node.start()
+    for _ in range(groups):
+        node.do(Receive(1))
+    assert 0 < node.core.room.contents_bytes < READ_AHEAD_BELOW_BYTES + MIB
