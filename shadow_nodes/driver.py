@@ -2,8 +2,8 @@
 
 Model: every input schedules a turn at the end of the event loop's turn. A turn sends what may be sent at once. Unless a
 write is in progress, it then takes a batch, writes it in one transaction, and sends its answers. Input that arrives
-while the writer's thread is busy goes into the next batch (group commit). When there is nothing to write, and the
-node is idle or its disk nearly full, the store reclaims space.
+while the writer's thread is busy goes into the next batch (group commit). When there is nothing to write, the store
+reclaims space: without a pause if the node is idle or its disk nearly full, otherwise one step now and then.
 Invariants: a batch's answers are sent only after its write has returned. If the disk has no room for a batch, the same
 batch is tried again until it has; no other is written before. After any other error of core or store nothing is sent
 any more, and ``on_fatal`` is called once, to end the process.
@@ -42,7 +42,9 @@ SMOOTHING = 0.1
 """The weight of the newest write in the smoothed duration."""
 
 IDLE_SECONDS = 0.5
-"""After so long without a write, the store reclaims space."""
+"""After so long without a write, the node is idle."""
+RECLAIM_INTERVAL_SECONDS = 1.0
+"""Between the steps in which a node that is in use reclaims space."""
 ROOM_RETRY_SECONDS = 0.25
 """If the disk had no room for a batch, it is tried again after this time."""
 
@@ -113,7 +115,7 @@ class NodeDriver:
         self._turn_scheduled = False
         self._write_in_progress: asyncio.Future[Any] | None = None
         self._write_began_s = 0.0
-        self._idle_from_s = 0.0
+        self._idle_from_s = self._next_reclaim_s = 0.0
         self._retry_timer: asyncio.TimerHandle | None = None
         self._stopped = False
         self._tick_timer = self._loop.call_later(HEARTBEAT_INTERVAL_MS / 1000, self._tick)
@@ -196,8 +198,10 @@ class NodeDriver:
         self._retry_timer = None
         if not batch.must_be_written:
             self._send(batch.sends)
-            due = not self.core.room.load.disk_has_room or self._loop.time() >= self._idle_from_s
+            now_s = self._loop.time()
+            due = not self.core.room.load.disk_has_room or now_s >= min(self._idle_from_s, self._next_reclaim_s)
             if due and self.core.store.has_space_to_reclaim:
+                self._next_reclaim_s = now_s + RECLAIM_INTERVAL_SECONDS
                 self._begin_write(self.core.store.reclaim_space).add_done_callback(self._space_reclaimed)
         elif self.snapshots_copying or not self.write_scheduler.inline or self._is_long(batch.writes):
             done = self._begin_write(self._timed_write, batch)

@@ -79,7 +79,7 @@ class EntryResults(msgspec.Struct):
 AppendRefusal = Stale | Gap | ClockRefused | Quarantined
 
 
-class TailEntry(msgspec.Struct, frozen=True, gc=False):
+class UnappliedEntry(msgspec.Struct, frozen=True, gc=False):
     """A decoded entry that is not applied yet."""
 
     entry: Entry
@@ -94,8 +94,8 @@ class Replica:
 
         Raises CorruptError, UnreadableError, OSError.
         """
-        self.contents_bytes_max = 0  # nothing is read ahead while the log is replayed
-        """This shard's part of the memory that the node has for contents."""
+        self.contents_bytes_max = 0
+        """This shard's part of the memory that the node has for contents. It has none while its log is replayed."""
         self.shard = record.shard
         self.promised = record.promised
         self._retired = record.retired
@@ -125,7 +125,7 @@ class Replica:
         self.log = LogIndex(record.log_start, record.last, firsts)
         self.checkpoint = record.checkpoint
         self.installing = False
-        self._tail: dict[int, TailEntry] = {}
+        self._unapplied: dict[int, UnappliedEntry] = {}
         self._log_segments: deque[tuple[Position, int]] = deque()
         """(checkpoint, bytes of the log since the one before), for each checkpoint whose log is kept."""
         self._log_bytes = 0
@@ -140,7 +140,7 @@ class Replica:
             if not chunk or chunk[0].seq != after + 1:
                 raise UnreadableError(f"shard {self.shard}: the log lacks the entry after {after}")
             for item in chunk:
-                self._tail[item.seq] = TailEntry(self._read_entry(item), len(item.data))
+                self._unapplied[item.seq] = UnappliedEntry(self._read_entry(item), len(item.data))
             after = chunk[-1].seq
             self._advance(min(after, record.commit_seq), None)
 
@@ -162,13 +162,13 @@ class Replica:
     @property
     def time_ms(self) -> int:
         """The time of the newest entry in the log. Times never decrease along the log."""
-        newest = self._tail.get(self.log.last.seq)
+        newest = self._unapplied.get(self.log.last.seq)
         return self.machine.now_ms if newest is None else newest.entry.now_ms
 
     @property
     def unix_offset_ms(self) -> int:
         """How far Unix time was ahead of the shard's time at the newest entry in the log."""
-        newest = self._tail.get(self.log.last.seq)
+        newest = self._unapplied.get(self.log.last.seq)
         return self.machine.unix_offset_ms if newest is None else newest.entry.unix_offset_ms
 
     def shard_ms(self, now: Now) -> int:
@@ -315,13 +315,13 @@ class Replica:
         if entry.epoch < self.log.last.epoch:
             raise ProtocolError(f"shard {self.shard}: epoch {entry.epoch} after {self.log.last.epoch}")
         self.log.add(Position(entry.epoch, entry.seq, entry.attempt))
-        self._tail[entry.seq] = TailEntry(entry, len(data))
+        self._unapplied[entry.seq] = UnappliedEntry(entry, len(data))
         self._pending().entries.append(LogEntry(entry.epoch, entry.seq, data, entry.attempt))
 
     def _cut_after(self, seq: int) -> None:
         assert seq >= self.committed.seq, f"shard {self.shard}: cut at {seq} below the commit at {self.committed}"
         for gone in range(seq + 1, self.log.last.seq + 1):
-            del self._tail[gone]
+            del self._unapplied[gone]
         self.log.cut_after(seq)
         write = self._pending()
         write.entries = [item for item in write.entries if item.seq <= seq]
@@ -334,23 +334,23 @@ class Replica:
         if seq <= self.committed.seq or self.quarantined:
             return
         for number in range(self.committed.seq + 1, seq + 1):
-            tail = self._tail.pop(number)
+            unapplied = self._unapplied.pop(number)
             try:
-                outcomes = self.machine.apply(tail.entry)
+                outcomes = self.machine.apply(unapplied.entry)
             except (MemoryError, OSError, UnreadableError, CorruptError):
                 raise  # not the entry's fault, and the state may be half changed: the process has to end
             except Exception as error:
                 self.quarantined = f"apply of entry {number} raised {error!r}"
-                self._tail[number] = tail
+                self._unapplied[number] = unapplied
                 return
             self.committed = self.machine.applied
-            self._log_bytes += tail.size_bytes
-            self._outcomes.add(tail.entry, outcomes, self.machine.extra_outcomes)
+            self._log_bytes += unapplied.size_bytes
+            self._outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
             if results is not None:
                 results.results += [(number, i, outcome) for i, outcome in enumerate(outcomes) if outcome is not None]
                 results.dead_letters += [(number, i, last) for i, last in self.machine.dead_letters]
                 results.awaited |= self.machine.settings.fifo or not ANSWERED_BY_COMMIT.issuperset(
-                    type(operation.command) for operation in tail.entry.operations
+                    type(operation.command) for operation in unapplied.entry.operations
                 )
 
     def applied(self, after_seq: int, results: EntryResults, now: Now) -> Applied:

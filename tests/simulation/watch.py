@@ -274,7 +274,7 @@ class WatchedReplica(Replica):
         before = self.committed.seq
         if seq <= before:
             return
-        entries = [self._tail[number].entry for number in range(before + 1, seq + 1)]
+        entries = [self._unapplied[number].entry for number in range(before + 1, seq + 1)]
         super()._advance(seq, results)
         watch = Watch.current
         assert watch is not None

@@ -2,7 +2,7 @@
 
 Invariant: two digests are equal exactly if the logical states are. Indexes, ended records that are not deleted yet, and
 whether contents are in memory make no difference. Neither does the order in which things happened.
-Of a long tail, it covers only the length and the front. A difference further back shows when it gets there.
+Of a deep queue it covers only the first contents, and the front of the tail. Other differences show later.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from itertools import chain, islice
 
 from msgspec.structs import astuple
 
+from shadow_nodes.core.machine.message import content_bytes
 from shadow_nodes.core.machine.rows import encode, message_row
 from shadow_nodes.core.machine.state import State
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 
-TAIL_MESSAGES_MAX = 10_000
-"""The node does nothing else while it computes a digest, and a whole tail could take minutes."""
+MESSAGES_READ_MAX = 10_000
+CONTENT_BYTES_READ_MAX = 64 * MIB
+"""The node does nothing else while it computes a digest, and a whole queue could take minutes."""
 ROW_FIELDS_OF_VERSION_1 = 10
 """Later fields of a message's row are not in the digests of version 1."""
 OUTBOX_FIELDS_OF_VERSION_1 = 7
@@ -44,10 +47,14 @@ def digest(state: State, applied: Position) -> str:
     add(len(table.messages))
     if state.tail.count:
         add(state.tail.row())
-    for message in chain(table.by_key(), islice(state.tail, TAIL_MESSAGES_MAX)):
+    read_bytes = 0
+    for place, message in enumerate(chain(table.by_key(), islice(state.tail, MESSAGES_READ_MAX))):
         row = message_row(message)
         add((message.key, row if newer else astuple(row)[:ROW_FIELDS_OF_VERSION_1]))
-        add(table.content(message, read_ahead=False))
+        if not newer or (place < MESSAGES_READ_MAX and read_bytes < CONTENT_BYTES_READ_MAX):
+            content = table.content(message, read_ahead=False)
+            read_bytes += content_bytes(content)
+            add(content)
     add([message if newer else astuple(message)[:OUTBOX_FIELDS_OF_VERSION_1] for message in outbox.messages])
     add(sorted(state.accepted.last.items()))
     add(state.next_attempt)

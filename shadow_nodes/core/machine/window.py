@@ -22,7 +22,7 @@ REFILL_MESSAGES = 64
 DELAYS_ENDED_PER_ENTRY_MAX = 20_000
 """One entry moves at most so many messages to the tail when their delays end. Others stay in the window."""
 DELAYS_TICK_MS = 100
-"""While many messages are delayed, an entry follows the end of a delay within this time. So few end in one entry."""
+"""While many messages are delayed, a Tick is due this long after the end of a delay. So few end in one entry."""
 
 
 def add(state: State, message: Message) -> None:
