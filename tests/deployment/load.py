@@ -21,7 +21,14 @@ QUEUES = ("orders", "steps.fifo")
 SEND_PAUSE_S = 0.3
 VISIBILITY_S = 4
 DRAIN_TIMEOUT_S = 120.0
-NO_CONNECTION = ("EndpointConnectionError", "ConnectionClosedError", "ConnectTimeoutError", "ReadTimeoutError")
+MANAGER_RESTARTS = (
+    "EndpointConnectionError",
+    "ConnectionClosedError",
+    "ConnectTimeoutError",
+    "ReadTimeoutError",
+    "This manager has not read etcd yet",
+)
+"""What clients may see if no load balancer keeps them away from a manager that restarts."""
 
 
 @contextlib.contextmanager
@@ -51,7 +58,7 @@ def under_load(
     calls = operations(history)
     assert {call.endpoint for call in calls if call.kind == "send" and call.outcome == "ok"} == set(endpoints)
     failed = [call for call in calls if call.outcome != "ok" and not _was_too_late(call)]
-    errors = {call.error for call in failed if not call.error.startswith(allowed)}
+    errors = {call.error for call in failed if not any(text in call.error for text in allowed)}
     assert not errors, errors
 
 

@@ -24,7 +24,7 @@ from shadowq.version import VERSION
 from tests.conformance.clients.conftest import Clients
 from tests.conformance.clients.test_terraform import plugins
 from tests.deployment.conftest import NEXT_VERSION, ROOT, make_certificate, pip, wheel_name
-from tests.deployment.load import NO_CONNECTION, parse_key, under_load
+from tests.deployment.load import MANAGER_RESTARTS, parse_key, under_load
 from tests.deployment.machines import GATEWAY
 from tests.postgres_server import ABSENT, PostgresServer, programs
 from tests.waiting import wait_for
@@ -92,7 +92,7 @@ class Deployment:
         """No load balancer runs here, so a region's clients have no connection while its manager is replaced."""
         endpoints = {region: f"http://manager-1.{region}.shadowq.internal:9324" for region in regions}
         key, enter = parse_key(self.secret("access-key")), [*self.enter, "--mount"]
-        return under_load(self._folder / "history.jsonl", endpoints, key, enter=enter, allowed=NO_CONNECTION)
+        return under_load(self._folder / "history.jsonl", endpoints, key, enter=enter, allowed=MANAGER_RESTARTS)
 
     def status(self) -> dict[str, Any]:
         """Waits until the cluster is complete."""

@@ -16,7 +16,7 @@ from distribution_manager.devcluster.status import collect
 from shadowq.version import VERSION
 from tests.conformance.clients.test_terraform import plugins
 from tests.deployment.conftest import NEXT_VERSION, ROOT, wheel_name
-from tests.deployment.load import NO_CONNECTION, under_load
+from tests.deployment.load import MANAGER_RESTARTS, under_load
 
 pytestmark = [
     pytest.mark.terraform,
@@ -56,7 +56,7 @@ def test_local_is_upgraded_under_load(examples: Path, wheels: Path) -> None:
     try:
         change("apply", VERSION)
         endpoints = json.loads(terraform(folder, "output", "-json"))["endpoints"]["value"]
-        with under_load(folder / "history.jsonl", endpoints, allowed=NO_CONNECTION):
+        with under_load(folder / "history.jsonl", endpoints, allowed=MANAGER_RESTARTS):
             change("apply", NEXT_VERSION)
         status = collect(LocalCluster.attach(folder / ".shadowq" / "data"))
         assert [process["version"] for process in status["managers"] + status["nodes"]] == [NEXT_VERSION] * 6
