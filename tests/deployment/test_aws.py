@@ -212,7 +212,9 @@ def test_a_region_with_aurora_and_a_name(deployment: Deployment, tmp_path: Path)
             server.sql(f"ALTER USER shadowq PASSWORD $${password}$$")
             server.crash()
             server.start()
-            wait_for(lambda: server.sql("SELECT FROM pg_stat_activity WHERE usename = 'shadowq'"), START_S, "the node")
+            wait_for(
+                lambda: server.sql("SELECT 1 FROM pg_stat_activity WHERE usename = 'shadowq'"), START_S, "the node"
+            )
             wait_for(lambda: deployment.status()["nodes"], START_S, "the node in the cluster")
 
         change_password("it's the $first")
