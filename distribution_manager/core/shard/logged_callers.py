@@ -18,6 +18,7 @@ CALLERS_MAX = 1_000
 class Callers:
     def __init__(self) -> None:
         self._numbers = 0
+        self._swept_seq = 0
         self._known: dict[tuple[str, str, str, str], tuple[int, int]] = {}
         """By the other fields of a Caller: the number, and the entry that last explained it."""
         self._unexplained: list[Caller] = []
@@ -31,13 +32,21 @@ class Callers:
         if known is not None:
             number = known[0]
         else:
-            if len(self._known) >= CALLERS_MAX:
-                self._known.clear()
+            self._make_room(seq)
             self._numbers += 1
             number = self._numbers
         self._known[who] = (number, seq)
         self._unexplained.append(Caller(number, *who))
         return number
+
+    def _make_room(self, seq: int) -> None:
+        """Addresses come and go. It costs nothing to forget a caller that has to be explained again anyway."""
+        before = seq - CALLERS_REPEATED_ENTRIES
+        if self._swept_seq <= before:
+            self._swept_seq = seq
+            self._known = {who: known for who, known in self._known.items() if known[1] > before}
+        if len(self._known) >= CALLERS_MAX:
+            self._known.clear()
 
     def take(self) -> list[Caller]:
         """The callers that the entry must explain."""

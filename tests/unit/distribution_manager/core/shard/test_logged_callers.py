@@ -68,3 +68,11 @@ def test_entries_without_callers_can_be_read() -> None:
     assert entry.callers == []
     assert [operation.caller for operation in entry.operations] == [0, 0]
     assert entry.operations[0].command == Open("m1")
+
+
+def test_callers_that_have_gone_take_no_memory() -> None:
+    """Each new address of a client is a caller, in each of perhaps 100,000 queues."""
+    callers = Callers()
+    for seq in range(1, 100_000, 101):
+        callers.number(f"key {seq}", "r", seq)
+    assert len(callers._known) == 1
