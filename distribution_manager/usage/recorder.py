@@ -64,7 +64,11 @@ class Recorder:
         """Runs until cancelled. So no request has to read the clock."""
         while True:
             now_ms = self._unix_ms()
-            self.count_in(now_ms // HOUR_MS)
+            hour = now_ms // HOUR_MS
+            if abs(hour - self.hour) > 1 and hour not in self._open:
+                # the clock was corrected; in the ledger's ring, a wrong hour would replace a real one
+                self._open[hour] = self._open.pop(self.hour)
+            self.count_in(hour)
             await asyncio.sleep(min(CLOCK_LOOK_MS, HOUR_MS - now_ms % HOUR_MS) / 1000)
 
     def count_in(self, hour: int) -> None:

@@ -179,3 +179,18 @@ def test_a_report_says_when_it_lacks_names(capsys: pytest.CaptureFixture[str]) -
     assert capsys.readouterr().err == ""
     assert summed(selected_rows(hours, ("user",), {"queue": "ord*"})) == {("ann",): Counts(5)}
     assert "2 operations count as (other)" in capsys.readouterr().err
+
+
+async def test_a_wrong_clock_at_the_start_replaces_no_stored_hour() -> None:
+    """A manager goes by its own clock until it is linked with nodes."""
+    etcd, now_ms = Etcd(), (NOW + HOURS_KEPT) * HOUR_MS
+    right, wrong = etcd.recorder(), Recorder(Ledger(etcd), 2, lambda: now_ms, etcd.database_bytes, SIZE_MAX)
+    count(right, operations=1_000)
+    await right.save()
+    count(wrong)
+    now_ms = (NOW + 24) * HOUR_MS
+    following = asyncio.create_task(wrong.follow_clock())
+    await asyncio.sleep(0)
+    following.cancel()
+    await wrong.save()
+    assert (etcd.operations(), etcd.operations(NOW + 24)) == (1_000, 1)
