@@ -122,6 +122,8 @@ def _advice(why: Why, home: str) -> str:
     """The longest part, and what can be done about it."""
     if not why.owner:
         return "no manager owns this queue now: one takes it over with the next request. If that fails: shadowq doctor"
+    if not home:
+        return f"the owner {why.owner} has not reported its round trips: try again soon, or see shadowq doctor"
     away = ", ".join(replica.node for replica in why.replicas if replica.state != "up")
     decides = why.decides
     if decides is None:

@@ -64,3 +64,8 @@ def test_disks_are_judged_by_what_they_do_now() -> None:
     ]
     now = [{"name": "busy", "writes": 110, "write_seconds": 2.0}, before[1], {"name": "new", "writes": 0}]
     assert write_times(before, now) == {"busy": 100.0, "idle": 100.0}
+
+
+def test_replicas_that_are_not_measured_yet_are_no_outage() -> None:
+    queue = {"name": "q", "owner": "m-a", "replicas": [{"node": name, "state": "up"} for name in "abc"]}
+    assert "m-a has not reported its round trips" in explain(queue, [], {}, {}).advice
