@@ -86,10 +86,11 @@ class AccessKey:
         Raises ThrottledError past the key's limits.
         """
         if not self.requests.take(now_s):
-            raise ThrottledError("The request was denied due to request throttling.")
+            raise ThrottledError("The request was denied due to request throttling.", self.principal.access_key_id)
         if connection is not None and not self.connections.admit(connection):
             raise ThrottledError(
-                f"The access key is in use over {self.connections.limit} connections, which is its limit."
+                f"The access key is in use over {self.connections.limit} connections, which is its limit.",
+                self.principal.access_key_id,
             )
 
 

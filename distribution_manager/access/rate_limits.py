@@ -16,6 +16,10 @@ BURST_SECONDS = 1.0
 class ThrottledError(RejectedError):
     """An access key is used more than its limits allow. The client should slow down."""
 
+    def __init__(self, text: str, access_key_id: str) -> None:
+        super().__init__(text)
+        self.access_key_id = access_key_id
+
 
 class ClientConnection(Protocol):
     """A connection of any front end."""

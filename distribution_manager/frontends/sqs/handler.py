@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
+from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.manager_messages import Origin
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
@@ -200,6 +201,8 @@ def _failure(request: HttpRequest | None, error: Exception, record: RequestRecor
     refusal = sqs_error(error, query=query)
     record.status = refusal.kind.http_status
     record.fail(refusal.kind.query_code, str(refusal), sender=refusal.kind.sender)
+    if isinstance(error, ThrottledError):
+        record.key = error.access_key_id
     if refusal.kind is errors.INTERNAL_FAILURE:
         extra = {"request_id": request_id, "client": record.client}
         _log.error("request %s failed", request_id, exc_info=error, extra=extra)

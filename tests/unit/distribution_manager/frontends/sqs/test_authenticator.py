@@ -19,6 +19,7 @@ from distribution_manager.access.keys import KeyRing
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, UnreadableValueError
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
+from distribution_manager.frontends.sqs.handler import SqsEndpoint
 
 ACCOUNT, OTHER = "000000000000", "111122223333"
 SECRET = "a-secret-of-some-length"
@@ -303,3 +304,13 @@ def test_connections_per_key(client: Client) -> None:
     client("admin").list_queues()
     first.close()
     client("narrow").list_queues()
+
+
+def test_the_request_log_names_the_key_that_is_throttled(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    logged = []
+    monkeypatch.setattr(SqsEndpoint, "_log", lambda _self, record, *_: logged.append(record))
+    slow = client("slow")
+    slow.list_queues()
+    slow.list_queues()
+    refused("RequestThrottled", slow.list_queues)
+    assert logged[-1].key == "AKIASLOW"
