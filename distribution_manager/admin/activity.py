@@ -19,7 +19,7 @@ from typing import Any, Final
 from aiohttp import web
 from msgspec.structs import asdict
 
-from distribution_manager.admin.queue_metrics import in_slices
+from distribution_manager.admin.slices import in_slices
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.usage.counts import COUNTERS, ROWS_MAX, Counts, busiest
 from distribution_manager.usage.meter import Meter

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
 
 from distribution_manager.admin.log_reader import LoggedEntry
 from distribution_manager.core.cluster.manager_messages import Origin
+from shadowq.logs import time_text
 from shadowq.protocol import commands
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, OperationOutcome, Repeated, Taken
@@ -36,7 +36,7 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
     commands that no client asked for.
     """
     entry = logged.entry
-    time = datetime.fromtimestamp(entry.unix_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    time = time_text(entry.unix_ms / 1000)
     for index, operation in enumerate(entry.operations):
         command = operation.command
         asked = operation.caller and not isinstance(command, INTERNAL)

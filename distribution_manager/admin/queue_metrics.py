@@ -4,20 +4,17 @@ Model: the manager that owns a queue says what the queue holds. Every manager sa
 the queue. So at a takeover the counts of requests go on, and what the queue holds is reported by another manager.
 Both parts are bounded. The first has the queues whose oldest message is oldest, then those that were sent most. The
 second has the queues with most requests.
-Invariant: the text is made in slices. The event loop waits for it for about SLICE_SECONDS at a time, and most of the
-time not at all.
+Invariant: the text is made in slices (slices.py), so clients' requests hardly wait for it.
 """
 
 from __future__ import annotations
 
-import asyncio
-import time
 from bisect import bisect_left
-from collections.abc import AsyncIterator
 from heapq import heappush, heappushpop
 from itertools import accumulate
 from typing import Generic, TypeVar
 
+from distribution_manager.admin.slices import in_slices, one_by_one
 from distribution_manager.core.placement.load_signals import Signal
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
@@ -28,12 +25,6 @@ QUEUES_SHOWN_MAX = 1_000
 """Each of the two parts has at most this many queues."""
 QUEUES_COUNTED_MAX = 10_000
 """Requests are counted for at most this many queues. Beyond that, the less used half is forgotten."""
-SLICE_SECONDS = 0.000_5
-STEP = 16
-"""The time is looked at after so many queues."""
-REST_SECONDS = 0.002
-"""After each slice. So clients' requests are hardly slower meanwhile. With 100,000 queues the page takes a second or
-two; Prometheus waits for ten."""
 SEND_SECONDS = (0.01, 0.05, 0.2, 1.0, 5.0)
 """The buckets of sends. There are few, because each queue has all of them."""
 _SENDS = frozenset({"SendMessage", "SendMessageBatch"})
@@ -263,20 +254,3 @@ class _Load:
         self.forecasts = Family("shadowq_queue_load_forecast_ratio", "gauge", "Its highest forecast")
         text = "Time that a signal of a queue's load was over its threshold"
         self.over = Family("shadowq_queue_load_over_seconds_total", "counter", text)
-
-
-async def in_slices(items: list[T]) -> AsyncIterator[list[T]]:
-    """Returns STEP items at a time. After every SLICE_SECONDS, the event loop does its other work for REST_SECONDS."""
-    until_s = time.perf_counter() + SLICE_SECONDS
-    for start in range(0, len(items), STEP):
-        yield items[start : start + STEP]
-        if time.perf_counter() >= until_s:
-            await asyncio.sleep(REST_SECONDS)
-            until_s = time.perf_counter() + SLICE_SECONDS
-
-
-async def one_by_one(items: list[T]) -> AsyncIterator[T]:
-    """As ``in_slices``, for work that takes longer than the iteration."""
-    async for some in in_slices(items):
-        for item in some:
-            yield item

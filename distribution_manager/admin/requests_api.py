@@ -15,8 +15,8 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from distribution_manager.admin.queue_metrics import in_slices
 from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.slices import in_slices
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.request_log import RequestLog, RequestRecord
 from shadowq.logs import time_text

@@ -8,9 +8,9 @@ from typing import cast
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from distribution_manager.admin import queue_metrics
+from distribution_manager.admin import queue_metrics, slices
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.admin.queue_metrics import QueueMetrics, one_by_one
+from distribution_manager.admin.queue_metrics import QueueMetrics
 from distribution_manager.driver import ManagerDriver
 from shadowq.protocol.commands import Content, Delete, Receive, Send
 from tests.cluster.virtual_cluster import World
@@ -166,13 +166,13 @@ async def test_whoever_asks_while_a_page_is_made_gets_the_same_one() -> None:
 
 
 async def test_the_event_loop_goes_on_between_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue_metrics, "SLICE_SECONDS", 0)
-    monkeypatch.setattr(queue_metrics, "REST_SECONDS", 0)
-    monkeypatch.setattr(queue_metrics, "STEP", 1)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(slices, "REST_SECONDS", 0)
+    monkeypatch.setattr(slices, "STEP", 1)
     seen: list[str] = []
 
     async def make_page() -> None:
-        async for name in one_by_one(["a", "b", "c"]):
+        async for name in slices.one_by_one(["a", "b", "c"]):
             seen.append(name)  # noqa: PERF401 - the other task reads along
 
     async def serve() -> None:

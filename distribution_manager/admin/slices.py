@@ -1,0 +1,37 @@
+"""Long work for the admin API, on the event loop that also serves clients.
+
+Invariant: the loop waits for such work for about SLICE_SECONDS at a time, and most of the time not at all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from typing import TypeVar
+
+SLICE_SECONDS = 0.000_5
+STEP = 16
+"""The time is looked at after so many items."""
+REST_SECONDS = 0.002
+"""After each slice. So clients' requests are hardly slower meanwhile. With 100,000 queues metrics take a second or
+two; Prometheus waits for ten."""
+
+T = TypeVar("T")
+
+
+async def in_slices(items: list[T]) -> AsyncIterator[list[T]]:
+    """Returns STEP items at a time. After every SLICE_SECONDS, the event loop does its other work for REST_SECONDS."""
+    until_s = time.perf_counter() + SLICE_SECONDS
+    for start in range(0, len(items), STEP):
+        yield items[start : start + STEP]
+        if time.perf_counter() >= until_s:
+            await asyncio.sleep(REST_SECONDS)
+            until_s = time.perf_counter() + SLICE_SECONDS
+
+
+async def one_by_one(items: list[T]) -> AsyncIterator[T]:
+    """As ``in_slices``, for work that takes longer than the iteration."""
+    async for some in in_slices(items):
+        for item in some:
+            yield item
