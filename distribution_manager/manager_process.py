@@ -214,7 +214,7 @@ class Manager:
         if cert is not None and key is not None and ca is not None:
             make = partial(server_tls, str(cert), str(key), str(ca))
             tls = self.certificates.add("link-tls-cert", make, cert, key, ca)
-        self._link_listener = BoundedRunner(app, lambda request: self.admin.operators.find(request) is not None)
+        self._link_listener = BoundedRunner(app, self.admin.operators.admit_connection)
         with _named(self.config.link_listen):
             await self._link_listener.start(self.config.link_listen.host, self.config.link_listen.port, tls)
 

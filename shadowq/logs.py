@@ -29,6 +29,9 @@ LINES_PER_SECOND_DEFAULT = 100
 WINDOW_SECONDS = 1.0
 
 log = logging.getLogger(__name__)
+audit_log = logging.getLogger("shadowq.audit")
+"""For what operators do. Neither log-level nor log-lines-per-second drops its lines."""
+audit_log.setLevel(logging.INFO)
 
 
 def printable(text: str) -> str:
@@ -41,10 +44,9 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         fields = "".join(f" {name}={record.__dict__[name]}" for name in FIELDS if name in record.__dict__)
-        error = f"\n{self.formatException(record.exc_info)}".replace("\n", "\n  ") if record.exc_info else ""
-        return (
-            f"{time_text(record.created)} {record.levelname.lower()} {printable(record.getMessage() + fields)}{error}"
-        )
+        line = f"{time_text(record.created)} {record.levelname.lower()} {record.getMessage()}{fields}"
+        error = self.formatException(record.exc_info).split("\n") if record.exc_info else []
+        return "\n  ".join(map(printable, [line, *error]))
 
 
 class JsonFormatter(logging.Formatter):
@@ -102,7 +104,7 @@ class LineLimit(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         fields = record.__dict__
-        if "operator" in fields or "left_out" in fields:
+        if record.name == audit_log.name or "left_out" in fields:
             return True
         kind, now_s = (record.pathname, record.lineno, fields.get("code")), self._now_s()
         window = self._windows.get(kind)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -35,8 +34,6 @@ from shadowq.version import VERSION
 OPEN_PATHS = frozenset({"/healthz", "/readyz", "/metrics", "/link"})
 """Paths that need no secret. The link checks the secret itself."""
 OPEN_METRICS = "application/openmetrics-text"
-
-log = logging.getLogger(__name__)
 
 
 class AdminApi:
@@ -87,13 +84,8 @@ class AdminApi:
     ) -> web.StreamResponse:
         if request.path in OPEN_PATHS:
             return await handler(request)
-        refused = self.operators.refuse(request)
-        if refused is not None:
-            extra = {"client": request.remote, "status": refused.status}
-            log.info("the admin API refused %s %.200s", request.method, request.path, extra=extra)
-            return refused
         try:
-            return await handler(request)
+            return await self.operators.serve(request, handler)
         except UnreadableValueError as error:
             return refusal(503, f"{error}: correct it first")
         except UnavailableError as error:

@@ -2,17 +2,21 @@
 
 Model: an operator is a person or a script, with a token and a role. Requests carry the token where members of the
 cluster carry its secret. Each role includes those before it.
-Invariant: etcd and managers have only digests of tokens. Whoever knows the cluster's secret may do everything.
+Invariants: etcd and managers have only digests of tokens. Whoever knows the cluster's secret may do everything.
+A token that is removed starts no more work, and its open requests are cut off.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+import msgspec
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from distribution_manager.admin.refusal import refusal
 from distribution_manager.core.cluster.records import (
@@ -25,7 +29,9 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.driver import ManagerDriver
+from shadowq.logs import audit_log
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.net.link_listener import CONNECTIONS_MAX
 from shadowq.now import utc_text
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
@@ -35,7 +41,11 @@ OPERATORS_PATH: Final = "/admin/operators"
 REMOVE_PATH: Final = "/admin/operators/remove"
 
 OPERATE_PATHS: Final = frozenset({"/admin/promote", "/admin/drain", "/admin/evacuate", "/admin/replay"})
-"""Changes that an operator undoes as easily. All others need an administrator."""
+"""The changes that the role operate may make. All others need an administrator."""
+OPERATOR_CONNECTIONS_MAX: Final = CONNECTIONS_MAX // 4
+"""Of all operators together. Further ones are served within the bounds for strangers, so links always find room."""
+RECHECK_SECONDS: Final = 1.0
+"""How often the token of a long request is checked again."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _NO_ANSWER: Final = "etcd did not answer: repeat the command"
 
@@ -49,10 +59,22 @@ class Caller(NamedTuple):
     role: Role
 
 
+class _Granted(msgspec.Struct, omit_defaults=True):
+    """What the log shows of a request's body. Nothing here is secret. Raw: no odd value can hide the others."""
+
+    role: msgspec.Raw = msgspec.Raw()
+    access_key_id: msgspec.Raw = msgspec.Raw()
+    user: msgspec.Raw = msgspec.Raw()
+    account: msgspec.Raw = msgspec.Raw()
+    grants: msgspec.Raw = msgspec.Raw()
+
+
 def needed_role(method: str, path: str, query: Mapping[str, str]) -> Role:
-    if method in {"GET", "HEAD"}:
-        return "read" if query.get("bodies") == "1" else "look"
-    return "operate" if path in OPERATE_PATHS else "administer"
+    if method not in {"GET", "HEAD"}:
+        return "operate" if path in OPERATE_PATHS else "administer"
+    if query.get("digest") == "1":  # all nodes stop their work to compute it
+        return "administer"
+    return "read" if query.get("bodies") == "1" else "look"
 
 
 class Operators:
@@ -60,8 +82,9 @@ class Operators:
         self._driver = driver
         self._directory = driver.core.directory
         self._secret = secret
+        self._connections: list[asyncio.Transport] = []
 
-    def find(self, request: web.Request) -> Caller | None:
+    def _find(self, request: web.Request) -> Caller | None:
         """Who has sent the request."""
         authorization = request.headers.get("Authorization", "")
         if self._secret.accepts(authorization):
@@ -72,26 +95,44 @@ class Operators:
                 return Caller(name, record.role)
         return None
 
-    def refuse(self, request: web.Request) -> web.Response | None:
-        """The answer to somebody unknown, or whose role is too low. Logs who changes what, or reads bodies."""
+    def admit_connection(self, request: web.Request) -> bool:
+        """Whether the request's connection is freed from the bounds for strangers (link_listener.py)."""
+        caller = self._find(request)
+        if caller is None or request.transport is None:
+            return False
+        if caller.operator:
+            self._connections = [one for one in self._connections if not one.is_closing()]
+            if len(self._connections) >= OPERATOR_CONNECTIONS_MAX:
+                return False
+            self._connections.append(request.transport)
+        return True
+
+    async def serve(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Calls the handler if the caller's role allows it. Logs who changes what, reads bodies, or is refused."""
         if not self._directory.synchronized:
             return refusal(503, "this manager has not read etcd yet: try again, or see in its log what is wrong")
-        caller = self.find(request)
+        caller = self._find(request)
         if caller is None:
-            return web.Response(status=401, text="the request has another secret than this manager, or none\n")
+            return _unknown_caller(request)
         needed = needed_role(request.method, request.path, request.query)
-        allowed = ROLES.index(caller.role) >= ROLES.index(needed)
+        if ROLES.index(caller.role) < ROLES.index(needed):
+            return _role_too_low(request, caller, needed)
+        body = await request.read()
+        if self._find(request) != caller:  # a caller can hold the body back until after its removal
+            return _unknown_caller(request)
         if needed != "look" and (caller.operator or request.path != JOIN_PATH):  # nodes announce themselves all day
-            who = f"operator {caller.operator}" if caller.operator else "a holder of the cluster's secret"
-            fields = {"operator": caller.operator, "client": request.remote}
-            log.info("%s%s: %s", who, "" if allowed else " is refused", request.path_qs, extra=fields)
-        if not allowed:
-            return refusal(
-                403,
-                f"operator {caller.operator} has the role {caller.role}, and this needs {needed}: "
-                "ask an administrator of the cluster",
-            )
-        return None
+            _audit(request, caller, body)
+        watching = asyncio.create_task(self._cut_off_when_removed(request, caller))
+        try:
+            return await handler(request)
+        finally:
+            watching.cancel()
+
+    async def _cut_off_when_removed(self, request: web.Request, caller: Caller) -> None:
+        while True:
+            await asyncio.sleep(RECHECK_SECONDS)
+            if self._find(request) != caller and request.transport is not None:
+                request.transport.abort()
 
     def add_to(self, app: web.Application) -> None:
         app.router.add_get(OPERATORS_PATH, self._list)
@@ -135,6 +176,28 @@ class Operators:
         if await self._driver.transact(Transaction([], [Remove(key)])) is None:
             return refusal(503, _NO_ANSWER)
         return web.json_response({})
+
+
+def _unknown_caller(request: web.Request) -> web.Response:
+    log.info("an unknown caller is refused: %.200s", request.path, extra={"client": request.remote})
+    return web.Response(status=401, text="the request has another secret than this manager, or none\n")
+
+
+def _role_too_low(request: web.Request, caller: Caller, needed: Role) -> web.Response:
+    fields = {"operator": caller.operator, "client": request.remote}
+    log.warning("operator %s is refused: %.200s", caller.operator, request.path_qs, extra=fields)
+    text = f"operator {caller.operator} has the role {caller.role}, and this needs {needed}"
+    return refusal(403, f"{text}: ask an administrator of the cluster")
+
+
+def _audit(request: web.Request, caller: Caller, body: bytes) -> None:
+    try:
+        granted = " " + msgspec.json.encode(decode_json(body, _Granted)).decode(errors="replace")
+    except ProtocolError:
+        granted = ""
+    who = f"operator {caller.operator}" if caller.operator else "a holder of the cluster's secret"
+    fields = {"operator": caller.operator, "client": request.remote}
+    audit_log.info("%s: %s%s", who, request.path_qs, granted, extra=fields)
 
 
 def _shown(name: str, record: OperatorRecord) -> dict[str, Any]:

@@ -176,8 +176,7 @@ class AdminClient:
 
     def create_access_key(self, key: Record) -> Record:
         """``key``: the record as in a keys file, with its id and secret."""
-        logged = {"id": key.get("access_key_id"), "user": key.get("user")}
-        return self._command("/admin/keys", logged, "no access key was created", body=json.dumps(key).encode())
+        return self._command("/admin/keys", {}, "no access key was created", body=json.dumps(key).encode())
 
     def revoke_access_key(self, access_key_id: str) -> None:
         self._command("/admin/keys/revoke", {"id": access_key_id}, f"{access_key_id} is not revoked")
@@ -189,8 +188,7 @@ class AdminClient:
     def add_operator(self, name: str, record: Record) -> None:
         """``record``: the role, and the digest of the token."""
         body = json.dumps(record).encode()
-        query = {"name": name, "role": record.get("role")}  # the role is for the manager's log
-        self._command("/admin/operators", query, f"{name} is not added", body=body)
+        self._command("/admin/operators", {"name": name}, f"{name} is not added", body=body)
 
     def remove_operator(self, name: str) -> None:
         self._command("/admin/operators/remove", {"name": name}, f"{name} is not removed")

@@ -203,8 +203,8 @@ def test_roles_hold_and_the_log_says_who_did_what(desk: Desk) -> None:
     assert "ask an administrator" in desk.run("shadowq drain paris --secret-file ann.token", status=1).stderr
     journal = desk.run("ssh q1.example.org journalctl -u shadowq-manager -o cat").stdout
     for line in (
-        "a holder of the cluster's secret: /admin/operators?name=root&role=administer",
-        "operator root: /admin/keys?id=SQKA",
+        "a holder of the cluster's secret: /admin/operators?name=root {",
+        "operator root: /admin/keys {",
         "operator ann: /admin/log?queue=orders&bodies=1",
         "operator ann is refused: /admin/drain?name=paris",
     ):

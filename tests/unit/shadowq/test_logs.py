@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from shadowq.logs import JsonFormatter, LineLimit, TextFormatter
+from shadowq.logs import JsonFormatter, LineLimit, TextFormatter, audit_log
 
 
 def test_a_line_as_json_and_as_text() -> None:
@@ -32,9 +32,15 @@ def test_a_flood_is_counted_and_hides_neither_other_lines_nor_operators(caplog: 
     def passing(**fields: object) -> int:
         return sum(limit.filter(logging.makeLogRecord({"levelno": logging.ERROR, **fields})) for _ in range(5))
 
-    assert [passing(), passing(), passing(lineno=7), passing(code="Other"), passing(operator="ann")] == [2, 0, 2, 2, 5]
+    assert [passing(), passing(), passing(lineno=7), passing(code="Other")] == [2, 0, 2, 2]
+    assert passing(name=audit_log.name) == 5
     now_s = 1.0
     assert passing() == 2
     for report in reports:
         report()
     assert [record.left_out for record in caplog.records] == [8, 3, 3, 3]
+
+
+def test_the_text_of_an_exception_steers_no_terminal() -> None:
+    record = logging.makeLogRecord({"levelname": "ERROR", "exc_info": (ValueError, ValueError("\r\x1b[2J"), None)})
+    assert TextFormatter().format(record).endswith("\n  ValueError: \\r\\x1b[2J")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -85,8 +84,7 @@ async def test_each_role_includes_those_before_it(shell: Shell, arguments: list[
 
 async def test_the_log_says_who_changed_what(shell: Shell, caplog: pytest.LogCaptureFixture) -> None:
     token = await added(shell, "ann", "operate")
-    with caplog.at_level(logging.INFO, logger="distribution_manager.admin.operators"):
-        await shell.run(token, "drain", "n1")
+    await shell.run(token, "drain", "n1")
     assert "operator ann: /admin/drain?name=n1&undo=0" in caplog.messages
 
 

@@ -1,0 +1,122 @@
+"""Operators who want more than their role allows, or want to stay after their removal."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import AsyncIterator
+from contextlib import ExitStack
+
+import pytest
+from aiohttp import web
+
+from distribution_manager.admin import operators
+from distribution_manager.admin.access_keys import AccessKeysApi
+from distribution_manager.admin.api import AdminApi
+from distribution_manager.admin.health import ManagerHealth
+from distribution_manager.admin.log_reader import Extent, LogReader
+from distribution_manager.admin.metrics import Metrics
+from distribution_manager.core.cluster.records import ROLES, token_digest
+from shadowq.logs import LineLimit
+from shadowq.net import link_listener
+from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.net.name_resolution import Resolver
+from shadowq.net.peer_http import PeerHttp
+from tests.unit.distribution_manager.memory_manager import start_memory_manager
+
+SECRET = "correct horse battery staple"
+
+
+class Wire:
+    """Each request has a connection of its own, and leaves it open."""
+
+    def __init__(self, port: int, stack: ExitStack) -> None:
+        self._port = port
+        self._stack = stack
+
+    async def begin(self, token: str, line: str, length: int = 0) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await asyncio.open_connection("127.0.0.1", self._port)
+        self._stack.callback(writer.close)
+        head = f"{line} HTTP/1.1\r\nHost: m\r\nAuthorization: Bearer {token}\r\nContent-Length: {length}\r\n\r\n"
+        writer.write(head.encode())
+        return reader, writer
+
+    async def status(self, token: str, line: str, body: bytes = b"") -> int:
+        reader, writer = await self.begin(token, line, len(body))
+        writer.write(body)
+        return int((await reader.readline()).split()[1])
+
+
+def record(role: str) -> bytes:
+    return json.dumps({"role": role, "token_sha256": token_digest(role)}).encode()
+
+
+@pytest.fixture
+async def wire() -> AsyncIterator[Wire]:
+    """Each role has an operator. The role is also its name and its token."""
+    manager = await start_memory_manager()
+    await manager.queues.create_queue("orders", {}, {})
+    app, secret = web.Application(), ClusterSecret(SECRET)
+    peers, health = PeerHttp(Resolver(), secret, None), ManagerHealth(manager.core)
+    admin = AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health)
+    admin.add_to(app)
+    AccessKeysApi(manager, None).add_to(app)
+    runner = link_listener.BoundedRunner(app, admin.operators.admit_connection)
+    with ExitStack() as stack:
+        made = Wire(await runner.start("127.0.0.1", 0, None), stack)
+        for role in ROLES:
+            assert await made.status(SECRET, f"POST /admin/operators?name={role}", record(role)) == 200
+        yield made
+    await runner.stop()
+    await manager.close()
+
+
+async def test_a_removed_administrator_cannot_finish_a_request_that_adds_it_again(wire: Wire) -> None:
+    body = record("administer")
+    reader, writer = await wire.begin("administer", "POST /admin/operators?name=back", len(body))
+    assert await wire.status(SECRET, "POST /admin/operators/remove?name=administer") == 200
+    writer.write(body)
+    await reader.readline()
+    assert await wire.status("administer", "GET /admin/operators") == 401
+
+
+async def test_a_removed_operator_stops_following_bodies(wire: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(LogReader, "extent", lambda *_: asyncio.sleep(0, Extent(0, 0, 0)))  # there are no nodes
+    reader, _ = await wire.begin("read", "GET /admin/log?queue=orders&follow=1&bodies=1")
+    await reader.readuntil(b'"type":"log"')
+    assert await wire.status(SECRET, "POST /admin/operators/remove?name=read") == 200
+    await asyncio.wait_for(reader.read(), 10)
+
+
+async def test_only_administrators_make_all_nodes_stop_for_digests(wire: Wire) -> None:
+    assert [await wire.status(role, "GET /admin/status?digest=1") for role in ROLES] == [403, 403, 403, 200]
+
+
+async def test_operators_leave_connections_for_members(wire: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link_listener, "CONNECTIONS_MAX", 16)
+    monkeypatch.setattr(operators, "OPERATOR_CONNECTIONS_MAX", 4)
+    for _ in range(16 - len(ROLES)):
+        assert await wire.status("look", "GET /healthz") == 200
+    assert await wire.status(SECRET, "GET /healthz") == 200
+
+
+async def test_the_log_says_what_is_granted_at_any_log_level(wire: Wire, caplog: pytest.LogCaptureFixture) -> None:
+    assert not logging.getLogger().isEnabledFor(logging.INFO)
+    key = json.dumps({"access_key_id": "AKIA1", "user": "eve", "secret": SECRET}).encode()
+    assert await wire.status("administer", "POST /admin/keys", key) == 200
+    assert await wire.status("administer", "POST /admin/operators?name=eve", record("operate")) == 200
+    assert caplog.messages == [
+        'operator administer: /admin/keys {"access_key_id":"AKIA1","user":"eve"}',
+        'operator administer: /admin/operators?name=eve {"role":"operate"}',
+    ]
+
+
+async def test_refused_requests_cannot_flood_the_log(wire: Wire, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    for _ in range(5):
+        assert await wire.status("look", f"POST /admin/drain?name={'x' * 8000}") == 403
+    limit = LineLimit(1, lambda: 0.0, lambda *_: None)
+    (line,) = [line.getMessage() for line in caplog.records if limit.filter(line)]
+    assert line.startswith("operator look is refused: /admin/drain")
+    assert len(line) < 300
