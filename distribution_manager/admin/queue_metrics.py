@@ -3,7 +3,7 @@
 Model: the manager that owns a queue says what the queue holds. Every manager says how the requests went that it got for
 the queue. So at a takeover the counts of requests go on, and what the queue holds is reported by another manager.
 Both parts are bounded. The first has the queues whose oldest message is oldest, then those that were sent most. The
-second has the queues with most requests.
+second has the queues with most errors, then those with most requests.
 Invariant: the text is made in slices (slices.py), so clients' requests hardly wait for it.
 """
 
@@ -24,7 +24,7 @@ from shadowq.protocol.commands import ShardKey
 QUEUES_SHOWN_MAX = 1_000
 """Each of the two parts has at most this many queues."""
 QUEUES_COUNTED_MAX = 10_000
-"""Requests are counted for at most this many queues. Beyond that, the less used half is forgotten."""
+"""Requests are counted for at most this many queues. Beyond that, the half with the lower ranks is forgotten."""
 SEND_SECONDS = (0.01, 0.05, 0.2, 1.0, 5.0)
 """The buckets of sends. There are few, because each queue has all of them."""
 _SENDS = frozenset({"SendMessage", "SendMessageBatch"})
@@ -32,7 +32,7 @@ _BOUNDS = (*map(str, SEND_SECONDS), "+Inf")
 _OWN_SIGNALS = frozenset({Signal.MESSAGE_RATE, Signal.ACK_LATENCY})
 """The other signals are of the node with the primary, which reports them itself."""
 
-_SENT_BITS = 32
+_RANK_BITS = 32
 
 T = TypeVar("T")
 
@@ -67,8 +67,9 @@ class QueueRequests:
         self.send_seconds = 0.0
 
     @property
-    def total(self) -> int:
-        return sum(self.codes.values())
+    def rank(self) -> int:
+        total = sum(self.codes.values())
+        return _rank(total - self.codes.get("", 0), total)
 
 
 class _Greatest(Generic[T]):
@@ -119,7 +120,7 @@ class QueueMetrics:
             requests.send_seconds += seconds
 
     def _forget_half(self) -> None:
-        ranked = sorted(self._requests.items(), key=lambda item: item[1].total, reverse=True)
+        ranked = sorted(self._requests.items(), key=lambda item: item[1].rank, reverse=True)
         self._requests = dict(ranked[: QUEUES_COUNTED_MAX // 2])
 
     async def families(self) -> list[Family]:
@@ -130,7 +131,7 @@ class QueueMetrics:
         async for some in in_slices(list(self._requests.items())):
             for name, requests in some:
                 if name in names:
-                    counted.offer(requests.total, name)
+                    counted.offer(requests.rank, name)
                 else:
                     self._requests.pop(name, None)
         left_out = Family("shadowq_queues_left_out", "gauge", "Queues beyond the bound of this page, by part of it")
@@ -233,7 +234,12 @@ class QueueMetrics:
 
 def _importance(leader: Leader, owner: ShardOwner) -> int:
     """The age of the oldest message decides; between queues without messages, the number of those that were sent."""
-    return leader.oldest_age_ms() << _SENT_BITS | min(owner.traffic.messages_total, (1 << _SENT_BITS) - 1)
+    return _rank(leader.oldest_age_ms(), owner.traffic.messages_total)
+
+
+def _rank(first: int, second: int) -> int:
+    """One number that sorts as the pair does."""
+    return first << _RANK_BITS | min(second, (1 << _RANK_BITS) - 1)
 
 
 def _histogram(name: str, queue: str, counts: QueueRequests) -> list[str]:

@@ -190,3 +190,13 @@ def test_ranks_choose_the_oldest_first() -> None:
         greatest.offer(number, str(number))
     assert greatest.left_out == 10
     assert not {str(number) for number in range(10)} & set(greatest.items)
+
+
+async def test_busy_queues_do_not_hide_one_that_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_metrics, "QUEUES_SHOWN_MAX", 1)
+    world = World(name="orders")
+    world.managers["m1"].core.directory.queue_ids.update(busy="1", failing="2")
+    metrics = metrics_of(world)
+    for queue, code in [("busy", ""), ("busy", ""), ("failing", "ServiceUnavailable")]:
+        metrics.observe_request(queue, "SendMessage", code, 0.001)
+    assert ("shadowq_queue_requests_total", "failing", "ServiceUnavailable") in await page(metrics)
