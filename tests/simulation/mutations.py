@@ -527,7 +527,7 @@ MUTATIONS = (
         "an entry on which the state machine fails is skipped",
         f"{NODE}/replica.py",
         '                self.quarantined = f"apply of entry {number} raised {error!r}"\n'
-        "                self._unapplied[number] = tail\n                return\n",
+        "                self._unapplied[number] = unapplied\n                return\n",
         "                outcomes = [None for _ in tail.entry.operations]\n"
         "                self.machine.applied = self.log.at(number)\n",
         "failing",
