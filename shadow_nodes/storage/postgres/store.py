@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
-from shadow_nodes.storage.chunks import in_chunks
+from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.postgres import tables
 from shadow_nodes.storage.postgres.changes import Catalog, Changes
 from shadow_nodes.storage.postgres.connection import Connection, UnavailableError
@@ -165,7 +165,8 @@ class PostgresStore:
 
     def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
         with self._using():
-            return tables.look_up(self._database.read, self._shard(shard), int(kind), keys, max(1, limit_bytes))
+            found = tables.look_up(self._database.read, self._shard(shard), int(kind), keys, max(1, limit_bytes))
+            return first_values(found.items(), limit_bytes)
 
     def _shard(self, shard: ShardKey) -> Shard:
         return self._catalog.shards.get(shard) or Shard(ReplicaRecord(shard), 0, [], {})
