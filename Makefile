@@ -21,7 +21,7 @@ RELEASE_READY := .venv-release/.ready
 PYTHON ?= $(firstword $(foreach python,python3 python3.14 python3.13 python3.12 python3.11,$(shell \
 	$(python) -c 'import sys; sys.version_info >= (3, 11) and print("$(python)")' 2>/dev/null)) no-python)
 
-.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-terraform test-deployment test-production lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
+.PHONY: help up down status sim test test-quick test-cluster test-drills test-clients test-long test-postgresql postgresql test-terraform test-deployment test-production lint format bench bench-quick bench-smoke bench-failover bench-placement release clean
 
 help:
 	@echo "make up        start etcd and three regions here; Ctrl-C stops them (DATA=.shadowq PORT=9324)"
@@ -31,6 +31,7 @@ help:
 	@echo "               test-quick without clusters, test-cluster with real processes, test-drills with"
 	@echo "               failures under load, test-clients with SQS clients from PyPI and npm"
 	@echo "make test-long        longer drills with real processes"
+	@echo "make test-postgresql  all tests of the PostgreSQL store, and the drills with every node on it"
 	@echo "make sim       simulate clusters under faults, seed after seed (MINUTES=10 JOBS=2, or ARGS='--seeds 1-10000')"
 	@echo "make test-terraform   test Terraform's AWS provider, if it is installed; takes minutes"
 	@echo "make test-deployment  apply, upgrade and destroy terraform/ on machines that run here; takes up to half an hour"
@@ -55,7 +56,7 @@ status: $(READY)
 
 test: test-quick test-cluster test-drills test-clients
 
-test-quick: $(READY)
+test-quick: $(READY) postgresql
 	$(BIN)/pytest -n 2 -m "not cluster and not clients and not terraform and not long" $(if $(COVERAGE),--cov --cov-report=term:skip-covered) $(ARGS)
 
 # For a seed that fails, this prints the command to replay it: see docs/simulation.md.
@@ -69,15 +70,27 @@ test-cluster: $(READY)
 	$(BIN)/pytest -n 2 --dist loadfile -m "cluster and not long" --ignore tests/drills --durations=12 $(ARGS)
 
 # One after the other: drills depend on time, and put load on their clusters.
-test-drills: $(READY)
+test-drills: $(READY) postgresql
 	$(BIN)/pytest -m "cluster and not long" --durations=12 tests/drills $(ARGS)
 
 # Longer drills, which CI does not run. One of them needs Prometheus and Alertmanager.
-test-long: $(READY)
+test-long: $(READY) postgresql
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v prometheus-alertmanager >/dev/null; then \
 		apt-get install --yes --quiet --no-install-recommends prometheus prometheus-alertmanager || echo "Prometheus: not installed"; \
 	fi
 	$(BIN)/pytest -m long --durations=12 $(ARGS)
+
+# The drills that are left out handle the embedded store's files, or need release 0.1 or Prometheus.
+test-postgresql: $(READY) postgresql
+	$(BIN)/pytest -rs -k postgres tests/unit/shadow_nodes/storage tests/drills/test_postgresql.py $(ARGS)
+	$(BIN)/pytest --on-postgresql tests/drills $(ARGS) \
+		-k "not (postgresql or damaged_store or full_ or restored_disks or rolling_upgrade or doctor or monitoring)"
+
+# Tests and benchmarks start servers of their own. Without these programs, they leave PostgreSQL out, and say so.
+postgresql:
+	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v initdb >/dev/null && ! ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1; then \
+		apt-get install --yes --quiet --no-install-recommends postgresql || echo "PostgreSQL: not installed"; \
+	fi
 
 # The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
 test-clients: $(READY)
@@ -121,13 +134,13 @@ bench-placement: $(READY)
 
 # RabbitMQ and wrk are installed by apt-get, if possible. Python packages go to .venv-bench, so that .venv does not
 # change. The results list systems that cannot be installed as absent.
-bench: $(BENCH_READY)
+bench: $(BENCH_READY) postgresql
 	$(BENCH_BIN)/python -m benchmarks.compare $(ARGS)
 	$(BENCH_BIN)/python -m benchmarks.distant_regions
 	$(BENCH_BIN)/python -m benchmarks.queues
 	$(BENCH_BIN)/python -m benchmarks.depth
 
-bench-quick: $(BENCH_READY)
+bench-quick: $(BENCH_READY) postgresql
 	$(BENCH_BIN)/python -m benchmarks.compare --quick $(ARGS)
 
 bench-smoke: $(BENCH_READY)
