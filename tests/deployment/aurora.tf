@@ -27,6 +27,7 @@ module "vpc" {
 module "cluster" {
   source       = "../../modules/cluster"
   package      = var.package
+  public_url   = "https://queues.example.org"
   regions      = [var.regions[0]]
   vpc_ids      = { (var.regions[0]) = module.vpc.vpc_id }
   kms_key_arns = { (var.regions[0]) = module.region.kms_key_arn }

@@ -31,6 +31,9 @@ resource "aws_lb" "clients" {
   internal           = var.internal
   subnets            = var.subnet_ids
   security_groups    = [aws_security_group.endpoint.id]
+
+  # Otherwise a zone's address leads nowhere while the zone's only manager is replaced.
+  enable_cross_zone_load_balancing = true
 }
 
 # A manager that stops serves for another 15 s (deploy/systemd): longer than two failed checks.
@@ -68,6 +71,18 @@ resource "aws_lb_listener" "clients" {
   default_action {
     type             = "forward"
     target_group_arn = aws_lb_target_group.managers.arn
+  }
+
+  # TLS ends here, so a manager cannot tell that a client has used it.
+  lifecycle {
+    precondition {
+      condition     = var.certificate_arn == null || var.cluster.public_url != ""
+      error_message = "certificate_arns: give endpoint, too (or public_url of modules/cluster). Otherwise queue URLs begin with http://, where nothing listens."
+    }
+    precondition {
+      condition     = var.endpoint == null || var.certificate_arn != null
+      error_message = "endpoint: ${local.region} needs a certificate for this name, in certificate_arns (or certificate_arn of modules/region)."
+    }
   }
 }
 

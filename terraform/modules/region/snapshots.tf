@@ -24,7 +24,7 @@ resource "aws_iam_role_policy_attachment" "snapshots" {
 
 resource "aws_dlm_lifecycle_policy" "daily" {
   count              = length(aws_iam_role.snapshots)
-  description        = "ShadowQ ${local.name}: data volumes"
+  description        = "ShadowQ data volumes" # AWS allows few characters here. `terraform validate` checks only a constant.
   execution_role_arn = aws_iam_role.snapshots[0].arn
 
   policy_details {

@@ -63,7 +63,7 @@ def cloud(tmp_path: Path) -> Path:
 
 
 def upgrade(
-    cloud: Path, machines: dict[str, str], *, broken: str = "", broken_since: str = ""
+    cloud: Path, machines: dict[str, str], *options: str, broken: str = "", broken_since: str = ""
 ) -> tuple[subprocess.CompletedProcess[str], list[str]]:
     """Returns how the program ended, and what it did, in order.
 
@@ -72,7 +72,7 @@ def upgrade(
     state: dict[str, Any] = {"machines": machines, "broken": broken, "broken_since": broken_since, "done": []}
     (cloud / "cloud.json").write_text(json.dumps(state))
     environment = {**os.environ, "PATH": f"{cloud}:{os.environ['PATH']}"}
-    command = [sys.executable, str(UPGRADE), "-var=package=new"]
+    command = [sys.executable, str(UPGRADE), "-var=package=new", *options]
     done = subprocess.run(command, cwd=cloud, env=environment, capture_output=True, text=True, check=False)
     return done, json.loads((cloud / "cloud.json").read_text())["done"]
 
@@ -104,6 +104,12 @@ def test_it_does_not_begin_while_a_machine_is_not_ready(cloud: Path) -> None:
     done, steps = upgrade(cloud, {"etcd.a.q": "new", "node-1.b.q": "old"}, broken="i-etcd.a.q")
     assert done.returncode == 1
     assert not any("-replace" in step for step in steps)
+
+
+def test_it_never_replaces_two_machines_at_once(cloud: Path) -> None:
+    done, steps = upgrade(cloud, {"node-1.a.q": "old", "node-1.b.q": "old"}, "-replace=node-1.b.q")
+    assert done.stderr.startswith("-replace: ")
+    assert not steps
 
 
 def test_nothing_is_outdated(cloud: Path) -> None:

@@ -40,7 +40,7 @@ data_volume() {
   mkdir -p /var/lib/shadowq
   echo "$device /var/lib/shadowq xfs defaults,nofail 0 2" >>/etc/fstab
   mount /var/lib/shadowq
-  chown shadowq: /var/lib/shadowq
+  chown -R shadowq: /var/lib/shadowq # on another image, the user may have had another number
 }
 
 # install_shadowq [REQUIREMENT...]
