@@ -12,6 +12,9 @@ ARGS ?=
 # which takes a second of processor time.
 export PYTHONDONTWRITEBYTECODE :=
 
+# A new machine has no lists of packages, or old ones.
+APT_INSTALL := apt-get update -qq; apt-get install --yes --quiet --no-install-recommends
+
 BIN := .venv/bin
 READY := .venv/.ready
 BENCH_BIN := .venv-bench/bin
@@ -77,7 +80,7 @@ test-drills: $(READY) postgresql
 # Longer drills, which CI does not run. One of them needs Prometheus and Alertmanager.
 test-long: $(READY) postgresql
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v prometheus-alertmanager >/dev/null; then \
-		apt-get install --yes --quiet --no-install-recommends prometheus prometheus-alertmanager || echo "Prometheus: not installed"; \
+		$(APT_INSTALL) prometheus prometheus-alertmanager || echo "Prometheus: not installed"; \
 	fi
 	$(BIN)/pytest -m "long and not chart" --durations=12 $(ARGS)
 
@@ -90,7 +93,7 @@ test-postgresql: $(READY) postgresql
 # Tests and benchmarks start servers of their own. Without these programs, they leave PostgreSQL out, and say so.
 postgresql:
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v initdb >/dev/null && ! ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1; then \
-		apt-get install --yes --quiet --no-install-recommends postgresql || echo "PostgreSQL: not installed"; \
+		$(APT_INSTALL) postgresql || echo "PostgreSQL: not installed"; \
 	fi
 
 # The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
@@ -109,7 +112,7 @@ chart-programs:
 			kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 || echo "Helm, Kubernetes: not installed"; \
 	fi
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! { command -v promtool && command -v ip; } >/dev/null; then \
-		apt-get install --yes --quiet --no-install-recommends prometheus iproute2 || echo "promtool, ip: not installed"; \
+		$(APT_INSTALL) prometheus iproute2 || echo "promtool, ip: not installed"; \
 	fi
 
 test-chart: $(READY) chart-programs
@@ -118,7 +121,7 @@ test-chart: $(READY) chart-programs
 # Takes too long for CI. Skipped like test-terraform and test-chart. The machines also need xfsprogs.
 test-deployment: $(READY) chart-programs postgresql
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v mkfs.xfs >/dev/null; then \
-		apt-get install --yes --quiet --no-install-recommends xfsprogs || echo "xfsprogs: not installed"; \
+		$(APT_INSTALL) xfsprogs || echo "xfsprogs: not installed"; \
 	fi
 	$(CHART_PATH) $(BIN)/pytest -m "terraform or (chart and long)" -rs tests/deployment $(ARGS)
 
@@ -181,7 +184,7 @@ $(BENCH_READY): pyproject.toml uv.lock
 		$(BENCH_BIN)/python -m pip install --quiet --editable . --group bench; \
 	fi
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! { [ -d /usr/lib/rabbitmq ] && command -v wrk >/dev/null; }; then \
-		apt-get install --yes --quiet --no-install-recommends rabbitmq-server wrk || echo "RabbitMQ, wrk: not installed"; \
+		$(APT_INSTALL) rabbitmq-server wrk || echo "RabbitMQ, wrk: not installed"; \
 	fi
 	@touch $@
 
