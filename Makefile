@@ -70,7 +70,7 @@ test-cluster: $(READY)
 	$(BIN)/pytest -n 2 --dist loadfile -m "cluster and not long" --ignore tests/drills --durations=12 $(ARGS)
 
 # One after the other: drills depend on time, and put load on their clusters.
-test-drills: $(READY) postgresql
+test-drills: $(READY)
 	$(BIN)/pytest -m "cluster and not long" --durations=12 tests/drills $(ARGS)
 
 # Longer drills, which CI does not run. One of them needs Prometheus and Alertmanager.

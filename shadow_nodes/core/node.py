@@ -74,10 +74,11 @@ class NodeBatch(msgspec.Struct):
     writes: list[ShardWrite]
     sends: list[Outgoing]
     identity: StoreIdentity | None = None
+    needs_write: bool = False
 
     @property
     def must_be_written(self) -> bool:
-        return bool(self.writes) or self.identity is not None
+        return bool(self.writes) or self.identity is not None or self.needs_write
 
     def __bool__(self) -> bool:
         return self.must_be_written or bool(self.sends)
@@ -223,7 +224,13 @@ class NodeCore:
             for shard, token in message.shards
             if (replica := self.replicas.get(shard)) is None or replica.promised != token
         ]
-        self._pending.sends.append((link, Confirmed(message.round, refused)))
+        answer = link, Confirmed(message.round, refused)
+        if not self.store.can_be_taken_over:
+            self._pending.sends.append(answer)
+        elif not self.out_of_room:  # or answers would pile up; the owner asks again
+            # another process may have promised a newer token in this node's name
+            self._pending.needs_write = True
+            self._pending.after_write.append(answer)
 
     def _fetch(self, link: LinkId, message: Fetch, now: Now) -> None:
         replica = self.replicas.get(message.shard)
@@ -345,7 +352,8 @@ class NodeCore:
         sends, pending.after_write = pending.after_write, []
         sends += [(link, message) for (link, _), message in pending.appended.items()]
         pending.appended = {}
-        return NodeBatch(writes, sends, self._aging.take(writes=bool(writes)))
+        needs_write, pending.needs_write = pending.needs_write, False
+        return NodeBatch(writes, sends, self._aging.take(writes=bool(writes)), needs_write)
 
     def written(self, batch: NodeBatch) -> FormerStore | None:
         """The batch is durable. If the store was found to be set back, returns what it was before."""

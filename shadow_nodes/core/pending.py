@@ -14,7 +14,7 @@ Outgoing = tuple[LinkId, ToManager]
 
 
 class Pending:
-    __slots__ = ("after_write", "appended", "dirty", "erased", "sends")
+    __slots__ = ("after_write", "appended", "dirty", "erased", "needs_write", "sends")
 
     def __init__(self) -> None:
         self.sends: list[Outgoing] = []
@@ -25,6 +25,8 @@ class Pending:
         self.dirty: dict[ShardKey, Replica] = {}
         """Replicas with something to write."""
         self.erased: list[ShardKey] = []
+        self.needs_write = False
+        """Even if nothing has changed: the write proves that no other process has taken over the store."""
 
     def changed(self, replica: Replica) -> None:
         if replica.dirty:

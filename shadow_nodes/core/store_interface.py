@@ -133,6 +133,10 @@ class Store(Protocol):
         """Writes all of it, atomically and durably. The space of deleted data may be reclaimed later."""
 
     @property
+    def can_be_taken_over(self) -> bool:
+        """Whether another process can open the store while this one runs. Writes then fail here, even empty ones."""
+
+    @property
     def next_write_is_long(self) -> bool:
         """Whether the next write also does work that was put off."""
 

@@ -348,6 +348,10 @@ class LogStore:
         return 0, b""
 
     @property
+    def can_be_taken_over(self) -> bool:
+        return False
+
+    @property
     def next_write_is_long(self) -> bool:
         return self._unfolded_bytes >= UNFOLDED_BYTES_MAX or self._folded_segment != self._log.newest_segment
 

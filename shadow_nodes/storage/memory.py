@@ -163,6 +163,10 @@ class MemoryStore:
         self.finish(self.begin(writes, identity))
 
     @property
+    def can_be_taken_over(self) -> bool:
+        return False
+
+    @property
     def next_write_is_long(self) -> bool:
         return False
 

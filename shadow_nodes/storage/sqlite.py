@@ -231,6 +231,10 @@ class SqliteStore:
         return staged.checkpoint if staged is not None and staged.number == number else None
 
     @property
+    def can_be_taken_over(self) -> bool:
+        return False
+
+    @property
     def next_write_is_long(self) -> bool:
         return False
 

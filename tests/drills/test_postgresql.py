@@ -22,7 +22,7 @@ from tests.postgres_server import PASSWORD, NodeOptions, PostgresServer, options
 from tests.small_disks import DISK_BYTES
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]
 
 A, B, C = NODES
 
@@ -77,7 +77,6 @@ def test_sql_shows_the_messages_and_nothing_shows_the_password(postgres: Postgre
             assert PASSWORD[-16:].encode() not in b"".join([*map(Path.read_bytes, files), *pages])
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("standby_is", ["synchronous", "behind"])
 def test_the_database_fails_over_under_load(primary: PostgresServer, tmp_path: Path, standby_is: str) -> None:
     """A is on PostgreSQL. In the end B is killed, so that every call needs A."""
@@ -122,7 +121,6 @@ def test_the_database_fails_over_under_load(primary: PostgresServer, tmp_path: P
         assert PASSWORD[-16:] not in cluster.log_path(A).read_text()
 
 
-@pytest.mark.long
 def test_all_databases_and_processes_crash_at_once(primary: PostgresServer, tmp_path: Path) -> None:
     cluster, _ = cluster_on(primary, tmp_path)
 
@@ -135,7 +133,6 @@ def test_all_databases_and_processes_crash_at_once(primary: PostgresServer, tmp_
         drill(cluster, "power", fault, tmp_path)
 
 
-@pytest.mark.long
 def test_a_damaged_store_is_filled_again(postgres: PostgresServer, tmp_path: Path) -> None:
     cluster, databases = cluster_on(postgres, tmp_path)
 
@@ -152,7 +149,6 @@ def test_a_damaged_store_is_filled_again(postgres: PostgresServer, tmp_path: Pat
         drill(cluster, "damaged", fault, tmp_path)
 
 
-@pytest.mark.long
 def test_a_full_store_refuses_sends_until_messages_are_deleted(postgres: PostgresServer, tmp_path: Path) -> None:
     cluster, _ = cluster_on(postgres, tmp_path, f"--store-bytes-max={DISK_BYTES}")
     with cluster, closing(make_client(cluster.endpoints["eu-west-1"], retries={"total_max_attempts": 1})) as client:
@@ -165,7 +161,6 @@ def test_a_full_store_refuses_sends_until_messages_are_deleted(postgres: Postgre
         assert cluster.pids == before
 
 
-@pytest.mark.long
 def test_nodes_move_to_postgresql_and_back_under_load(postgres: PostgresServer, tmp_path: Path) -> None:
     """All of them, so that no replica is left that could make up for a loss."""
     commands = NodeOptions({})

@@ -16,11 +16,13 @@ from shadow_nodes.storage.data_directory import sync_directory, write_durably
 from shadowq.protocol.errors import ConfigError
 
 MARK_FILE = "in-postgresql"
+FORMER_MARK_FILE = "was-in-postgresql"
+"""The mark after a move to the embedded store. The next move into a database goes on with its count."""
 
 
-def read_mark(path_dir: Path) -> int | None:
+def read_mark(path_dir: Path, name: str = MARK_FILE) -> int | None:
     """None if there is no mark. Raises OSError, ConfigError."""
-    path = path_dir / MARK_FILE
+    path = path_dir / name
     if not path.exists():
         return None
     line = path.read_bytes()

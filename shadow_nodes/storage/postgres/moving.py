@@ -2,6 +2,10 @@
 
 Model: the store is copied, and the copy is read back and compared. The mark (mark.py) says which of the two counts:
 the move takes effect when the mark is created, or removed. The former store is kept, but no node starts on it.
+
+    to PostgreSQL: phase MOVING_IN, copy, phase MOVED_IN, create the mark, put the files aside, phase IN_USE
+    to embedded:   copy, phase MOVED_OUT, put the files in place, remove the mark
+
 Invariant: at no time could a node start on both. After a crash, the same command finishes the move.
 """
 
@@ -18,8 +22,8 @@ from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.postgres import schema
 from shadow_nodes.storage.postgres.database import Database
 from shadow_nodes.storage.postgres.location import Location, NodeName
-from shadow_nodes.storage.postgres.mark import MARK_FILE, Mark, read_mark
-from shadow_nodes.storage.postgres.opening import explaining, load, lock_both
+from shadow_nodes.storage.postgres.mark import FORMER_MARK_FILE, MARK_FILE, Mark, read_mark
+from shadow_nodes.storage.postgres.opening import explaining, find_store, load, lock_both
 from shadow_nodes.storage.postgres.tables import Phase
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadowq.protocol.errors import ConfigError
@@ -34,12 +38,12 @@ def to_postgresql(location: Location, name: NodeName, path_dir: Path) -> str:
         if read_mark(path_dir) is None:
             _copy_in(location, name, path_dir)
         database = lock_both(stack, location, path_dir)
-        row = schema.read_store_row(database.lock(), name)
+        row = find_store(database, name, path_dir)
         if row is not None and row.phase == Phase.MOVED_OUT:
             raise ConfigError("move-store: a move in the other direction has begun: finish it with to-embedded")
         with closing(load(database, name, path_dir)) as store:
+            kept = f"; the embedded one is in {move_aside(path_dir, MOVED)}" if has_store(path_dir) else ""
             store.set_phase(Phase.IN_USE)
-        kept = f"; the embedded one is in {move_aside(path_dir, MOVED)}" if has_store(path_dir) else ""
     return f"the store is in {location.url}{kept}: start the node without --move-store"
 
 
@@ -50,18 +54,15 @@ def _copy_in(location: Location, name: NodeName, path_dir: Path) -> None:
         if not has_store(path_dir):
             raise ConfigError(f"move-store: {path_dir} has no embedded store: check data, or leave move-store out")
         database = stack.enter_context(closing(Database(location)))
-        row = schema.read_store_row(database.lock(), name)
-        if row is not None and row.phase == Phase.IN_USE:
-            raise ConfigError(
-                f"move-store: {location.url} has a store of this node already: give an empty database, "
-                "or rename the schema shadowq there if the embedded store is the newer one"
-            )
+        row = find_store(database, name, path_dir)
         source = stack.enter_context(closing(embedded.open_locked(path_dir, lock)))
-        # the count goes on, so that a backup of an earlier store in this database is behind the mark
-        schema.create(database.lock(), name, Phase.MOVING_IN, 0 if row is None else row.writes, schema.DROP)
+        # the count goes on, so that a backup of an earlier store is behind the mark
+        writes = max(0 if row is None else row.writes, read_mark(path_dir, FORMER_MARK_FILE) or 0)
+        schema.create(database.lock(), name, Phase.MOVING_IN, writes, schema.DROP)
         schema.complete(database.lock())
         with closing(load(database, name, None)) as copy:
             copy_and_compare(source, copy)
+            copy.set_phase(Phase.MOVED_IN)
         Mark(path_dir, database.stamp.writes).close()
 
 
@@ -69,7 +70,7 @@ def to_embedded(location: Location, name: NodeName, path_dir: Path) -> str:
     """Returns a line for the operator. Raises as opening a store does, and CorruptError."""
     with ExitStack() as stack, explaining(location):
         database = lock_both(stack, location, path_dir)
-        row = schema.read_store_row(database.lock(), name)
+        row = find_store(database, name, path_dir)
         is_marked = read_mark(path_dir) is not None
         if not is_marked and has_store(path_dir):
             return f"the store is in {path_dir} already: start the node without --store and --move-store"
@@ -89,6 +90,6 @@ def to_embedded(location: Location, name: NodeName, path_dir: Path) -> str:
         if has_store(path_dir):
             move_aside(path_dir, MOVED)
         embedded.adopt_copy(path_dir)
-        (path_dir / MARK_FILE).unlink()
+        (path_dir / MARK_FILE).replace(path_dir / FORMER_MARK_FILE)
         sync_directory(path_dir)
     return f"the store is in {path_dir}: start the node without --store and --move-store"

@@ -41,17 +41,17 @@ def open_or_replace(location: Location, name: NodeName, path_dir: Path) -> tuple
     """As the function of the embedded store (storage/opening.py). It also raises ConfigError."""
     with ExitStack() as stack, explaining(location):
         database = lock_both(stack, location, path_dir)
+        connection, marked = database.lock(), read_mark(path_dir)
+        row = find_store(database, name, path_dir)
         if has_store(path_dir):
             raise ConfigError(
                 f"store: this node has an embedded store in {path_dir}: "
                 "run this command once with --move-store to-postgresql, or leave store out"
             )
-        connection, marked = database.lock(), read_mark(path_dir)
-        row = schema.read_store_row(connection, name)
         if row is None and marked is None:
             schema.create(connection, name, Phase.IN_USE, 0)
         elif row is not None and row.phase != Phase.IN_USE:
-            way = "to-postgresql" if row.phase == Phase.MOVING_IN else "to-embedded"
+            way = "to-embedded" if row.phase == Phase.MOVED_OUT else "to-postgresql"
             raise ConfigError(
                 f"store: the store in {location.url} is {row.phase}: "
                 f"finish that with --move-store {way} and the same data directory, or give another database"
@@ -73,6 +73,24 @@ def lock_both(stack: ExitStack, location: Location, path_dir: Path) -> Database:
     database = stack.enter_context(closing(Database(location)))
     database.lock()
     return database
+
+
+def find_store(database: Database, name: NodeName, path_dir: Path) -> schema.StoreRow | None:
+    """As ``schema.read_store_row``. It also refuses the states that no interrupted move leaves: see moving.py."""
+    row, url = schema.read_store_row(database.lock(), name), database.location.url
+    phase, mark = row and row.phase, path_dir / MARK_FILE
+    if phase == Phase.IN_USE and has_store(path_dir):
+        raise ConfigError(
+            f"store: this node has two stores, in {url} and in {path_dir}, and either may have messages that the other "
+            f"lacks: to use the database, move all files except name and {MARK_FILE} out of {path_dir}; "
+            f"to use the embedded store, rename the schema shadowq, and remove {mark} if it exists"
+        )
+    if phase == Phase.MOVING_IN and mark.exists():
+        raise ConfigError(
+            f"store: {url} was set back to an unfinished copy of this node's store: restore a later state of it; "
+            f"only if all other nodes are healthy, rename the schema shadowq and remove {mark}"
+        )
+    return row
 
 
 def load(database: Database, name: NodeName, mark_dir: Path | None) -> PostgresStore:

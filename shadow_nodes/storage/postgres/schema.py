@@ -133,10 +133,10 @@ def read_catalog(connection: Connection, row: StoreRow) -> Catalog:
     for key, sealed in records:
         shard = unseal(sealed, Shard, f"the record of shard {key}")
         if shard.record.shard != key or shard.space >= row.next_space:
-            raise CorruptError(f"the record of shard {key} does not belong there")
+            raise UnreadableError(f"the record of shard {key} does not belong there")
         catalog.shards[key], catalog.crcs[key] = shard, crc_of(sealed)
-    if sum(catalog.crcs.values()) != row.shards_sum:
-        raise CorruptError("the record of a shard is missing, or out of date")
+    if sum(catalog.crcs.values()) != row.shards_sum:  # no proof of damage: a restore may still be filling the table
+        raise UnreadableError("the record of a shard is missing, or out of date")
     floors = {shard.space: shard.floors for shard in catalog.shards.values()}
     for space, kind in kinds:
         end = floors.get(space, {}).get(kind, KEY_END)

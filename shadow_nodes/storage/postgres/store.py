@@ -106,6 +106,11 @@ class PostgresStore:
             changes.add("UPDATE shadowq.store SET phase = $1", phase.value)
 
     @property
+    def can_be_taken_over(self) -> bool:
+        """The database's lock ends with a connection, not with the process."""
+        return True
+
+    @property
     def next_write_is_long(self) -> bool:
         """Any write may have to wait for a failover."""
         return True

@@ -45,6 +45,7 @@ class Phase(enum.StrEnum):
     """A node runs only on a store that is in use. See moving.py for the others."""
 
     MOVING_IN = "moving in"
+    MOVED_IN = "moved in"
     IN_USE = "in use"
     MOVED_OUT = "moved out"
 

@@ -64,7 +64,6 @@ def flip(table: str, column: str, where: str = "true") -> str:
         flip("log", "value", "kind = -2"),
         flip("rows", "value", "key = 4"),
         "UPDATE shadowq.rows SET key = 44 WHERE key = 4",
-        "DELETE FROM shadowq.shards",
     ],
 )
 def test_a_damaged_store_is_put_aside_and_kept(site: Site, damage: str) -> None:
@@ -107,6 +106,11 @@ def test_a_flipped_bit_in_the_servers_file_is_noticed(site: Site) -> None:
     [
         ("UPDATE shadowq.store SET format = 2", "UPDATE shadowq.store SET format = 1", "its format is 2, not 1"),
         ("ALTER TABLE shadowq.rows RENAME TO x", "ALTER TABLE shadowq.x RENAME TO rows", "does not exist"),
+        (  # as while pg_restore or logical replication fills the tables
+            "CREATE TABLE shadowq.x AS TABLE shadowq.shards; DELETE FROM shadowq.shards",
+            "INSERT INTO shadowq.shards TABLE shadowq.x",
+            "the record of a shard is missing",
+        ),
         ("ALTER TABLE shadowq.log SET UNLOGGED", "ALTER TABLE shadowq.log SET LOGGED", "a crash empties it"),
         ("ALTER SCHEMA shadowq RENAME TO x", "ALTER SCHEMA x RENAME TO shadowq", "but this node had one"),
         ("REVOKE ALL ON shadowq.shards FROM shadowq", "GRANT ALL ON shadowq.shards TO shadowq", "must own the schema"),

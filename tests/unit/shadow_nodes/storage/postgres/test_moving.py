@@ -13,7 +13,11 @@ import pytest
 
 from shadow_nodes.config import NodeSettings
 from shadow_nodes.core.store_interface import Checkpoint, RowChanges, ShardWrite
+from shadow_nodes.storage import copying
+from shadow_nodes.storage.data_directory import has_store
 from shadow_nodes.storage.opening import allow_new_format
+from shadow_nodes.storage.postgres.mark import MARK_FILE
+from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.store_choice import move_store, open_store
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.node_messages import Position, Token
@@ -21,6 +25,9 @@ from tests.unit.shadow_nodes.storage.postgres.site import NAME, Site
 from tests.unit.shadow_nodes.storage.stored import SHARDS, contents, write_some
 
 pytestmark = pytest.mark.usefixtures("no_housekeeping")
+
+BACK_UP = "ALTER SCHEMA shadowq RENAME TO backup"
+RESTORE = "DROP SCHEMA shadowq CASCADE; ALTER SCHEMA backup RENAME TO shadowq"
 
 
 class Node:
@@ -62,6 +69,52 @@ def test_there_and_back(site: Site, upgraded: bool, kind: str) -> None:
     site.path_dir /= "another machine"
     with pytest.raises(ConfigError, match="is moved out"):
         site.open()
+
+
+@pytest.mark.parametrize("has_mark", [True, False])
+def test_no_move_chooses_between_two_stores(site: Site, has_mark: bool) -> None:
+    """With the mark: release 0.1 has run, and ignored it. Without: a new data directory, and store was forgotten."""
+    node = Node(site, upgraded=False)
+    node.move("to-postgresql")
+    if not has_mark:
+        (site.path_dir / MARK_FILE).unlink()
+    with closing(SqliteStore(site.path_dir)) as store:
+        write_some(store, 0)
+    for way in ("to-embedded", "to-postgresql"):
+        with pytest.raises(ConfigError, match="has two stores"):
+            node.move(way)
+    with pytest.raises(ConfigError, match="has two stores"):
+        site.open()
+    assert has_store(site.path_dir)
+
+
+def test_half_a_copy_is_never_used(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After the move, the database goes back to the middle of it: a standby had fallen behind."""
+    node = Node(site, upgraded=False)
+    with monkeypatch.context() as patch:
+        patch.setattr(copying, "_log", lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            node.move("to-postgresql")
+    site.sql(BACK_UP)
+    node.move("to-postgresql")
+    site.sql(RESTORE)
+    for way in ("to-postgresql", "to-embedded"):
+        with pytest.raises(ConfigError, match="unfinished copy"):
+            node.move(way)
+    assert node.stores() == {}
+
+
+def test_a_backup_from_an_earlier_stay_in_postgresql_has_no_vote(site: Site) -> None:
+    node = Node(site, upgraded=False)
+    node.move("to-postgresql")
+    site.sql("UPDATE shadowq.store SET writes = writes + 1000")
+    node.move("to-embedded")
+    site.sql(f"UPDATE shadowq.store SET phase = 'in use', writes = writes - 2; {BACK_UP}")  # as before that move
+    node.move("to-postgresql")
+    with closing(site.open()) as store:
+        store.write([ShardWrite(SHARDS[0], promised=Token(99, 1))])
+    site.sql(RESTORE)
+    assert site.open().identity.incarnation != store.identity.incarnation
 
 
 def ends_at(step: int, action: Callable[[str], None], way: str) -> bool:

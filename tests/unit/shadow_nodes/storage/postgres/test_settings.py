@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes import __main__ as program
+from shadow_nodes.storage.postgres.mark import MARK_FILE
 from shadow_nodes.storage.postgres.server_checks import connect
 from shadow_nodes.storage.sqlite import SqliteStore
 from tests.postgres_server import USER, options_for
@@ -101,5 +102,7 @@ def test_a_changed_setting_leaves_no_store_behind(refusal: Refusal, site: Site) 
     site.open().start_writing()
     site.close()
     assert "--move-store to-embedded" in refusal()
+    site.sql("DROP SCHEMA shadowq CASCADE")
+    (site.path_dir / MARK_FILE).unlink()
     SqliteStore(site.path_dir).close()
     assert "--move-store to-postgresql" in refusal(*options_for(site.location))
