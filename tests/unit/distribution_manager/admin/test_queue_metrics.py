@@ -8,9 +8,9 @@ from typing import cast
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from distribution_manager.admin import queue_metrics
+from distribution_manager.admin import queue_metrics, slices
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.admin.queue_metrics import QueueMetrics, one_by_one
+from distribution_manager.admin.queue_metrics import QueueMetrics
 from distribution_manager.driver import ManagerDriver
 from shadowq.protocol.commands import Content, Delete, Receive, Send
 from tests.cluster.virtual_cluster import World
@@ -166,13 +166,13 @@ async def test_whoever_asks_while_a_page_is_made_gets_the_same_one() -> None:
 
 
 async def test_the_event_loop_goes_on_between_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue_metrics, "SLICE_SECONDS", 0)
-    monkeypatch.setattr(queue_metrics, "REST_SECONDS", 0)
-    monkeypatch.setattr(queue_metrics, "STEP", 1)
+    monkeypatch.setattr(slices, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(slices, "REST_SECONDS", 0)
+    monkeypatch.setattr(slices, "STEP", 1)
     seen: list[str] = []
 
     async def make_page() -> None:
-        async for name in one_by_one(["a", "b", "c"]):
+        async for name in slices.one_by_one(["a", "b", "c"]):
             seen.append(name)  # noqa: PERF401 - the other task reads along
 
     async def serve() -> None:
@@ -190,3 +190,13 @@ def test_ranks_choose_the_oldest_first() -> None:
         greatest.offer(number, str(number))
     assert greatest.left_out == 10
     assert not {str(number) for number in range(10)} & set(greatest.items)
+
+
+async def test_busy_queues_do_not_hide_one_that_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_metrics, "QUEUES_SHOWN_MAX", 1)
+    world = World(name="orders")
+    world.managers["m1"].core.directory.queue_ids.update(busy="1", failing="2")
+    metrics = metrics_of(world)
+    for queue, code in [("busy", ""), ("busy", ""), ("failing", "ServiceUnavailable")]:
+        metrics.observe_request(queue, "SendMessage", code, 0.001)
+    assert ("shadowq_queue_requests_total", "failing", "ServiceUnavailable") in await page(metrics)
