@@ -5,7 +5,8 @@
 
 Model: requests for counts, and receives that found nothing, wait for the next round. A round asks all replicas whether
 they still accept the owner's token. If a quorum of every voter set does, the requests that came before the round began
-may be answered. One round is under way per shard; read_index_rounds.py asks for all shards together.
+may be answered. A shard begins another round when its last one is answered, or overdue. Late answers still count.
+read_index_rounds.py asks for all shards together.
 Source: Raft's ReadIndex (Ongaro's dissertation, section 6.4).
 """
 
@@ -21,10 +22,12 @@ class ReadIndex:
     def __init__(self, env: Environment) -> None:
         self.waiting: list[Request] = []
         self._env = env
-        self._under_way: list[Request] = []
-        self._votes: set[str] = set()
-        self._round = 0
+        self._under_way: list[tuple[int, Request]] = []
+        """Each request with the first round that began after it came."""
+        self._votes: dict[str, int] = {}
+        """The newest round that each node has confirmed."""
         self._asked_ms = 0
+        self._is_overdue = False
 
     @property
     def under_way(self) -> bool:
@@ -33,35 +36,34 @@ class ReadIndex:
     @property
     def wanted(self) -> bool:
         """Whether a round should begin."""
-        return bool(self.waiting) and not self._under_way
+        return self._is_overdue if self._under_way else bool(self.waiting)
 
     def begin(self, number: int) -> None:
         """A round begins, for the requests that wait now."""
-        self._under_way, self.waiting = self.waiting, []
-        self._round = number
-        self._votes = set()
+        self._under_way += [(number, request) for request in self.waiting]
+        self.waiting = []
         self._asked_ms = self._env.now.monotonic_ms
+        self._is_overdue = False
 
     def vote(self, number: int, node: str, replication: Replication) -> list[Request]:
         """A node has confirmed the token. Returns the requests that may be answered now."""
-        if number != self._round or not self._under_way:
+        self._votes[node] = max(number, self._votes.get(node, 0))
+        if not self._under_way or not replication.voters.agrees(lambda replica: self._has_confirmed(replica, number)):
             return []
-        self._votes.add(node)
-        if not replication.voters.agrees(self._has_confirmed):
-            return []
-        confirmed, self._under_way = self._under_way, []
+        confirmed = [request for first, request in self._under_way if first <= number]
+        del self._under_way[: len(confirmed)]
         return [request for request in confirmed if not request.finished]
 
-    def _has_confirmed(self, replica: ReplicaId) -> bool:
-        return replica.node in self._votes and self._env.incarnation(replica.node) == replica.incarnation
+    def _has_confirmed(self, replica: ReplicaId, number: int) -> bool:
+        return self._votes.get(replica.node, 0) >= number and self._env.incarnation(replica.node) == replica.incarnation
 
     def chase(self, bound_ms: int) -> None:
-        """If the round was not answered in time, its requests wait for the next."""
-        if self._under_way and self._env.now.monotonic_ms - self._asked_ms >= bound_ms:
-            self.waiting += [request for request in self._under_way if not request.finished]
-            self._under_way = []
+        """If the last round was not answered in time, another one is wanted."""
+        if self._env.now.monotonic_ms - self._asked_ms >= bound_ms:
+            self._under_way = [(first, request) for first, request in self._under_way if not request.finished]
+            self._is_overdue = True
 
     def drain(self) -> list[Request]:
-        requests = [*self.waiting, *self._under_way]
+        requests = [*self.waiting, *(request for _, request in self._under_way)]
         self.waiting, self._under_way = [], []
         return requests

@@ -53,6 +53,34 @@ def test_an_unanswered_round_is_repeated() -> None:
     assert len(lost) == 2
 
 
+def test_late_answers_count_but_only_for_requests_from_before_their_round() -> None:
+    """P6, P8: nodes on PostgreSQL answer after a commit, which may always take longer than RESULT_BOUND_MS."""
+    world = World()
+    world.ask(SEND)
+    world.ask(Receive(10))
+    world.run(1_000)
+    late: dict[str, Confirmed] = {}
+
+    def holds_back(source: str, target: str, message: object) -> bool:
+        if isinstance(message, Confirmed):
+            late.setdefault(source, message)
+        return isinstance(message, Confirmed)
+
+    world.loses = holds_back
+    before = world.submit(Receive(10))
+    world.run(100)
+    after = world.submit(Receive(10))
+    world.run(600)
+    manager = world.managers["m1"]
+    for node, message in list(late.items()):
+        manager.step(manager.core._read_index.confirmed, node, message)
+    world.run(10)
+    assert (before, after) == ([(Verdict.DONE, EMPTY, None)], [])
+    world.loses = lambda *_: False
+    world.run(600)
+    assert after == before
+
+
 def test_a_refused_confirmation_tells_an_owner_that_it_was_replaced() -> None:
     """P6, P8: the old owner sends only Confirms, and hears nothing from etcd. Its clients must still get an answer."""
     world = World(managers=2)
