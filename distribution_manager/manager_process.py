@@ -63,6 +63,7 @@ from shadowq.net.link_listener import BACKLOG, BoundedRunner
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
 from shadowq.net.watched_files import WatchedFiles
+from shadowq.open_files import allow_open_files
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.ids import SESSION_BITS
@@ -205,7 +206,15 @@ class Manager:
         NodesApi(self.nodes).add_to(app)
         UsageApi(self.usage).add_to(app)
         ActivityApi(self.driver, self.usage.meter, self.peers, self.admin.node_rows).add_to(app)
-        checkup = CheckupApi(self.driver, self.metrics, self.peers, self.coordination.members, self.usage)
+        checkup = CheckupApi(
+            self.driver,
+            self.metrics,
+            self.peers,
+            self.coordination,
+            self.usage,
+            links=self.links,
+            requests=self._request_log,
+        )
         app.router.add_get(CHECKUP_PATH, checkup.handle)
         app.router.add_get(REQUESTS_PATH, RequestsApi(self.driver.core, self.peers, self._request_log).handle)
         AccessKeysApi(self.driver, read_cipher(self.config), file=self.config.keys_file).add_to(app)
@@ -240,6 +249,8 @@ class Manager:
         if cert is not None and key is not None:
             tls = self.certificates.add("tls-cert", partial(server_tls, str(cert), str(key)), cert, key)
         self.clients = HttpServer(endpoint, bounds)
+        self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
+        self.metrics.add_gauge("shadowq_client_connections_max", "More are refused", lambda: bounds.connections_max)
         with _named(config.listen):
             self._client_listener = await asyncio.get_running_loop().create_server(
                 self.clients,
@@ -407,6 +418,7 @@ async def run_manager(config: ManagerConfig) -> bool:
     Raises ConfigError, and OSError if an address cannot be used.
     """
     config.start_logging(manager=config.name, region=config.region)
+    allow_open_files()
     manager = Manager(config)
     loop = asyncio.get_running_loop()
     # before the start, which may take long: without a handler, SIGHUP ends the process

@@ -18,12 +18,12 @@ from shadow_nodes.core.store_interface import Store
 from shadow_nodes.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.memory_meter import watch_loading
 from shadow_nodes.node_name import settle_name
-from shadow_nodes.open_files import allow_open_files
 from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.data_directory import DirectoryInUseError
 from shadow_nodes.storage.opening import open_or_replace
 from shadowq.gc_pauses import GcPauses
 from shadowq.net.watched_files import WatchedFiles
+from shadowq.open_files import allow_open_files
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError
 from shadowq.version import VERSION
 

@@ -22,6 +22,7 @@ from distribution_manager.admin.replay import ReplayApi
 from distribution_manager.admin.restored import RestoredApi
 from distribution_manager.admin.unlisted import UnlistedApi
 from distribution_manager.admin.upgrade import UpgradeApi
+from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, UnreadableValueError
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import ShardNotNamedError, UnavailableError
@@ -204,7 +205,12 @@ class AdminApi:
             "shadow_factor": queue.shadow_factor,
             "replicas": first["replicas"],
             "shards": shards,
+            "missing_dead_letter_queue": self._missing_dead_letter_queue(queue),
         }
+
+    def _missing_dead_letter_queue(self, queue: QueueMetadata) -> str | None:
+        redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
+        return redrive[0] if redrive and redrive[0] not in self._core.directory.queue_ids else None
 
     def _shard(self, shard: str, count: int, replicas: dict[str, dict[str, Inspection]]) -> dict[str, Any]:
         """``count``: how many replicas there should be."""

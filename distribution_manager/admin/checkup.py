@@ -11,7 +11,9 @@ from __future__ import annotations
 import asyncio
 import http
 import math
-from collections.abc import Awaitable, Callable, Iterable
+import time
+from collections import Counter
+from collections.abc import Iterable
 from typing import Any, Final
 
 from aiohttp import web
@@ -20,11 +22,15 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from distribution_manager.admin.metrics import Metrics
 from distribution_manager.admin.refusal import refusal
+from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.core.cluster.clock_offset import OffsetRange
 from distribution_manager.core.cluster.records import NodeRecord
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.links.web_sockets import WebSocketLinks
+from distribution_manager.request_log import RequestLog
 from distribution_manager.usage.recorder import Recorder
 from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol.errors import RejectedError
 from shadowq.version import VERSION
 
 CHECKUP_PATH: Final = "/admin/checkup"
@@ -34,28 +40,41 @@ MANAGER_SECONDS_MAX: Final = 10.0
 """For the report of another manager, which asks all nodes."""
 WRITE_SECONDS_GOOD: Final = 0.25
 """One of the buckets of shadow_nodes/metrics.py."""
+BREAKS_WITHIN_S: Final = 600
+REFUSALS_WITHIN_S: Final = 60
+REFUSED_CLIENTS_MAX: Final = 100
+GAUGES: Final = {
+    "shadowq_files_refused": "files_refused",
+    "process_open_fds": "open_files",
+    "process_max_fds": "open_files_max",
+    "shadowq_client_connections": "connections",
+    "shadowq_client_connections_max": "connections_max",
+}
+"""Metrics that a report has as they are, and their names there."""
 
 Report = dict[str, Any]
-AskEtcd = Callable[[], Awaitable[dict[str, bool]]]
 
 
 class CheckupApi:
-    """``etcd_members``: returns whether each endpoint of etcd answers and has a quorum."""
-
     def __init__(
         self,
         driver: ManagerDriver,
         metrics: Metrics,
         peers: PeerHttp,
-        etcd_members: AskEtcd,
+        etcd: EtcdCoordination,
         usage: Recorder,
+        *,
+        links: WebSocketLinks,
+        requests: RequestLog,
     ) -> None:
         self._usage = usage
         self._driver = driver
         self._core = driver.core
         self._metrics = metrics
         self._peers = peers
-        self._etcd_members = etcd_members
+        self._etcd = etcd
+        self._links = links
+        self._requests = requests
 
     async def handle(self, request: web.Request) -> web.Response:
         name = request.query.get("manager", self._core.config.manager)
@@ -72,13 +91,19 @@ class CheckupApi:
 
     async def _report(self) -> Report:
         core, directory = self._core, self._core.directory
-        etcd = await self._etcd_members()
+        etcd = await self._etcd.members()
+        etcd_full = any(etcd.values()) and await self._etcd_is_full()
         nodes = await asyncio.gather(*map(self._node, directory.nodes.values()))
         self._driver.enter()
         now = core.env.now
         own_ms = now.clock_ms - now.monotonic_ms
         managers = [
-            {"name": name, "address": record.address, "linked": name in core.env.links.managers}
+            {
+                "name": name,
+                "address": record.address,
+                "linked": name in core.env.links.managers,
+                "breaks": self._links.managers.breaks(name, BREAKS_WITHIN_S),
+            }
             for name, record in sorted(directory.managers.items())
             if name != core.config.manager
         ]
@@ -88,11 +113,31 @@ class CheckupApi:
             "version": VERSION,
             "clock_off_ms": self._off_ms((own_ms, own_ms)),
             "etcd": etcd,
+            "etcd_full": etcd_full,
+            "refused": self._refused(),
             "usage_problem": self._usage.problem,
             "managers": managers,
             "nodes": nodes,
             **_vitals(self._metrics.registry.collect()),
         }
+
+    async def _etcd_is_full(self) -> bool | None:
+        """None if etcd does not say."""
+        try:
+            return await self._etcd.is_full()
+        except RejectedError:
+            return None
+
+    def _refused(self) -> list[Report]:
+        """The clients that got the most answers 403 lately."""
+        since_s = time.time() - REFUSALS_WITHIN_S
+        counts = Counter(
+            (record.client, record.code)
+            for record in self._requests.mistakes
+            if record.unix_s >= since_s and record.status == http.HTTPStatus.FORBIDDEN
+        )
+        most = counts.most_common(REFUSED_CLIENTS_MAX)
+        return [{"client": client, "code": code, "requests": count} for (client, code), count in most]
 
     async def _node(self, record: NodeRecord) -> Report:
         clock = self._core.env.node_clocks().get(record.node)
@@ -100,6 +145,7 @@ class CheckupApi:
             "name": record.node,
             "region": record.region,
             "linked": record.node in self._core.env.links.nodes,
+            "breaks": self._links.nodes.breaks(record.node, BREAKS_WITHIN_S),
             "clock_off_ms": None if clock is None else self._off_ms(clock),
         }
         try:
@@ -126,8 +172,8 @@ def _vitals(families: Iterable[Metric]) -> Report:
             match sample.name:
                 case "shadowq_certificate_expiration_timestamp_seconds" if not math.isnan(sample.value):
                     found["certificates"][sample.labels["file"]] = sample.value
-                case "shadowq_files_refused":
-                    found["files_refused"] = int(sample.value)
+                case name if name in GAUGES:
+                    found[GAUGES[name]] = int(sample.value)
                 case "shadowq_node_write_seconds_count":
                     found["writes"] = int(sample.value)
                 case "shadowq_node_write_seconds_sum":

@@ -8,10 +8,11 @@ Invariant: a healthy cluster has no findings, whatever its load. Each finding na
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
+from statistics import median_low
 from typing import Final, NamedTuple
 
 from distribution_manager.devcluster.status import LAG_MAX, first_names
@@ -26,10 +27,25 @@ DELIVERIES_MAX: Final = 10
 WAITED_MAX: Final = 0.75
 """The share of its retention period that a message may wait. Of the usual four days, one is left."""
 DAY_S: Final = 86_400
+BREAKS_MAX: Final = 3
+"""Of the links to one process, in ten minutes. An upgrade restarts a node twice."""
+USED_MAX: Final = 0.8
+"""The share of its open files, or of its connections, that a process may use."""
+REFUSALS_MAX: Final = 10
+"""With one error code, in a minute."""
+BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise look at its disk, its processor and the network."
+THROTTLED: Final = "RequestThrottled"
+REFUSALS: Final = {
+    "SignatureDoesNotMatch": "Give these clients the right secret of their access key, or set their clocks right.",
+    "InvalidClientTokenId": "Their access key is revoked or unknown: give them one that shadowq keys list shows.",
+    "AccessDenied": "Give them a key that allows it, or change the queue's Policy.",
+    THROTTLED: "They wait for the limit of their access key: slow them down, or give them a key with a higher one.",
+}
+"""What to do, by error code. Unsigned requests are left out: every port scanner sends them."""
 
 
 class Finding(NamedTuple):
-    """``kind`` does not change between releases. ``where``: a process, a queue, or two regions."""
+    """``kind`` does not change between releases. ``where``: a process, a queue, two regions, or an error code."""
 
     kind: str
     where: str
@@ -72,6 +88,12 @@ def diagnose(before: Look, now: Look) -> list[Finding]:
     return [*found, *_slow_disks(before, now)]
 
 
+def limits(look: Look) -> list[Finding]:
+    """The limits that are reached, or nearly. Clients wait for them, and no round trip shows that."""
+    throttled = (finding for finding in _refused_clients(look) if finding.where == THROTTLED)
+    return [*_room(look), *_connections(look), *throttled]
+
+
 # --- processes and links -------------------------------------------------------------------------------------------
 
 
@@ -105,10 +127,20 @@ def _etcd(look: Look) -> Iterator[Finding]:
         yield Finding("etcd-member", endpoint, f"this member of etcd does not answer {first_names(managers)}", remedy)
 
 
+def _full_etcd(look: Look) -> Iterator[Finding]:
+    if any(checkup["etcd_full"] for checkup in look.checkups.values()):
+        problem = "it has reached its quota and takes no writes: no queue can be created, and no owner replaced"
+        remedy = (
+            "Restart no manager. Make room with etcdctl compact and etcdctl defrag, or raise quota-backend-bytes. "
+            "Then: etcdctl alarm disarm"
+        )
+        yield Finding("etcd-full", "etcd", problem, remedy)
+
+
 def _unsaved_usage(look: Look) -> Iterator[Finding]:
-    """An etcd that is away has a finding of its own."""
+    """An etcd that is away or full has a finding of its own."""
     for manager, checkup in sorted(look.checkups.items()):
-        if checkup.get("usage_problem") and any(checkup["etcd"].values()):
+        if checkup.get("usage_problem") and any(checkup["etcd"].values()) and not checkup["etcd_full"]:
             remedy = "Mend that before you restart this manager: the counts wait in its memory. See docs/usage.md."
             yield Finding("usage", manager, f"usage is not saved: {checkup['usage_problem']}", remedy)
 
@@ -118,6 +150,19 @@ def _nodes_away(look: Look) -> Iterator[Finding]:
         if not any(row["linked"] for row in rows):
             remedy = f"Start it, or look into its log. If it is gone for good: shadowq evacuate {name}"
             yield Finding("node", name, "no manager has a link to this node", remedy)
+
+
+def _unsteady(look: Look) -> Iterator[Finding]:
+    """A process in a crash loop may be up at every look. Most managers must agree: one may have the fault itself."""
+    breaks = defaultdict(list)
+    for checkup in look.checkups.values():
+        for peer in (*checkup["nodes"], *checkup["managers"]):
+            breaks[peer["name"]].append(peer["breaks"])
+    for name, counts in breaks.items():
+        if (count := median_low(counts)) > BREAKS_MAX:
+            problem = f"it restarts, stalls or loses its network again and again: {count} times in the last ten minutes"
+            remedy = "Look into its log, and into the kernel's: a process that is killed for its memory logs nothing."
+            yield Finding("unsteady", name, problem, remedy)
 
 
 def _links(look: Look) -> Iterator[Finding]:
@@ -172,6 +217,17 @@ def _room(look: Look) -> Iterator[Finding]:
             remedy = "Receive and delete messages, or give it more. Sends work again by themselves."
             problem = f"has nearly no {node['short_of']} left: its queues refuse sends if a quorum is so"
             yield Finding("room", node["name"], problem, remedy)
+
+
+def _connections(look: Look) -> Iterator[Finding]:
+    bounds = (("open_files", "its limit (LimitNOFILE, ulimit -n)"), ("connections", "--connections-max"))
+    for name, process in look.vitals.items():
+        for what, setting in bounds:
+            used, most = process.get(what, 0), process.get(f"{what}_max", 0)
+            if 0 < most * USED_MAX < used:
+                problem = f"has {used} of at most {most} {what.replace('_', ' ')}: beyond that, nobody can connect"
+                remedy = f"Look for a client that leaks connections (ss -tn on that machine), or raise {setting}."
+                yield Finding(what.replace("_", "-"), name, problem, remedy)
 
 
 def _slow_disks(before: Look, now: Look) -> Iterator[Finding]:
@@ -240,8 +296,24 @@ def _replicas(look: Look) -> Iterator[Finding]:
         remedy = "Its log says why. Copy its data directory before you do anything: docs/operating.md says what to do."
         yield Finding("quarantined", node, f"has set its replica of {_queues(queues)} aside", remedy)
     for node, queues in behind.items():
-        remedy = "Wait if it has just started. Otherwise look at its disk, its processor and the network."
-        yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", remedy)
+        yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", BEHIND_REMEDY)
+
+
+def _late_nodes(look: Look) -> Iterator[Finding]:
+    """A node that is far behind cannot say so: on its link, the question waits behind the entries."""
+    reporting, late = set(), defaultdict(list)
+    for queue in look.status["queues"]:
+        for shard in queue["shards"]:
+            for replica in shard["replicas"]:
+                if replica["state"] != "unreachable":
+                    reporting.add(replica["node"])
+                elif any(other["applied_seq"] for other in shard["replicas"]):
+                    late[replica["node"]].append(queue["name"])
+    for node in look.status["nodes"]:
+        name = node["name"]
+        if name in late and name not in reporting and node.get("state") == "up":
+            problem = f"is behind in {_queues(late[name])}: it has a link, but reports no replica in time"
+            yield Finding("behind", name, problem, BEHIND_REMEDY)
 
 
 def _consumers(look: Look) -> Iterator[Finding]:
@@ -263,11 +335,34 @@ def _consumers(look: Look) -> Iterator[Finding]:
         yield Finding("starving", "queues", problem, remedy)
 
 
+def _dead_letter_queues(look: Look) -> Iterator[Finding]:
+    sources = defaultdict(list)
+    for queue in look.status["queues"]:
+        if missing := queue.get("missing_dead_letter_queue"):
+            sources[missing].append(queue["name"])
+    for name, queues in sources.items():
+        problem = f"this dead-letter queue of {_queues(queues)} does not exist: failed messages cannot be put aside"
+        yield Finding("dead-letter-queue", name, problem, "Create it again, or change the RedrivePolicy.")
+
+
+def _refused_clients(look: Look) -> Iterator[Finding]:
+    refused: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for checkup in look.checkups.values():
+        for row in checkup["refused"]:
+            refused[row["code"]][row["client"]] += row["requests"]
+    for code, remedy in REFUSALS.items():
+        if (count := refused[code].total()) > REFUSALS_MAX:
+            clients = [client for client, _ in refused[code].most_common()]
+            problem = f"{count} requests from {first_names(clients)} were refused in the last minute"
+            yield Finding("refused", code, problem, f"{remedy} To see them: shadowq log --errors --client {clients[0]}")
+
+
 def _queues(names: list[str]) -> str:
     return f"{len(names)} queues ({first_names(names)})" if len(names) > 1 else f"queue {names[0]}"
 
 
 CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
-    *(_replicas, _decisions, _etcd, _nodes_away, _silent_managers, _links),
-    *(_room, _consumers, _certificates, _clocks, _unsaved_usage, _releases),
+    *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
+    *(_room, _connections, _refused_clients, _dead_letter_queues, _consumers),
+    *(_certificates, _clocks, _unsaved_usage, _releases),
 )

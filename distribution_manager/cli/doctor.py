@@ -37,17 +37,17 @@ def run_doctor(options: argparse.Namespace) -> int:
     findings = diagnose(before, now)
     well = f"nothing is wrong with {len(now.checkups)} managers, {len(now.nodes)} nodes and their queues"
     report = {"managers": sorted(now.checkups), "findings": [finding._asdict() for finding in findings]}
-    print_result(options, report, "\n\n".join(map(_text, findings)) or well)
+    print_result(options, report, "\n\n".join(map(finding_text, findings)) or well)
     return ATTENTION if findings else 0
 
 
-def _text(finding: Finding) -> str:
+def finding_text(finding: Finding) -> str:
     return f"{finding.where}: {finding.problem}\n    {finding.remedy}"
 
 
-def look(admin: AdminClient) -> Look:
-    """Raises ClusterError if no manager answers."""
-    status = admin.get("/admin/status", {"consumption": "1"})
+def look(admin: AdminClient, queue: str = "") -> Look:
+    """At one queue, or at all. Raises ClusterError if no manager answers."""
+    status = admin.get("/admin/status", {"consumption": "1", "queue": queue})
     named, silent = _ask({address: client.checkup for address, client in admin.each().items()})
     known = {other["name"]: other["address"] for checkup in named.values() for other in checkup["managers"]}
     others, away = _ask({name: partial(admin.checkup, name) for name in known if name not in named})

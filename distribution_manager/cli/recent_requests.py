@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 
 from distribution_manager.cli.arguments import notify
 from distribution_manager.cli.manager_options import admin_client
 from distribution_manager.request_log import HUNG_UP
 from shadowq.client.admin import ClusterError, Record
+
+X_RAY_ID = re.compile(r"\b1-([0-9a-f]{8})-([0-9a-f]{24})\b")
+"""A trace id as consumers see it, in AWSTraceHeader."""
 
 
 def list_requests(options: argparse.Namespace, times: Record) -> int:
@@ -19,6 +23,8 @@ def list_requests(options: argparse.Namespace, times: Record) -> int:
             "name a queue, without --requests and --errors"
         )
     query = {name: value for name in ("queue", "request", "client") if (value := getattr(options, name))}
+    if x_ray := X_RAY_ID.search(query.get("request", "")):
+        query["request"] = "".join(x_ray.groups())
     found = admin_client(options).get("/admin/requests", times | query | {"errors": int(options.errors)})
     for record in found["requests"]:
         print(json.dumps(record) if options.json else _line(record))

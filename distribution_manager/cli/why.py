@@ -17,6 +17,8 @@ from typing import Any, Final
 import msgspec
 
 from distribution_manager.cli.arguments import FAILED, add_local_command, print_result
+from distribution_manager.cli.diagnosis import limits
+from distribution_manager.cli.doctor import finding_text, look
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.devcluster.status import table
@@ -62,7 +64,8 @@ def add_commands(commands: Any) -> None:
 
 def run_why(options: argparse.Namespace) -> int:
     admin, name = admin_client(options), options.queue
-    queues = admin.get("/admin/status", {"queue": name})["queues"]
+    cluster = look(admin, name)
+    queues = cluster.status["queues"]
     if not queues:
         raise ClusterError(f"there is no queue {name}: see shadowq status")
     before = admin.checkup()["nodes"]
@@ -70,7 +73,10 @@ def run_why(options: argparse.Namespace) -> int:
     writes = write_times(before, admin.checkup()["nodes"])
     clients = admin.get("/admin/explain", {"queue": name, "shard": "0"})["clients"]
     found = explain(queues[0], admin.get("/admin/latency")["ways"], writes, clients)
-    print_result(options, msgspec.to_builtins(found), _text(found))
+    reached = limits(cluster)
+    blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
+    report = msgspec.to_builtins(found) | {"limits": [limit._asdict() for limit in reached]}
+    print_result(options, report, "\n\n".join(blocks))
     return 0 if found.decides else FAILED
 
 

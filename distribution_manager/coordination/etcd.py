@@ -100,6 +100,14 @@ class EtcdCoordination:
         ask = (lambda client: client.maintenancestub.Status), etcdrpc.StatusRequest(), timeout_s / 2
         return int((await self._repeat(time.monotonic() + timeout_s, self._connections.read, *ask)).dbSize)
 
+    async def is_full(self) -> bool:
+        """Whether etcd has reached its quota, and takes no writes. Raises as ``database_bytes``."""
+        timeout_s = self._settings.call_timeout_s
+        request = etcdrpc.AlarmRequest(action=etcdrpc.AlarmRequest.GET)
+        ask = (lambda client: client.maintenancestub.Alarm), request, timeout_s / 2
+        answer = await self._repeat(time.monotonic() + timeout_s, self._connections.read, *ask)
+        return any(member.alarm == etcdrpc.NOSPACE for member in answer.alarms)
+
     def beside(self, name: str) -> EtcdCoordination:
         """For reads and transactions on keys that no watch sees: ``/shadowq/CLUSTER:NAME/``.
 

@@ -104,8 +104,13 @@ def write_plan(data_dir: Path, plan: RelayPlan) -> None:
 
 
 def region_of_client(data_dir: Path, client_port: int, listen_port: int) -> str | None:
-    """The region of the cluster's process that opened this connection. None if it is no process of the cluster."""
+    """The region of the cluster's process that opened this connection. None if it is no process of the cluster.
+
+    "" if the client has closed it. Looking again would be in vain, and so costly that more clients would give up.
+    """
     inode = _socket_inode(client_port, listen_port)
+    if inode == "0":
+        return ""
     state = load_state(data_dir)
     if inode is None or state is None:
         return None

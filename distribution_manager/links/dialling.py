@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -36,6 +37,9 @@ from shadowq.protocol.versions import WrongReleaseError
 Out = TypeVar("Out")
 In = TypeVar("In")
 Welcome = TypeVar("Welcome")
+
+BREAKS_KEPT = 1_000
+"""Of all links together."""
 
 log = logging.getLogger(__name__)
 
@@ -108,6 +112,7 @@ class Dialler(Generic[Out, In, Welcome]):
         self._ending: set[asyncio.Task[None]] = set()
         self._links: dict[str, FrameWriter[Out]] = {}
         self._last_warnings: dict[str, str] = {}
+        self._breaks: deque[tuple[str, float]] = deque(maxlen=BREAKS_KEPT)
         self.wrong_releases: dict[str, str] = {}
         """The peers that are refused because of their release, and for each what to do."""
         self._session: aiohttp.ClientSession | None = None
@@ -148,6 +153,11 @@ class Dialler(Generic[Out, In, Welcome]):
     def is_up(self, peer: str) -> bool:
         link = self._links.get(peer)
         return link is not None and not link.broken
+
+    def breaks(self, peer: str, within_s: float) -> int:
+        """How often a link to the peer has ended lately."""
+        since_s = asyncio.get_running_loop().time() - within_s
+        return sum(name == peer and ended_s >= since_s for name, ended_s in self._breaks)
 
     def waiting_bytes(self, peer: str) -> int:
         """Bytes that wait to be sent. Check this before you send much: above a bound, the link is dropped."""
@@ -224,6 +234,7 @@ class Dialler(Generic[Out, In, Welcome]):
             if self._links.get(peer) is link:
                 del self._links[peer]
             link.abort("closed")
+            self._breaks.append((peer, loop.time()))
             self._on_down(peer)
             await socket.close()
         return loop.time() - start_s

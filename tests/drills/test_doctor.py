@@ -5,20 +5,28 @@ It has nothing to say about a healthy cluster under load.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import http.client
 import json
+import resource
 import shutil
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import boto3
 import pytest
+from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from distribution_manager import cli
 from distribution_manager.cli.arguments import ATTENTION
-from distribution_manager.cli.diagnosis import DELIVERIES_MAX
+from distribution_manager.cli.diagnosis import BREAKS_MAX, DELIVERIES_MAX, REFUSALS_MAX
+from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd, find_etcd, free_ports
 from distribution_manager.devcluster.cluster import LocalCluster
+from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.delayed_cluster import RelayedCluster
 from distribution_manager.devcluster.relay import RelayedLink, link_name
 from distribution_manager.devcluster.state import ClusterState, Member
@@ -127,7 +135,7 @@ def test_a_healthy_cluster_under_load(cluster: LocalCluster, busy: None, diagnos
         assert diagnose(cluster) == set()
 
 
-@pytest.mark.skipif(not LIBRARIES, reason="without libfaketime")
+@pytest.mark.skipif(not LIBRARIES, reason="without libfaketime: apt-get install libfaketime")
 def test_a_wrong_clock(cluster: LocalCluster, patient: Patient, diagnose: Diagnose) -> None:
     patient.set("node-b", -60)
     patient.set("manager-a", 5)
@@ -205,7 +213,7 @@ def test_messages_that_nobody_receives(cluster: LocalCluster, diagnose: Diagnose
     client.close()
 
 
-def test_etcd_without_a_quorum(cluster: LocalCluster, diagnose: Diagnose) -> None:
+def test_etcd_that_is_down(cluster: LocalCluster, diagnose: Diagnose) -> None:
     cluster.kill("etcd")
     with planted(cluster, diagnose, ("etcd", "etcd")):
         cluster.restart("etcd")
@@ -231,3 +239,125 @@ def test_a_dead_link_between_two_regions_only(tmp_path: Path, diagnose: Diagnose
         cluster.set_links(links | {link_name("a", "b"): dead})
         with planted(cluster, diagnose, ("link", "a - b")):
             cluster.set_links(links)
+
+
+@pytest.mark.long
+def test_a_lagging_replica(tmp_path: Path, diagnose: Diagnose) -> None:
+    """The line to region c is too thin for what clients send."""
+    links = {link_name(one, other): RelayedLink(round_trip_ms=2) for one in REGIONS for other in REGIONS if one < other}
+    thin = {link_name(region, "c"): RelayedLink(round_trip_ms=2, bytes_per_s=25_000) for region in ("a", "b")}
+    with (
+        RelayedCluster(tmp_path, links, regions=REGIONS) as cluster,
+        contextlib.closing(make_client(cluster.endpoints["a"])) as client,
+    ):
+        wait_for(lambda: not diagnose(cluster), WAIT_S, "a healthy cluster")
+        url = client.create_queue(QueueName="orders")["QueueUrl"]
+        client.send_message(QueueUrl=url, MessageBody="first")
+        cluster.set_links(links | thin)
+        for _ in range(400):
+            client.send_message(QueueUrl=url, MessageBody="x" * 4_000)
+        with planted(cluster, diagnose, ("behind", "node-c")):
+            cluster.set_links(links)
+
+
+@contextlib.contextmanager
+def with_own_etcd(path: Path, count: int, *arguments: str) -> Iterator[tuple[LocalCluster, list[EmbeddedEtcd]]]:
+    """A cluster whose managers use an etcd of ``count`` members."""
+    ports = free_ports(2 * count)
+    peers = {f"e{number}": ports.pop() for number in range(count)}
+    members = [
+        EmbeddedEtcd(path / name, ports.pop(), port, name=name, cluster=peers, election_ms=1_000, arguments=arguments)
+        for name, port in peers.items()
+    ]
+    with contextlib.ExitStack() as stack:
+        for member in members:
+            stack.callback(member.kill)
+            asyncio.run(member.start(wait=member is members[-1]))
+        commands = Commands(["--etcd", ",".join(member.endpoint for member in members)])
+        yield stack.enter_context(LocalCluster(path / "data", regions=REGIONS, port=0, commands=commands)), members
+
+
+@pytest.mark.long
+def test_etcd_without_a_quorum(tmp_path: Path, diagnose: Diagnose) -> None:
+    """The last member still answers."""
+    with with_own_etcd(tmp_path, 3) as (cluster, (first, second, _)):
+        first.kill()
+        wait_for(lambda: diagnose(cluster) == {("etcd-member", first.endpoint)}, WAIT_S, "one member away")
+        second.kill()
+        with planted(cluster, diagnose, ("etcd", "etcd")):
+            asyncio.run(first.start())
+            asyncio.run(second.start())
+
+
+@pytest.mark.long
+def test_etcd_at_its_quota(tmp_path: Path, diagnose: Diagnose) -> None:
+    with with_own_etcd(tmp_path, 1, "--quota-backend-bytes=4000000") as (cluster, (member,)):
+
+        def etcdctl(*arguments: str, value: str = "") -> str:
+            command = [str(find_etcd().with_name("etcdctl")), "--endpoints", member.endpoint, *arguments]
+            return subprocess.run(command, input=value, capture_output=True, text=True, check=False).stdout
+
+        wait_for(lambda: "OK" not in etcdctl("put", "junk", value="x" * 1_000_000), WAIT_S, "a full etcd")
+        with planted(cluster, diagnose, ("etcd-full", "etcd")):
+            revision = json.loads(etcdctl("del", "junk", "-w", "json"))["header"]["revision"]
+            etcdctl("compact", "--physical", str(revision))
+            etcdctl("defrag")
+            etcdctl("alarm", "disarm")
+
+
+@pytest.mark.long
+def test_a_deleted_dead_letter_queue(cluster: LocalCluster, diagnose: Diagnose) -> None:
+    with contextlib.closing(make_client(cluster.endpoints["a"])) as client:
+        dead = client.create_queue(QueueName="dead")["QueueUrl"]
+        arn = client.get_queue_attributes(QueueUrl=dead, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+        policy = json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})
+        url = client.create_queue(QueueName="jobs", Attributes={"RedrivePolicy": policy})["QueueUrl"]
+        assert diagnose(cluster) == set()
+        client.delete_queue(QueueUrl=dead)
+        with planted(cluster, diagnose, ("dead-letter-queue", "dead")):
+            client.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": ""})
+
+
+@pytest.mark.long
+def test_a_crash_loop(tmp_path: Path, diagnose: Diagnose) -> None:
+    """The node is up whenever doctor looks."""
+    with LocalCluster(tmp_path, regions=REGIONS, port=0) as cluster:
+        for _ in range(BREAKS_MAX + 1):
+            wait_for(lambda: not diagnose(cluster), WAIT_S, "a healthy cluster")
+            cluster.kill("node-c")
+            cluster.restart("node-c")
+        wait_for(lambda: diagnose(cluster) == {("unsteady", "node-c")}, WAIT_S, "the crash loop")
+
+
+@pytest.mark.long
+def test_a_client_that_leaks_connections(tmp_path: Path, diagnose: Diagnose) -> None:
+    commands = Commands(["--connections-max", "450"])
+    with LocalCluster(tmp_path, regions=REGIONS, port=0, commands=commands) as cluster, contextlib.ExitStack() as leak:
+        resource.prlimit(cluster.pids["manager-b"], resource.RLIMIT_NOFILE, (500, 500))
+        for _ in range(400):
+            connection = http.client.HTTPConnection(cluster.endpoints["b"].removeprefix("http://"))
+            leak.callback(connection.close)
+            connection.request("GET", "/?Action=ListQueues")
+            connection.getresponse().read()
+        with planted(cluster, diagnose, ("open-files", "manager-b"), ("connections", "manager-b")):
+            leak.close()
+
+
+@pytest.mark.long
+def test_a_wrong_secret_and_a_key_at_its_limit(
+    tmp_path: Path, diagnose: Diagnose, capsys: pytest.CaptureFixture[str]
+) -> None:
+    key, secret, keys = "SQKA" + "A" * 16, "s" * 40, tmp_path / "keys.json"
+    keys.write_text(json.dumps([{"access_key_id": key, "user": "shop", "secret": secret, "requests_per_second": 1}]))
+    commands = Commands(["--require-auth", "--keys-file", str(keys)])
+    with LocalCluster(tmp_path / "data", regions=REGIONS, port=0, commands=commands) as cluster:
+        for used in (secret, "the former secret"):
+            session, once = boto3.Session(key, used, region_name="us-east-1"), Config(retries={"max_attempts": 0})
+            with contextlib.closing(session.client("sqs", endpoint_url=cluster.endpoints["b"], config=once)) as client:
+                for _ in range(5 * REFUSALS_MAX):
+                    with contextlib.suppress(ClientError):
+                        client.create_queue(QueueName="orders")
+        cli.main(["why", "orders", "--data", str(cluster.data_dir)])
+        assert "a limit may add to this: RequestThrottled" in capsys.readouterr().out
+        assert diagnose(cluster) == {("refused", "SignatureDoesNotMatch"), ("refused", "RequestThrottled")}
+        wait_for(lambda: not diagnose(cluster), 2 * WAIT_S, "a minute without refusals")

@@ -151,6 +151,7 @@ def test_w3c_headers_lead_to_spans_links_exemplars_and_the_log(
     examples = {one.exemplar.labels["trace_id"]: one.labels["operation"] for one in samples if one.exemplar}
     assert examples[sending] == "SendMessage"
     assert [record["request_id"] for record in log("--request", sending)] == [sent["id"]]
+    assert log("--request", f"Root=1-{sending[:8]}-{sending[8:]};Sampled=1") == log("--request", sending)
 
 
 def test_requests_and_errors_are_found_by_the_id_that_clients_quote(

@@ -10,7 +10,7 @@ import pytest
 from distribution_manager import cli
 from distribution_manager.cli import doctor
 from distribution_manager.cli.arguments import FAILED
-from distribution_manager.cli.diagnosis import Look, diagnose
+from distribution_manager.cli.diagnosis import Look, diagnose, limits
 from shadowq.client.admin import AdminClient, ClusterError
 
 REGIONS = ("a", "b", "c")
@@ -26,9 +26,14 @@ def checkup(region: str) -> dict[str, Any]:
         "version": "1",
         "clock_off_ms": 0,
         "etcd": {"e1": True, "e2": True, "e3": True},
-        "managers": [{"name": f"m-{other}", "address": f"{other}:9424", "linked": True} for other in others],
+        "etcd_full": False,
+        "refused": [],
+        "managers": [
+            {"name": f"m-{other}", "address": f"{other}:9424", "linked": True, "breaks": 0} for other in others
+        ],
         "nodes": [
-            {"name": f"n-{other}", "region": other, "linked": True, "clock_off_ms": 0} | VITALS for other in REGIONS
+            {"name": f"n-{other}", "region": other, "linked": True, "breaks": 0, "clock_off_ms": 0} | VITALS
+            for other in REGIONS
         ],
         **VITALS,
     }
@@ -64,6 +69,15 @@ def test_a_replica_that_stays_behind(look: Look) -> None:
     look.status["queues"][0]["shards"][0]["replicas"][1]["lag"] = 5_000
     assert found(look) == [("behind", "n-b")]
     assert found(look, healthy()) == found(healthy(), look) == [], "what passes by itself is no finding"
+
+
+def test_a_linked_node_that_reports_no_replica(look: Look) -> None:
+    replicas = look.status["queues"][0]["shards"][0]["replicas"]
+    look.status["nodes"][1]["state"] = "up"
+    replicas[1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    assert found(look) == [("behind", "n-b")]
+    replicas[0]["applied_seq"] = replicas[2]["applied_seq"] = 0
+    assert found(look) == [], "a new queue has nothing that it could lack"
 
 
 def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
@@ -152,3 +166,24 @@ def test_without_any_manager_there_is_one_line(capsys: pytest.CaptureFixture[str
     printed = capsys.readouterr()
     assert (printed.out, printed.err.count("\n")) == ("", 1)
     assert "no manager answers" in printed.err
+
+
+def test_a_process_is_unsteady_only_if_most_managers_lose_it(look: Look) -> None:
+    look.checkups["m-a"]["nodes"][2]["breaks"] = 9
+    look.checkups["m-b"]["nodes"][2]["breaks"] = 2
+    assert found(look) == []
+    look.checkups["m-b"]["nodes"][2]["breaks"] = 9
+    assert found(look) == [("unsteady", "n-c")]
+
+
+def test_a_full_etcd_is_named_instead_of_its_effect(look: Look) -> None:
+    look.checkups["m-a"].update(etcd_full=True, usage_problem="database space exceeded")
+    assert found(look) == [("etcd-full", "etcd")]
+
+
+def test_refusals_of_all_managers_count_together(look: Look) -> None:
+    counts = {"RequestThrottled": 4, "InvalidClientTokenId": 4, "AccessDenied": 1, "MissingAuthenticationToken": 99}
+    for report in look.checkups.values():
+        report["refused"] = [{"client": "10.0.0.1", "code": code, "requests": count} for code, count in counts.items()]
+    assert found(look) == [("refused", "InvalidClientTokenId"), ("refused", "RequestThrottled")]
+    assert [limit.where for limit in limits(look)] == ["RequestThrottled"]

@@ -1,4 +1,4 @@
-"""How many files this process may have open: each link and each copy is one, besides those of the store."""
+"""How many files this process may have open: each connection is one, besides those of a node's store."""
 
 from __future__ import annotations
 

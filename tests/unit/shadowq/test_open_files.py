@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import resource
 
-from shadow_nodes.open_files import allow_open_files
+from shadowq.open_files import allow_open_files
 
 
 def test_a_node_may_open_as_many_files_as_the_system_allows() -> None:
