@@ -160,7 +160,7 @@ def _unsteady(look: Look) -> Iterator[Finding]:
             breaks[peer["name"]].append(peer["breaks"])
     for name, counts in breaks.items():
         if (count := median_low(counts)) > BREAKS_MAX:
-            problem = f"it restarts, stalls or loses its network again and again: {count} times in the last ten minutes"
+            problem = f"it restarts or loses its network again and again: {count} times in the last ten minutes"
             remedy = "Look into its log, and into the kernel's: a process that is killed for its memory logs nothing."
             yield Finding("unsteady", name, problem, remedy)
 

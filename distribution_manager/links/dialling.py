@@ -112,6 +112,7 @@ class Dialler(Generic[Out, In, Welcome]):
         self._ending: set[asyncio.Task[None]] = set()
         self._links: dict[str, FrameWriter[Out]] = {}
         self._last_warnings: dict[str, str] = {}
+        self._dropped: set[str] = set()
         self._breaks: deque[tuple[str, float]] = deque(maxlen=BREAKS_KEPT)
         self.wrong_releases: dict[str, str] = {}
         """The peers that are refused because of their release, and for each what to do."""
@@ -155,7 +156,7 @@ class Dialler(Generic[Out, In, Welcome]):
         return link is not None and not link.broken
 
     def breaks(self, peer: str, within_s: float) -> int:
-        """How often a link to the peer has ended lately."""
+        """How often a link to the peer has ended lately. ``drop`` does not count: busy peers are dropped, too."""
         since_s = asyncio.get_running_loop().time() - within_s
         return sum(name == peer and ended_s >= since_s for name, ended_s in self._breaks)
 
@@ -168,6 +169,7 @@ class Dialler(Generic[Out, In, Welcome]):
         """Breaks the link and opens another. For a peer that sends invalid messages, and for tests."""
         link = self._links.get(peer)
         if link is not None:
+            self._dropped.add(peer)
             link.abort(reason)
 
     async def close(self) -> None:
@@ -234,7 +236,9 @@ class Dialler(Generic[Out, In, Welcome]):
             if self._links.get(peer) is link:
                 del self._links[peer]
             link.abort("closed")
-            self._breaks.append((peer, loop.time()))
+            if peer not in self._dropped:
+                self._breaks.append((peer, loop.time()))
+            self._dropped.discard(peer)
             self._on_down(peer)
             await socket.close()
         return loop.time() - start_s
