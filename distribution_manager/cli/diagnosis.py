@@ -84,8 +84,10 @@ class Look:
 def diagnose(before: Look, now: Look) -> list[Finding]:
     """The worst first."""
     lasting = {(finding.kind, finding.where) for check in CHECKS for finding in check(before)}
+    slow = list(_slow_disks(before, now))
+    lasting -= {("behind", disk.where) for disk in slow}  # the cause says more than its effect
     found = [finding for check in CHECKS for finding in check(now) if (finding.kind, finding.where) in lasting]
-    return [*found, *_slow_disks(before, now)]
+    return [*found, *slow]
 
 
 def limits(look: Look) -> list[Finding]:
