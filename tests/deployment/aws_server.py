@@ -1,4 +1,4 @@
-"""AWS, as far as a deployment needs it: ``aws_server.py FOLDER SOURCE PACKAGES AWS ETCD`` (see machine.sh)
+"""AWS, as far as a deployment needs it: ``aws_server.py FOLDER WHEELS AWS ETCD`` (see machine.sh)
 
 moto's server answers AWS's API on port 5000. Three things are added: instances run (machines.py), Route 53's private
 zones answer DNS, and Systems Manager runs shell commands on the machines. One thing is corrected: AWS makes a DNS zone
@@ -21,13 +21,14 @@ from pathlib import Path
 from typing import Any
 
 from moto.ec2.models import ec2_backends
+from moto.rds.models import DBCluster
 from moto.route53.models import route53_backends
 from moto.route53.responses import Route53
 from moto.server import main
 from moto.ssm.exceptions import SSMException
 from moto.ssm.models import SimpleSystemManagerBackend
 
-from tests.deployment.machines import GATEWAY, Instance, Machines, run
+from tests.deployment.machines import GATEWAY, Instance, Machines, resolve_at_gateway, run
 from tests.dns_server import DnsServer
 
 ACCOUNT = "123456789012"
@@ -127,8 +128,11 @@ def start(folder: Path, installed: list[str]) -> None:
     run("mount", "-t", "cgroup2", "cgroup2", str(groups))
     machines = Machines(folder, installed)
     answer_dns()
+    resolve_at_gateway(folder)
     add_run_command(machines)
     Route53._get_bool_param = _is_private
+    DBCluster.endpoint = GATEWAY  # where a test runs PostgreSQL in place of Aurora
+    DBCluster.default_allocated_storage = lambda **_: 1  # moto does not know the storage type aurora-iopt1
     stopping = threading.Event()
     reconciler = threading.Thread(target=run_instances, args=(machines, stopping))
     reconciler.start()
