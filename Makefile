@@ -77,10 +77,10 @@ test-cluster: $(READY)
 test-drills: $(READY)
 	$(BIN)/pytest -m "cluster and not long" --durations=12 tests/drills $(ARGS)
 
-# Longer drills, which CI does not run. One of them needs Prometheus and Alertmanager.
+# Longer drills, which CI does not run. Some need Prometheus, Alertmanager or faketime.
 test-long: $(READY) postgresql
-	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! command -v prometheus-alertmanager >/dev/null; then \
-		$(APT_INSTALL) prometheus prometheus-alertmanager || echo "Prometheus: not installed"; \
+	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null && ! { command -v prometheus-alertmanager && command -v faketime; } >/dev/null; then \
+		$(APT_INSTALL) prometheus prometheus-alertmanager faketime || echo "Prometheus, faketime: not installed"; \
 	fi
 	$(BIN)/pytest -m "long and not chart" --durations=12 $(ARGS)
 
