@@ -85,7 +85,7 @@ def _read_w3c(headers: dict[str, str]) -> Parent | None:
     if "traceparent" not in headers:
         return None
     state = headers.get("tracestate", "")
-    state = state if len(state) <= TRACESTATE_CHARACTERS_MAX else ""
+    state = state if state.isascii() and len(state) <= TRACESTATE_CHARACTERS_MAX else ""
     span = get_current_span(W3C.extract({"traceparent": headers["traceparent"], "tracestate": state}))
     found = span.get_span_context()
     return Parent(found, found.trace_flags.sampled) if found.is_valid else None
