@@ -192,3 +192,17 @@ tests:
               summary: 'm1 has found etcd or a disk in an older state, or a damaged disk'
               runbook: docs/alerts.md#shadowqrestored
       - {alertname: ShadowQRestored, eval_time: 25m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shadowq_usage_unsaved{instance="m1"}', values: 1x15 0x15}
+      - {series: 'shadowq_etcd_up{instance="m1"}', values: 1x30}
+    alert_rule_test:
+      - alertname: ShadowQUsageUnsaved
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: m1}
+            exp_annotations:
+              summary: 'm1 cannot save its usage counts'
+              runbook: docs/alerts.md#shadowqusageunsaved
+      - {alertname: ShadowQUsageUnsaved, eval_time: 25m}
