@@ -424,7 +424,7 @@ async def run_manager(config: ManagerConfig) -> bool:
     # before the start, which may take long: without a handler, SIGHUP ends the process
     loop.add_signal_handler(signal.SIGHUP, manager.files.reload)
     await manager.start()
-    GcPauses().start()
+    GcPauses(shards=lambda: len(manager.driver.core.directory.shards)).start()
     stopping, failed = asyncio.Event(), asyncio.Event()
 
     def fail() -> None:

@@ -91,7 +91,7 @@ async def _serve(settings: NodeSettings) -> None:
     except ConfigError:
         await server.stop()
         raise
-    GcPauses().start()
+    GcPauses(shards=lambda: len(server.core.replicas)).start()
     log.info("the limit of its memory is %s", server.memory.limit or "not known")
     log.info("listening on %s, port %d, incarnation %s", settings.listen.host, server.port, store.identity.incarnation)
     await stopping.wait()

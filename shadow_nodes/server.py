@@ -353,7 +353,8 @@ class NodeServer:
         self.driver.guard(self._measure_now)
 
     def _measure_now(self) -> None:
-        self._learn_version(self.core.shards_version)
+        if not self._may_change_format:  # shards_version looks at every replica
+            self._learn_version(self.core.shards_version)
         had_room = self.core.room.load.disk_has_room
         load = self._meter.measure(len(self.core.replicas), self.core.store.reusable_bytes())
         if load.has_room:

@@ -2,17 +2,22 @@
 
 A full collection walks every live object. With 10,000 shards that would stop the event loop for a second.
 Model: objects that survive a full collection are frozen (``gc.freeze``), so later collections skip them. Once the
-frozen objects have doubled, everything is unfrozen for one collection that walks them all.
-Invariant: dead cycles among frozen objects never outnumber the live objects by more than ``SLACK_OBJECTS``.
+frozen objects have doubled, everything is unfrozen for one collection that walks them all. Growth that the number of
+shards explains does not count: with 100,000 that collection takes so long that others take the process for dead.
+Invariant: dead cycles among frozen objects never outnumber the live objects by more than ``SLACK_OBJECTS``, and
+``SHARD_OBJECTS_MAX`` for each shard.
 """
 
 from __future__ import annotations
 
 import gc
+from collections.abc import Callable
 
 YOUNG_OBJECTS_MAX = 10_000
 """The youngest generation is collected after this many new objects: about a millisecond's work."""
 SLACK_OBJECTS = 200_000
+SHARD_OBJECTS_MAX = 100
+"""An idle replica has about 50."""
 COLLECTIONS_PER_COUNT = 16
 """Frozen objects are counted only after this many full collections, because counting walks them too."""
 
@@ -20,7 +25,14 @@ COLLECTIONS_PER_COUNT = 16
 class GcPauses:
     """Measured with 10,000 replicas on a busy machine: full collections take at most 70 ms instead of 1,000 ms."""
 
-    def __init__(self, slack_objects: int = SLACK_OBJECTS, collections_per_count: int = COLLECTIONS_PER_COUNT) -> None:
+    def __init__(
+        self,
+        slack_objects: int = SLACK_OBJECTS,
+        collections_per_count: int = COLLECTIONS_PER_COUNT,
+        *,
+        shards: Callable[[], int] = lambda: 0,
+    ) -> None:
+        self._shards = shards
         self._slack_objects = slack_objects
         self._collections_per_count = collections_per_count
         self._collections = 0
@@ -44,7 +56,8 @@ class GcPauses:
             return
         if phase == "start":
             self._collections += 1
-            if self._collections % self._collections_per_count == 0 and gc.get_freeze_count() > self._frozen_max:
+            frozen_max = self._frozen_max + SHARD_OBJECTS_MAX * self._shards()
+            if self._collections % self._collections_per_count == 0 and gc.get_freeze_count() > frozen_max:
                 self._unfrozen = True
                 gc.unfreeze()
             return

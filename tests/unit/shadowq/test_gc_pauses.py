@@ -52,8 +52,9 @@ def test_a_frozen_cycle_is_freed_once_everything_is_unfrozen(gc_pauses: GcPauses
     assert gone() is None
 
 
-def test_nothing_is_unfrozen_while_few_objects_are_frozen() -> None:
-    gc_pauses = GcPauses(collections_per_count=1)
+@pytest.mark.parametrize(("slack", "shards"), [(200_000, 0), (-(1 << 40), 1 << 40)])
+def test_nothing_is_unfrozen_while_few_objects_are_frozen_or_shards_explain_them(slack: int, shards: int) -> None:
+    gc_pauses = GcPauses(slack, 1, shards=lambda: shards)
     gc_pauses.start()
     try:
         ring = Ring()
