@@ -104,6 +104,13 @@ def test_a_new_queue_has_its_primary_at_its_creator_and_a_shadow_in_the_nearest_
     cluster: RelayedCluster, region: str, nearest: str
 ) -> None:
     """The other shadow is not needed for a quorum, so its region matters little."""
+
+    def seems_nearest() -> bool:
+        """Placement also counts jitter, which is high for some time after processes have started."""
+        pairs = [pair for pair in measured(cluster, region)["pairs"] if region in pair["regions"]]
+        return nearest in min(pairs, key=lambda pair: pair["counts_ms"])["regions"]
+
+    wait_for(seems_nearest)
     created(cluster, region, f"chosen-{region}")
     regions = place(cluster, f"chosen-{region}")
     assert regions[0] == region
