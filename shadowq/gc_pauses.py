@@ -3,7 +3,7 @@
 A full collection walks every live object. With 10,000 shards that would stop the event loop for a second.
 Model: objects that survive a full collection are frozen (``gc.freeze``), so later collections skip them. Once the
 frozen objects have doubled, everything is unfrozen for one collection that walks them all. Growth that the number of
-shards explains does not count: with 100,000 that collection takes so long that others take the process for dead.
+shards explains does not count: that collection takes 0.3 s for 20,000 replicas, and a silent process seems dead.
 Invariant: dead cycles among frozen objects never outnumber the live objects by more than ``SLACK_OBJECTS``, and
 ``SHARD_OBJECTS_MAX`` for each shard.
 """

@@ -49,7 +49,7 @@ from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Position, Token
 
 UNFOLDED_BYTES_MAX = 2 * MIB
-"""Changes of rows that wait in memory. More are folded before the next write, which waits some 50 ms for that."""
+"""Changes of rows that wait in memory. More are folded before the next write, which waits for that."""
 DEAD_BYTES_MAX = 128 * MIB
 """The log may take so much of the disk, and twice what its entries take. Beyond that, segments are emptied."""
 
