@@ -1,6 +1,6 @@
 """What several shards of a queue gain and cost.
 
-    python -m benchmarks.shards latency     regions 40 and 80 ms apart, with one shard and with three
+    python -m benchmarks.shards latency     regions 40 and 80 ms apart, one shard and three, Acknowledge=majority and first
     python -m benchmarks.shards cost        processor time per message, with as many shards as managers
 
 Queues with one shard and with several are in the same cluster, and are measured in turn.
@@ -42,22 +42,24 @@ async def connect(stack: AsyncExitStack, cluster: LocalCluster) -> dict[str, Sqs
 
 async def latency(cluster: LocalCluster, rounds: int) -> str:
     await asyncio.sleep(SETTLE_SECONDS)
-    times_ms: dict[tuple[str, int], dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
+    times_ms: dict[tuple[str, int, str], dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     async with AsyncExitStack() as stack:
         clients, home = await connect(stack, cluster), cluster.regions[0]
         urls = {
-            count: await clients[home].create_queue(f"q{count}", Shards=str(count), PreferredPrimaryRegion=home)
-            for count in (1, 3)
+            (count, mode): await clients[home].create_queue(
+                f"q{count}{mode}", Shards=str(count), Acknowledge=mode, PreferredPrimaryRegion=home
+            )
+            for mode, count in product(("majority", "first"), (1, 3))
         }
-        for consumer, _, sender, count in product(clients, range(rounds), clients, urls):
-            acknowledged_ms, received_ms = await one_message(clients[sender], clients[consumer], urls[count])
-            times_ms[sender, count]["acknowledged"].append(acknowledged_ms)
-            times_ms[sender, count][consumer].append(received_ms)
+        for consumer, _, sender, kind in product(clients, range(rounds), clients, urls):
+            acknowledged_ms, received_ms = await one_message(clients[sender], clients[consumer], urls[kind])
+            times_ms[sender, *kind]["acknowledged"].append(acknowledged_ms)
+            times_ms[sender, *kind][consumer].append(received_ms)
     rows = [
         [*case, *(f"{statistics.median(values):.0f} ({max(values):.0f})" for values in columns.values())]
         for case, columns in times_ms.items()
     ]
-    heads = ["sent in", "shards", "acknowledged", *(f"received in {region}" for region in clients)]
+    heads = ["sent in", "shards", "Acknowledge", "acknowledged", *(f"received in {region}" for region in clients)]
     return f"ms from the beginning of the send: median (maximum)\n{table(heads, rows)}"
 
 

@@ -95,6 +95,7 @@ SHUTDOWN_SECONDS_MAX = LONG_POLL_SLICE_MS / 1000 + 1.0
 """Enough for long polls to end by themselves."""
 RELEASE_POLL_SECONDS = 0.01
 RELEASE_POLLS_MAX = 100
+COMMIT_POLLS_MAX = 500
 
 
 @dataclass
@@ -216,10 +217,21 @@ class Manager:
         """Other managers take the shards while this one still serves, so that no operation waits for a takeover."""
         self.driver.enter()
         self.driver.core.handoffs.release()
+        await self._wait_for_commits()
         for _ in range(RELEASE_POLLS_MAX):
             if not self.driver.core.ownership.owners or not self.driver.core.env.links.managers:
                 return
             await asyncio.sleep(RELEASE_POLL_SECONDS)
+
+    async def _wait_for_commits(self) -> None:
+        """Asynchronous queues have acknowledged sends that no quorum has yet, also those that nobody takes over now."""
+        ahead = self.driver.core.ownership.leaders()
+        for _ in range(COMMIT_POLLS_MAX):
+            ahead = [leader for leader in ahead if leader.is_ahead]
+            if not ahead:
+                return
+            await asyncio.sleep(RELEASE_POLL_SECONDS)
+        log.warning("%d shards of asynchronous queues have no quorum: their last sends may be lost", len(ahead))
 
     async def _listen_for_health(self) -> None:
         address = self.config.health_listen

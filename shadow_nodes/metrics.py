@@ -32,7 +32,7 @@ class InDatabase(Protocol):
 
 
 class NodeMetrics(Collector):
-    """``gauges``: for each name, the help text and a function that returns the present value.
+    """``gauges``, ``counters``: for each name, the help text and a function that returns the present value.
 
     ``memory_limit`` returns the name and the bytes of the limit on memory that counts.
     """
@@ -51,6 +51,7 @@ class NodeMetrics(Collector):
         self.batches_inline = 0
         self.batches_in_thread = 0
         self.gauges: dict[str, tuple[str, Callable[[], float]]] = {}
+        self.counters: dict[str, tuple[str, Callable[[], int]]] = {}
         self.memory_limit: Callable[[], tuple[str, int] | None] = lambda: None
         self.database: InDatabase | None = None
         self._write_seconds = Histogram(
@@ -100,6 +101,8 @@ class NodeMetrics(Collector):
         yield _counter("messages_sent", "Messages to managers, by kind (Stale, Gap, Appended...)", sends, ("kind",))
         pulls = {(outcome,): count for outcome, count in self.pulls.items()}
         yield _counter("pulls", "Requests to copy from other nodes, by outcome", pulls, ("outcome",))
+        for name, (help_text, count) in self.counters.items():
+            yield _counter(name, help_text, {(): count()}, ())
         for name, (help_text, read) in self.gauges.items():
             gauge = GaugeMetricFamily(f"shadowq_node_{name}", help_text)
             gauge.add_metric([], read())

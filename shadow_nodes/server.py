@@ -51,6 +51,7 @@ from shadowq.net.name_resolution import Resolver
 from shadowq.net.optional_tls import ALLOW
 from shadowq.net.peer_http import PeerHttp
 from shadowq.net.watched_files import WatchedFiles
+from shadowq.now import utc_text
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError, ProtocolError
 from shadowq.protocol.frames import FrameWriter
@@ -326,6 +327,10 @@ class NodeServer:
     def _set_gauges(self) -> None:
         core, driver, memory = self.core, self.driver, self.memory
         self.metrics.memory_limit = lambda: memory.limit and (memory.limit.name, memory.limit.total_bytes)
+        self.metrics.counters = {
+            "messages_lost": ("Messages of asynchronous queues that a new owner lacked", lambda: core.losses.lost),
+            "messages_in_doubt": ("Such messages that a new owner may have lacked", lambda: core.losses.in_doubt),
+        }
         self.metrics.gauges = {
             "links": ("Managers connected", lambda: driver.links),
             "shards": ("Replicas on this node", lambda: len(core.replicas)),
@@ -358,6 +363,7 @@ class NodeServer:
 
     def _measure_now(self) -> None:
         self._learn_version(self.core.shards_version)
+        self._log_losses()
         had_room = self.core.room.load.disk_has_room
         load = self._meter.measure(len(self.core.replicas), self.core.store.reusable_bytes())
         if load.has_room:
@@ -374,6 +380,19 @@ class NodeServer:
             self._rows_saved_s = time.monotonic()
             self.core.room.checkpoint_all()
         self.driver.wake()
+
+    def _log_losses(self) -> None:
+        while self.core.losses.unreported:
+            loss = self.core.losses.unreported.popleft()
+            log.error(
+                "asynchronous queue %s %s lost %d messages at a takeover; they were sent from %s to %s",
+                loss.queue,
+                "may have" if loss.in_doubt else "has",
+                loss.messages,
+                utc_text(loss.first_ms),
+                utc_text(loss.last_ms),
+                extra={"shard": loss.shard},
+            )
 
     def _disk_space(self) -> DiskSpace:
         if self.settings.store is None:

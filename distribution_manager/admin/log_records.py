@@ -25,6 +25,7 @@ INTERNAL = (
     commands.Repair,
     commands.Accept,
     commands.Settle,
+    commands.Forget,
     commands.Redrive,
     commands.Export,
     commands.Upgrade,
@@ -127,6 +128,8 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
             return {"operation": "accept", "source": command.source, "messages": accepted}
         case commands.Settle():
             return {"operation": "settle", "through": command.through}
+        case commands.Forget():
+            return {"operation": "forget", "sources": [source for source, _ in command.sources]}
         case commands.Redrive():
             return {"operation": "move"} | msgspec.structs.asdict(command)
         case commands.Export():

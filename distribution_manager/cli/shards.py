@@ -9,6 +9,7 @@ from typing import Any, Final
 from distribution_manager.cli.arguments import add_local_command, fail, print_result
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
 from distribution_manager.core.cluster.shard_layout import (
+    ACKNOWLEDGE,
     MAX_SHARDS,
     ON_FULL,
     SHARD_ATTRIBUTES,
@@ -35,6 +36,9 @@ def add_commands(commands: Any) -> None:
     shards.add_argument("--rate", dest=SHARD_RATE, metavar="N", help="how many messages a second make a shard busy")
     shards.add_argument("--size", dest=SHARD_SIZE, metavar="N", help="how many messages make a shard full")
     shards.add_argument("--on-full", dest=ON_FULL, metavar="ACTION", help="refuse sends, or dead-letter the oldest")
+    shards.add_argument(
+        "--acknowledge", dest=ACKNOWLEDGE, metavar="REPLICAS", help="majority; or first: faster, but may lose sends"
+    )
     add_manager_options(shards)
 
 

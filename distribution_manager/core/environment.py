@@ -71,6 +71,8 @@ class Environment:
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
         self.transactions_under_way = 0
+        self.leaving_until_ms = 0
+        """Until then, this process is about to stop: it acknowledges no send before its commit."""
         self.timers = Timers()
         self.work = Work()
         self.reported: list[OwnerEvent] = []

@@ -36,6 +36,17 @@ wrong by less than this, and sessions are remembered for longer, so that a late 
 WINDOW_BYTES_MAX = 32 * MIB
 """Entries of a shard that its owner keeps for replicas that lag. A replica further behind copies from another node."""
 
+# --- asynchronous queues: docs/design/asynchronous-queues.md -------------------------------------------------------
+
+AHEAD_MS_MAX = 400
+"""While an entry has waited longer than this for its commit, new sends wait for theirs."""
+AHEAD_MESSAGES_MAX = 5_000
+"""Messages of a shard that may be acknowledged, but not committed."""
+QUORUM_HEARD_MS_MAX = SILENCE_BOUND_MS // 2
+"""Sends also wait for their commit if the owner has heard no quorum for longer than this."""
+HANDOFF_PAUSE_MS = 60_000
+"""And for this long after the owner has offered the shard, or has begun to stop."""
+
 # --- etcd ----------------------------------------------------------------------------------------------------------
 
 SHARD_LISTS_INTERVAL_MS = 300_000
@@ -49,6 +60,10 @@ TOMBSTONES_MAX = 10_000
 """Programs may make and delete a queue for each task. If etcd remembers more than this, it forgets some that are older
 than TOMBSTONE_KEPT_MS_MIN. On a disk that is set back, such a queue is then reported, not erased."""
 TOMBSTONE_KEPT_MS_MIN = 3_600_000
+JOB_KEPT_MS = 30 * 24 * 3_600_000
+"""For this long after its last message, an operator's send, copy, release or replay can be resumed without repeats."""
+SOURCES_CHECK_MS = 3_600_000
+"""How often owners look for sources that their shards can forget (restored/gone_sources.py)."""
 
 # --- many shards ---------------------------------------------------------------------------------------------------
 
@@ -168,6 +183,8 @@ assert MESSAGES_PER_ACCEPT_MAX <= 1 << INDEX_BITS, "each message needs an id of 
 assert ENTRY_BYTES_MAX < BYTES_UNDER_WAY_MAX < WINDOW_BYTES_MAX
 assert APPEND_BYTES_MAX < WINDOW_BYTES_MAX
 assert 250 < STALL_MS < SILENCE_BOUND_MS, "a quorum 250 ms away must not look like a lost one"
+assert 2 * HEARTBEAT_INTERVAL_MS < QUORUM_HEARD_MS_MAX, "an idle link must not look silent"
+assert 2 * SHARD_LISTS_INTERVAL_MS < TOMBSTONE_KEPT_MS_MIN, "nodes must have listed a source before it is judged"
 assert RESULT_BOUND_MS < SILENCE_BOUND_MS < OPERATION_HOLD_MS
 assert LONG_POLL_SLICE_MS < OPERATION_HOLD_MS
 assert UNSEEN_GRACE_MS > HEARTBEAT_INTERVAL_MS

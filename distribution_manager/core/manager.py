@@ -53,6 +53,7 @@ from distribution_manager.core.placement.promoter import Promoter, PromotionConf
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
 from distribution_manager.core.restored.deleted_queues import DeletedQueues
+from distribution_manager.core.restored.gone_sources import GoneSources
 from distribution_manager.core.restored.queue_records import INSPECT_REQUEST, QueueRecords
 from distribution_manager.core.restored.shard_lists import ShardLists
 from distribution_manager.core.restored.store_ages import StoreAges
@@ -77,6 +78,7 @@ from shadowq.protocol.node_messages import (
     Pong,
     Shards,
     Sightings,
+    Sources,
     ToManager,
     Welcome,
 )
@@ -119,6 +121,7 @@ class ManagerCore:
         self.unlisted = UnlistedQueues(env)
         self._queue_records = QueueRecords(env, self.ownership)
         self._deleted_queues = DeletedQueues(env)
+        self._gone_sources = GoneSources(env, self.ownership, self.unlisted)
         self._strays = Strays(env, self.ownership)
         self.records_restored = 0
         self._changes: dict[str, Callable[[str], None]] = {
@@ -211,6 +214,7 @@ class ManagerCore:
         self.unlisted.tick()
         self._queue_records.tick()
         self._deleted_queues.tick()
+        self._gone_sources.tick()
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
             self.router.sweep()
@@ -247,6 +251,7 @@ class ManagerCore:
             return
         self.env.links.node_up(node, welcome, self.env.now.monotonic_ms)
         self._shard_lists.node_up(node)
+        self.unlisted.node_up(node)
         if self.upgrade.learn(welcome.shards_version):
             self.env.news.version_risen()
         self.env.news.link_up(node)
@@ -286,13 +291,20 @@ class ManagerCore:
                 self._read_index.confirmed(node, message)
             elif isinstance(message, Sightings):
                 self._sighted(link, message)
-            elif isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
-                self._queue_records.hear(message)
-            elif isinstance(message, Shards):
-                self._listed(node, message)
             elif isinstance(message, Welcome):
                 self._greeted_again(node, messages)
                 return
+            else:
+                self._reported(node, message)
+
+    def _reported(self, node: str, message: ToManager) -> None:
+        """The node says what it holds."""
+        if isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
+            self._queue_records.hear(message)
+        elif isinstance(message, Shards):
+            self._listed(node, message)
+        elif isinstance(message, Sources):
+            self._gone_sources.hear(node, message)
 
     def _listed(self, node: str, page: Shards) -> None:
         unexpected = self._shard_lists.hear(node, page)

@@ -31,7 +31,7 @@ from distribution_manager.core.cluster.queue_attributes import (
 )
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX
-from distribution_manager.core.cluster.shard_layout import ON_FULL, SHARD_ATTRIBUTES, SHARD_NUMBERS
+from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE, ON_FULL, SHARD_ATTRIBUTES, SHARD_NUMBERS
 from distribution_manager.core.cluster.task_attributes import is_task_attribute
 from distribution_manager.queues import task_attribute_validation
 from distribution_manager.queues.errors import (
@@ -63,6 +63,7 @@ NUMBERS: dict[str, tuple[int, int]] = {
     **SHARD_NUMBERS,
 }
 CHOICES: dict[str, tuple[str, ...]] = {
+    ACKNOWLEDGE: ("majority", "first"),
     "ContentBasedDeduplication": ("true", "false"),
     "DeduplicationScope": ("queue", "messageGroup"),
     FAILBACK: ("true", "false"),

@@ -9,11 +9,13 @@ Invariant: no promise and no Appended is sent before the write that it reports h
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 
 import msgspec
 
 from shadow_nodes.core.census import Census
 from shadow_nodes.core.copies import Copies, SnapshotLoad
+from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
@@ -42,6 +44,7 @@ from shadowq.protocol.node_messages import (
     Inspected,
     Learn,
     ListShards,
+    ListSources,
     Load,
     Log,
     NoRoom,
@@ -53,6 +56,7 @@ from shadowq.protocol.node_messages import (
     Retire,
     Retired,
     Shards,
+    Sources,
     Stale,
     TakeIncarnation,
     ToNode,
@@ -62,6 +66,7 @@ from shadowq.protocol.versions import NEWEST, OLDEST, check_peer
 
 SHARDS_LISTED_PER_TICK = 500
 """A page of the answer to ListShards: a millisecond's work for the node, and two for the manager."""
+SOURCES_PER_PAGE = 500
 
 
 class NodeConfig(msgspec.Struct, frozen=True):
@@ -103,11 +108,12 @@ class NodeCore:
         self._links = ManagerLinks(self._pending)
         self.copies = Copies(self.replicas, self._pending, self._links)
         self.census = Census(self._pending)
+        self.losses = Losses(config.node)
         self.room = RoomKeeper(self.replicas, self._pending, self.census)
         self._to_list: dict[LinkId, list[ShardKey]] = {}
         """For each ListShards that is being answered: the shards of its further pages."""
         for record in store.read_records():
-            self.replicas[record.shard] = Replica(record, store, config.log_retained_bytes)
+            self.replicas[record.shard] = Replica(record, store, config.log_retained_bytes, self.losses)
         self._pending.touched |= self.replicas
         store.start_writing()
         self._clock_ms = 0
@@ -221,7 +227,7 @@ class NodeCore:
         self._pending.after_write.append((link, answer))
 
     def _new_replica(self, shard: ShardKey) -> Replica:
-        replica = Replica(ReplicaRecord(shard), self.store, self.config.log_retained_bytes)
+        replica = Replica(ReplicaRecord(shard), self.store, self.config.log_retained_bytes, self.losses)
         self.replicas[shard] = replica
         return replica
 
@@ -289,6 +295,15 @@ class NodeCore:
         if not left:
             del self._to_list[link]
 
+    def _list_sources(self, link: LinkId, message: ListSources, now: Now) -> None:
+        """The last page comes first. So sources that are forgotten meanwhile shift no page that is still to come."""
+        replica = self.replicas.get(message.shard)
+        if replica is not None and replica.machine.version > 1 and (sources := replica.machine.sources):
+            end = len(sources) if message.left is None else max(0, min(message.left, len(sources)))
+            left = max(0, end - SOURCES_PER_PAGE)
+            page = list(islice(sources.items(), left, end))
+            self._pending.sends.append((link, Sources(message.shard, page, replica.shard_ms(now), left)))
+
     def _erase(self, link: LinkId, message: Erase, now: Now) -> None:
         if self.replicas.pop(message.shard, None) is not None:
             for part in (self._pending, self.copies, self.room, self.census):
@@ -302,6 +317,8 @@ class NodeCore:
         if replica is not None and replica.refuses(token):
             self._pending.after_write.append((link, Stale(shard, token, replica.promised)))
             return
+        if replica is not None:
+            replica.doubt_tail(token.epoch)
         if replica is None or not replica.blank:
             self._erase(link, Erase(shard), now)
             replica = self._new_replica(shard)
@@ -333,6 +350,7 @@ class NodeCore:
         RememberAges: _remember,
         TakeIncarnation: _rename,
         ListShards: _list_shards,
+        ListSources: _list_sources,
         Hello: _hello,
     }
 

@@ -19,6 +19,7 @@ from collections import deque
 import msgspec
 
 from shadow_nodes.core.log_index import LogIndex
+from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.row_reader import StoredRows
 from shadow_nodes.core.machine.rows import READ_ON_DEMAND
@@ -89,7 +90,7 @@ class UnappliedEntry(msgspec.Struct, frozen=True, gc=False):
 class Replica:
     """Methods are given the time. They collect what must be written until ``take_write``."""
 
-    def __init__(self, record: ReplicaRecord, store: Store, log_retained_bytes: int) -> None:
+    def __init__(self, record: ReplicaRecord, store: Store, log_retained_bytes: int, losses: Losses) -> None:
         """Loads the checkpoint and replays the log up to the recorded commit.
 
         Raises CorruptError, UnreadableError, OSError.
@@ -103,6 +104,7 @@ class Replica:
         self.diverged = False
         """It is quarantined because it has committed a history that differs from its owner's."""
         self._store = store
+        self._losses = losses
         self._log_retained_bytes = log_retained_bytes
         self.log_needed_after: int | None = None
         """Other nodes' copies need the log after this seq: see Copies.keep_log."""
@@ -320,12 +322,18 @@ class Replica:
 
     def _cut_after(self, seq: int) -> None:
         assert seq >= self.committed.seq, f"shard {self.shard}: cut at {seq} below the commit at {self.committed}"
-        for gone in range(seq + 1, self.log.last.seq + 1):
-            del self._unapplied[gone]
+        cut = [self._unapplied.pop(gone).entry for gone in range(seq + 1, self.log.last.seq + 1)]
+        self._losses.count(self.shard, self.machine.queue, cut, in_doubt=False)
         self.log.cut_after(seq)
         write = self._pending()
         write.entries = [item for item in write.entries if item.seq <= seq]
         write.cut_after = seq if write.cut_after is None else min(seq, write.cut_after)
+
+    def doubt_tail(self, epoch: int) -> None:
+        """The log is about to be deleted. The owner of ``epoch`` may lack uncommitted entries of earlier owners."""
+        if not self.installing:
+            earlier = [item.entry for item in self._unapplied.values() if item.entry.epoch < epoch]
+            self._losses.count(self.shard, self.machine.queue, earlier, in_doubt=True)
 
     # --- commit and apply ------------------------------------------------------------------------------------------
 
@@ -484,6 +492,7 @@ class Replica:
         Until it is written and loaded, appends are answered with Gap. The present messages leave the memory, which may
         have no room for both.
         """
+        self.doubt_tail(self.promised.epoch)
         self.installing = True
         self.machine.forget_messages()
         self.install_number = number

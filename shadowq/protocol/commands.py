@@ -9,6 +9,7 @@ Structs are msgpack arrays (positional): a field may only be added at the end, w
 from __future__ import annotations
 
 import enum
+import re
 
 import msgspec
 
@@ -22,6 +23,9 @@ ShardKey = str
 def shard_key(queue_id: int, shard: int) -> ShardKey:
     """The key of a queue's shard in messages, stores and receipt handles."""
     return f"{queue_id:016x}/{shard}"
+
+
+OUTBOX_NAME = re.compile(r"[0-9a-f]{16}/[0-9]+@[0-9a-f]+")
 
 
 def outbox_name(shard: ShardKey, outbox_id: int) -> str:
@@ -64,6 +68,8 @@ class Settings(Value, frozen=True):
     """The shard's size; 0: it has none."""
     evicts: bool = False
     """When it is full, its oldest messages become dead letters. Otherwise it refuses sends."""
+    acknowledges_first: bool = False
+    """The queue is asynchronous: see ``Entry.first_node``."""
 
 
 class Content(Value, frozen=True):
@@ -270,6 +276,15 @@ class Settle(Value, frozen=True, tag=11):
     causes: tuple[Cause, ...] = ()
 
 
+class Forget(Value, frozen=True, tag=60):
+    """Forgets how far these sources of an Accept or a Repair have come. Since version 2.
+
+    ``sources``: (name, the shard's time at its last use) of each. One that was used again stays.
+    """
+
+    sources: list[tuple[str, int]]
+
+
 class Redrive(Value, frozen=True, tag=12):
     """One step of a message move task: moves up to ``max_messages`` visible messages into the outbox.
 
@@ -408,6 +423,7 @@ Command = (
     | Seal
     | Accept
     | Settle
+    | Forget
     | Redrive
     | Export
     | Note
@@ -416,6 +432,8 @@ Command = (
 
 ANSWERED_BY_COMMIT: frozenset[type[Command]] = frozenset({Delete, Send})
 """On standard queues the commit itself answers these. Nobody waits until they are applied."""
+PLAIN_SENDS: frozenset[type[Command]] = frozenset({Offer, Send})
+"""A standard queue that takes these has no result for them."""
 
 
 class Operation(Value, frozen=True):
@@ -432,6 +450,12 @@ class Operation(Value, frozen=True):
     it."""
     request: int = 0
     """The number in the id of the client's request; 0: not known. It is for people, too."""
+
+
+def plain_messages(operations: list[Operation]) -> int:
+    """How many messages the PLAIN_SENDS among these have."""
+    commands = (operation.command for operation in operations)
+    return sum(len(one.messages) for one in commands if isinstance(one, Send) and type(one) in PLAIN_SENDS)
 
 
 class Session(Value, frozen=True):
@@ -475,6 +499,8 @@ class Entry(Value, frozen=True):
     callers: list[Caller] = []
     attempt: int = 0
     unix_offset_ms: int = 0
+    first_node: str = ""
+    """Its PLAIN_SENDS are acknowledged when this node has it on disk; "": at its commit. Since version 2."""
 
     @property
     def unix_ms(self) -> int:
@@ -649,6 +675,8 @@ class Summary(Value, frozen=True):
     """Both as in the log's QueueRecord."""
     head_ms: int | None = None
     """With a layout: when the next message was sent, less the advantage of its priority. None: age does not decide."""
+    acknowledges_first: bool = False
+    """The queue is asynchronous, and the shard refuses no PLAIN_SENDS before the next Configure or Seal."""
 
     @property
     def blocked(self) -> int:

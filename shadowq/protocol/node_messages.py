@@ -225,6 +225,13 @@ class ListShards(Value, frozen=True, tag=14):
     """Which shards do you hold? Since version 2. Answered by Shards."""
 
 
+class ListSources(Value, frozen=True, tag=61):
+    """Which sources does the shard know? ``left``: of the last page. Since version 2. Answered by Sources, if any."""
+
+    shard: ShardKey
+    left: int | None = None
+
+
 ToNode = (
     Hello
     | Ping
@@ -240,6 +247,7 @@ ToNode = (
     | RememberAges
     | TakeIncarnation
     | ListShards
+    | ListSources
 )
 
 # --- node to manager -----------------------------------------------------------------------------------------------
@@ -530,9 +538,18 @@ class Shards(Value, frozen=True, tag=56):
     first: bool = True
 
 
+class Sources(Value, frozen=True, tag=62):
+    """``sources``: as in Forget. ``now_ms``: the shard's time. ``left``: how many are on further pages."""
+
+    shard: ShardKey
+    sources: list[tuple[str, int]]
+    now_ms: int
+    left: int
+
+
 FromReplica = Fenced | Stale | Appended | Gap | ClockRefused | Applied | Answered | Log | Quarantined | NoRoom | Retired
 """Of one shard's replica: each has a ``shard``, and the ``token`` that it is an answer to."""
-ToManager = Welcome | Pong | Confirmed | Sightings | Inspected | Shards | FromReplica
+ToManager = Welcome | Pong | Confirmed | Sightings | Inspected | Shards | Sources | FromReplica
 
 # --- frames --------------------------------------------------------------------------------------------------------
 

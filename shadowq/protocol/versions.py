@@ -14,7 +14,8 @@ an upgrade is finished, the former release can read everything.
        and grow. Message keys and outbox numbers rise with the time. Deep queues have a tail (machine/window.py).
        Tasks, fair queues, copies and schedules (tasks.py).
        Bridges have commands (machine/bridging.py). Queues are restored from backups (Restore).
-       Queues may have several shards (Offer, Watch)
+       Queues may have several shards (Offer, Watch), and may be asynchronous (Entry.first_node).
+       Sources of messages have a time, and can be forgotten (Forget)
 
 docs/design/versions.md has the rules for changes.
 """

@@ -9,7 +9,7 @@ from typing import Any
 from distribution_manager.core import ownership, timers
 from distribution_manager.core.cluster import failure_detector
 from distribution_manager.core.placement import repair
-from distribution_manager.core.shard import leader, replication, sequencer, takeover
+from distribution_manager.core.shard import early_acks, leader, replication, sequencer, takeover
 from distribution_manager.core.sharding import keeper
 from shadow_nodes.core import node, replica
 from shadow_nodes.core.machine import machine, paged_queue, state, tree, window
@@ -20,6 +20,8 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
     "window_bytes": [(replication, "WINDOW_BYTES_MAX"), (replication, "AWAY_WINDOW_BYTES_MAX")],
     "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication, "APPEND_BYTES_MAX")],
+    "ahead_ms": [(early_acks, "AHEAD_MS_MAX")],
+    "ahead_messages": [(early_acks, "AHEAD_MESSAGES_MAX")],
     "fetch_entries": [(takeover, "FETCH_ENTRIES_MAX")],
     "entries_under_way": [(sequencer, "ENTRIES_UNDER_WAY_MAX")],
     "expire_per_entry": [(machine, "EXPIRE_PER_ENTRY_MAX")],

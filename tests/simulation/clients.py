@@ -259,6 +259,8 @@ class Client:
     # --- queues ----------------------------------------------------------------------------------------------------
 
     def _changes(self) -> dict[str, str | None]:
+        if self.world.plan.asynchronous:
+            return {"Acknowledge": self.random.choice(("first", "first", "majority"))}
         return {"VisibilityTimeout": str(self.random.randint(1, 60))}
 
     def _configure(self, name: str) -> None:

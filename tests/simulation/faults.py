@@ -275,6 +275,17 @@ class Faults(RareFaults):
         self._lasting(random.uniform(3, 8) * SECOND, self._cut_off(random.choice(owners).name))
         return None
 
+    def _region_cut(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
+        """An owner reaches only its own region."""
+        self.world.history.cut = True
+        regions = [manager.region for manager in self.world.manager_list if manager.alive and manager.owners]
+        if not regions:
+            return False
+        region, processes = random.choice(regions), self.world.processes.values()
+        return self._cut(
+            [(a.name, b.name) for a in processes for b in processes if (a.region == region) != (b.region == region)]
+        )
+
     def _manager_links(self, random: Random, fault: Fault) -> Callable[[], None]:
         """A manager loses its links to one or all other managers. It keeps its links to nodes."""
         names = [manager.name for manager in self.world.manager_list]

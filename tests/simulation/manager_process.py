@@ -5,13 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any
 
+from distribution_manager.core.cluster.manager_messages import Handoff, Verdict
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.core.placement.load_signals import SignalTiming, Thresholds
 from distribution_manager.core.placement.promoter import PromotionConfig
+from distribution_manager.core.routing.request import Request
+from distribution_manager.core.routing.router import OnAnswer
+from shadowq.protocol.commands import Command, Result, Send, ShardKey, Summary
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
+from tests.cluster.connection import Connection
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.manager import Manager
 from tests.simulation.etcd_front import EtcdFront
@@ -70,6 +75,25 @@ class ManagerProcess(Manager):
     def tick(self) -> None:
         self.timer(HEARTBEAT_INTERVAL_MS * MS, self.tick)
         super().tick()
+
+    # --- what the checker of asynchronous queues sees --------------------------------------------------------------
+
+    def submit(
+        self, shard: ShardKey, command: Command | None, wait_ms: int, answered: OnAnswer, *more: Any, **named: Any
+    ) -> None:
+        def seen(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
+            if self.world.losses and isinstance(command, Send) and (verdict, result) == (Verdict.DONE, None):
+                self.world.losses.acknowledged(request)
+            answered(request, verdict, result, summary)
+
+        super().submit(shard, command, wait_ms, seen, *more, **named)
+
+    def _gather(self, link: Connection | None, messages: list[Any]) -> None:
+        if self.world.losses:
+            for message in messages:
+                if isinstance(message, Handoff) and message.shard in self.owners:
+                    self.world.losses.offered(message, self.owners[message.shard].record.token)
+        super()._gather(link, messages)
 
     # --- etcd ------------------------------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
 from tests.simulation.mutation import MANAGER, NODE, Mutation
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
@@ -528,6 +529,7 @@ MUTATIONS = (
     ),
     *TASK_MUTATIONS,
     *SHARD_MUTATIONS,
+    *ASYNC_MUTATIONS,
 )
 
 

@@ -70,6 +70,8 @@ SHARD_PROFILES = {"shards": ("all", "all", "restored"), "calm-shards": ("moves",
 """Each has the faults of one of these other profiles."""
 TASKS_LOAD_US = 15 * SECOND
 SINGLE_EVERY_US = 20 * SECOND
+ASYNC_PROFILES = {"async": ("all", "healing", "tails", "shards"), "calm-async": ("moves", "calm-shards")}
+"""Each has the faults of one of these other profiles, and its standard queues are asynchronous."""
 ALL_KINDS = (
     "node_full",
     "all_full",
@@ -133,12 +135,15 @@ class Plan(msgspec.Struct):
     """A memory limit may stay after all other faults, until clients have emptied the queues."""
     version: int = NEWEST
     """At which the cluster works in the beginning. If it is not the newest, an operator finishes the upgrade."""
+    asynchronous: bool = False
     tasks: TaskPlan | None = None
     shards: bool = False
 
 
 def make_plan(seed: int, profile: str = "all") -> Plan:
     random = Random(f"plan {seed} {profile}")
+    if profile in ASYNC_PROFILES:
+        return _asynchronous(make_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
     if profile == "tasks":
         return _with_tasks(make_plan(seed), random)
     if profile in SHARD_PROFILES:
@@ -255,6 +260,32 @@ def _aim(plan: Plan, profile: str, random: Random) -> Plan:
         think_us=50 * MS,
         weights={**plan.weights, "recreate": 0, "purge": 0, **idle},
         heal_after_ms=0 if profile == "deserters" else plan.heal_after_ms,
+    )
+
+
+def _asynchronous(plan: Plan, random: Random) -> Plan:
+    """Clients switch the attribute on and off. Owners are cut off with their regions, and there are fewer other faults."""
+    queues = [queue for queue in plan.queues if not queue["name"].endswith(".fifo")]
+    queues = queues or [{"name": "s0", "factor": 2, "attributes": {}}]
+    for queue in queues:
+        queue["attributes"]["Acknowledge"] = "first"
+        queue["factor"] = max(2, queue["factor"])
+    share = random.choice((0.05, 0.2, 0.6))
+    faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and random.random() < share]
+    for at_us in () if plan.promises_success else range(2 * SECOND, plan.load_us, 6 * SECOND):
+        faults.append(
+            Fault(at_us, random.choice(("region_cut", "region_cut", "etcd_cut")), 4 * SECOND, random.getrandbits(32))
+        )
+    return msgspec.structs.replace(
+        plan,
+        asynchronous=True,
+        version=NEWEST,
+        queues=queues,
+        bounds=plan.bounds | {"ahead_ms": random.choice((50, 400)), "ahead_messages": random.choice((4, 5_000))},
+        weights=plan.weights | {"send": 12, "receive": 6, "delete": 8, "purge": 0, "recreate": 0},
+        faults=sorted(faults, key=_order),
+        clients=7,
+        think_us=100 * MS,
     )
 
 

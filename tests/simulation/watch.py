@@ -186,6 +186,8 @@ class Watch:
         self.promised = {name: token for name, token in self.promised.items() if name[0] != incarnation}
 
     def node_started(self, node: NodeProcess) -> None:
+        if self.world.losses:
+            self.world.losses.counters.append((node.name, node.core.losses))
         for replica in node.core.replicas.values():
             self.check_digest(replica)
         for (incarnation, shard), promised in self.promised.items():
@@ -324,6 +326,11 @@ class WatchedMachine(Machine):
 
 
 class WatchedReplication(Replication):
+    def append(self, data: bytes) -> int:
+        if Watch.current is not None and Watch.current.world.losses:
+            Watch.current.world.losses.made(self.shard, decode_entry(data))
+        return super().append(data)
+
     def advance(self) -> bool:
         before = self.commit_seq
         window = list(self.window) if Watch.current is not None else []

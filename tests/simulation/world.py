@@ -23,6 +23,7 @@ from distribution_manager.core.cluster.transactions import KeyValue, Put, Transa
 from shadowq.protocol.versions import OLDEST
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import Process
+from tests.simulation.asynchronous.losses import AllowedLosses
 from tests.simulation.bounds import bounds
 from tests.simulation.chance import Chance
 from tests.simulation.checkers import check_all
@@ -80,6 +81,7 @@ class World(Chance):
         super().__init__(plan, tracing)
         self.cluster = SimulatedEtcd()
         self.watch = Watch(self)
+        self.losses = AllowedLosses(self) if plan.asynchronous else None
         run_ms = (plan.load_us + SETTLE_US + DRAIN_US) // MS
         apart_ms = 2 * plan.skew_ms + int(2 * plan.drift * run_ms)
         self.history = History(skew_ms=apart_ms, window_ms=plan.bounds.get("window_ms", 300_000))
@@ -266,6 +268,8 @@ class World(Chance):
     # --- the verdict -----------------------------------------------------------------------------------------------
 
     def _report(self) -> Report:
+        if self.losses:
+            self.losses.judge()
         violations = list(self.watch.violations)
         violations += self._check_history()
         if self.plan.promises_success:
@@ -281,6 +285,7 @@ class World(Chance):
             ][:5]
         faults = self.faults.happened if hasattr(self, "faults") else {}
         faults |= self._layouts.steps if self._layouts else {}
+        faults |= self.losses.happened if self.losses else {}
         return Report(
             self.plan.seed,
             "invalid" if violations else "valid" if self.history.drained else "unknown",

@@ -153,6 +153,8 @@ class Directory:
             "ages": self.store_ages,
         }
         self._revisions: dict[str, int] = {}
+        self._removal_revision = 0
+        """Of the last removal that the watch has brought."""
         self._hints: dict[ShardKey, tuple[int, ManagerProcess | None]] = {}
         """(epoch, owner) as another manager has told us; epoch 0 for the last known owner of an unreadable record."""
 
@@ -164,6 +166,7 @@ class Directory:
         If one of our own transactions has read a newer value than the snapshot has, the watch brings it again.
         """
         self._hints = {shard: hint for shard, hint in self._hints.items() if hint[0] == 0}
+        self._removal_revision = 0
         present = {item.key for item in snapshot.items}
         for key in [key for key in self._revisions if key not in present]:
             self._forget(key, self._revisions[key])
@@ -178,13 +181,18 @@ class Directory:
         for change in changes:
             if change.value is None:
                 self._forget(change.key, change.mod_revision)
+                self._removal_revision = change.mod_revision
             else:
                 self.learn(KeyValue(change.key, change.value, change.mod_revision))
 
     def outcome(self, outcome: Outcome) -> None:
-        """Takes over the values that one of our own transactions has read."""
+        """Takes over the values that one of our own transactions has read.
+
+        An answer that the watch has overtaken brings no key back: nothing would remove it again.
+        """
         for item in outcome.found.values():
-            self.learn(item)
+            if outcome.revision >= self._removal_revision or item.key in self._revisions:
+                self.learn(item)
 
     def learn(self, item: KeyValue) -> None:
         if item.mod_revision <= self._revisions.get(item.key, 0):
@@ -260,7 +268,7 @@ class Directory:
 
     def hint(self, shard: ShardKey, epoch: int, owner: ManagerProcess | None) -> None:
         """Another manager has told us a shard's owner. It is used if its epoch is newer than the one we know."""
-        if epoch > self.epoch_and_owner(shard)[0]:
+        if epoch > self.epoch_and_owner(shard)[0] and not self.is_deleted(shard):
             self._hints[shard] = (epoch, owner)
 
     # --- questions -------------------------------------------------------------------------------------------------

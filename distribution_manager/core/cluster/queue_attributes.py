@@ -17,11 +17,13 @@ import msgspec
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key, unreadable
 from distribution_manager.core.cluster.schedules import running_schedules, schedules_of
 from distribution_manager.core.cluster.shard_layout import (
+    ACKNOWLEDGE,
     ON_FULL,
     SHARD_NUMBERS,
     SHARD_SIZE,
     SHARD_TAGS,
     SHARDS,
+    is_asynchronous,
     shard_of_group,
 )
 from distribution_manager.core.cluster.task_attributes import (
@@ -169,7 +171,7 @@ def differing_attribute(
 
     RedrivePolicy, RedriveAllowPolicy and Policy are compared by their meaning, so that spacing does not matter.
     """
-    held = {SHARDS: "1"} | effective(metadata)
+    held = {SHARDS: "1", ACKNOWLEDGE: "majority"} | effective(metadata)
     if shadow_factor is not None and shadow_factor != metadata.shadow_factor:
         return SHADOW_FACTOR
     for name, value in attributes.items():
@@ -194,6 +196,7 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
         deduplication_scope_group=attributes.get("DeduplicationScope") == "messageGroup",
         messages_max=int(attributes.get(SHARD_SIZE, 0)),
         evicts=attributes.get(ON_FULL) == "dead-letter",
+        acknowledges_first=is_asynchronous(metadata),
     )
     settings = with_task_settings(settings, metadata.attributes)
     if not settings.schedules:

@@ -20,6 +20,8 @@ MAX_SHARDS = "MaxShards"
 SHARD_RATE = "ShardMessageRate"
 SHARD_SIZE = "MaxMessagesPerShard"
 ON_FULL = "OnFull"
+ACKNOWLEDGE = "Acknowledge"
+"""Which replicas of a shard a send waits for: docs/asynchronous-queues.md."""
 SHARD_RATE_DEFAULT = 3_000
 QUEUE_SHARDS_MAX = 32
 """One transaction writes and reads the records of all of them, and etcd takes 128 operations."""
@@ -30,7 +32,7 @@ SHARD_NUMBERS = {
     SHARD_SIZE: (BATCH_MESSAGES_MAX, 999_999_999),
 }
 """The smallest and the greatest value of each attribute."""
-SHARD_ATTRIBUTES = (*SHARD_NUMBERS, ON_FULL)
+SHARD_ATTRIBUTES = (*SHARD_NUMBERS, ON_FULL, ACKNOWLEDGE)
 SHARD_TAGS = tags_of(SHARD_ATTRIBUTES)
 
 _NEED_ONE_SHARD = {
@@ -47,6 +49,10 @@ def wanted_shards(queue: QueueMetadata) -> int:
 
 def most_shards(queue: QueueMetadata) -> int:
     return int(queue.attributes.get(MAX_SHARDS, wanted_shards(queue)))
+
+
+def is_asynchronous(queue: QueueMetadata) -> bool:
+    return queue.attributes.get(ACKNOWLEDGE) == "first"
 
 
 def is_closed(queue: QueueMetadata, shard: ShardKey) -> bool:
@@ -81,6 +87,10 @@ def conflict(queue: QueueMetadata) -> str:
         return f"{MAX_SHARDS} must be at least {SHARDS}: {wanted_shards(queue)}."
     if queue.attributes.get(ON_FULL) == "dead-letter" and (queue.fifo or "RedrivePolicy" not in queue.attributes):
         return f"{ON_FULL}=dead-letter needs a standard queue with a RedrivePolicy; others can refuse sends."
+    if is_asynchronous(queue) and queue.fifo:
+        return f"{ACKNOWLEDGE}=first needs a standard queue. A FIFO queue's order and deduplication need the majority."
+    if is_asynchronous(queue) and SHARD_SIZE in queue.attributes:
+        return f"{ACKNOWLEDGE}=first needs a queue without {SHARD_SIZE}. Only the majority can say whether a send fits."
     return _conflict_with_several(queue) if most_shards(queue) > 1 or queue.is_spread else ""
 
 

@@ -13,7 +13,7 @@ from heapq import nlargest
 from distribution_manager.core.cluster.manager_messages import Handoff
 from distribution_manager.core.cluster.records import ManagerProcess, ManagerRecord, ShardRecord, number_of, queue_id_of
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import HANDOFFS_AT_STOP_MAX
+from distribution_manager.core.limits import HANDOFF_PAUSE_MS, HANDOFFS_AT_STOP_MAX
 from distribution_manager.core.ownership import Ownership
 from shadowq.protocol.commands import ShardKey
 
@@ -93,7 +93,7 @@ class Handoffs:
             return False
         number = int(queue_id_of(shard), 16) + number_of(shard)
         offer = Handoff(shard, leader.record.epoch, leader.traffic.weights(self._env.now.monotonic_ms))
-        self._env.send_to_manager(managers[number % len(managers)].manager, offer)
+        leader.hand_off(lambda: self._env.send_to_manager(managers[number % len(managers)].manager, offer))
         return True
 
     def give_away(self, shard: ShardKey) -> bool:
@@ -107,6 +107,7 @@ class Handoffs:
 
     def release(self) -> None:
         """This manager will stop: offers the shards that were used last to others, if need be in drained regions."""
+        self._env.leaving_until_ms = self._env.now.monotonic_ms + HANDOFF_PAUSE_MS
         owners = self._ownership.owners
         for shard in nlargest(HANDOFFS_AT_STOP_MAX, owners, key=lambda shard: owners[shard].traffic.used_ms):
             if not self.give_away(shard):

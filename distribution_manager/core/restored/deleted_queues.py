@@ -44,15 +44,18 @@ class DeletedQueues:
         held: dict[str, list[ShardKey]] = {}
         for shard in sorted(shard for shard in message.shards if queue_id_of(shard) in self._env.directory.tombstones):
             held.setdefault(queue_id_of(shard), []).append(shard)
-        self._erase_if_deleted(node, held)
+        to_erase = dict(held)
         for queue_id, holders in list(self._holders.items()):
             tombstone = self._env.directory.tombstones.get(queue_id)
             if tombstone is None:
                 del self._holders[queue_id]
             elif queue_id in held:  # perhaps on a disk that was set back
                 self._holders[queue_id] = holders | {node}
-            elif self._is_old(tombstone):
+            elif node in holders and self._is_old(tombstone):
                 self._holders[queue_id] = holders - {node}
+                # a Fence that came after the Erase has made an empty replica, which nodes do not list
+                to_erase[queue_id] = shards_of(queue_id, tombstone.shards)
+        self._erase_if_deleted(node, to_erase)
 
     def _erase_if_deleted(self, node: str, shards_by_queue: dict[str, list[ShardKey]]) -> None:
         """If etcd does not answer, the node's next list of shards tries again."""

@@ -47,6 +47,17 @@ class UnlistedQueues:
             return False
         return all(tombstone.name != name for tombstone in self._env.directory.tombstones.values())
 
+    @property
+    def none_exist(self) -> bool:
+        """Whether all nodes of the cluster are linked, and have said that they hold no unlisted queue."""
+        env = self._env
+        all_heard = all(node in self._answered and env.linked(node) for node in env.directory.nodes)
+        return all_heard and self._reported.keys().isdisjoint(env.directory.nodes)
+
+    def node_up(self, node: str) -> None:
+        """It may have got other queues while it had no link. It is asked again."""
+        self._answered.discard(node)
+
     def await_answers(self) -> None:
         """etcd may have been restored, and all nodes are asked again."""
         self._answered.clear()
@@ -73,6 +84,7 @@ class UnlistedQueues:
         found = {shard for node, shards in self._reported.items() if self._env.linked(node) for shard in shards}
         self._confirmed = sorted(found & self._seen)
         self._seen = found
+        self._logged = set(self._unlisted(list(self._logged)))
         if not self._logged.issuperset(self._confirmed):
             self._logged.update(self._confirmed)
             self._env.log(QueuesUnlisted(self.count))

@@ -3,7 +3,7 @@
 Model: it begins with the log that the takeover chose, and an opening entry of its own epoch. When that is committed and
 applied, the owner serves. Each request waits in one of four parts: WaitingReceives, Sequencer, Results or ReadIndex.
 These parts do the work; this file connects them.
-Invariant: nothing is answered before a quorum holds it under this epoch.
+Invariant: nothing is answered before a quorum holds it under this epoch. The one exception is in early_acks.py.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from distribution_manager.core.events import (
 from distribution_manager.core.limits import (
     CLOCK_DOUBT_TIMEOUT_MS,
     COMMIT_NOTICE_MS,
+    HANDOFF_PAUSE_MS,
     OUTBOX_MESSAGES_MAX,
     PROMOTE_AFTER_MS,
     RESULT_BOUND_MS,
@@ -36,6 +37,7 @@ from distribution_manager.core.limits import (
 )
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.ack_latency import AckLatencies
+from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
 from distribution_manager.core.shard.logged_members import as_logged
 from distribution_manager.core.shard.membership import Deposed, Membership, RecordChange
@@ -54,6 +56,7 @@ from shadowq.protocol.commands import (
     NO_QUEUE_RECORD,
     Batch,
     Cause,
+    Command,
     Configure,
     Note,
     Open,
@@ -160,7 +163,10 @@ class Leader:
     def take(self, request: Request) -> None:
         """Takes a request in. It will be finished, here or by the next owner."""
         if request.command is None:
-            self._read_index.waiting.append(request)
+            if self._sequencer.early_acks and self.is_ahead:
+                self._sequencer.early_acks.hold(request)
+            else:
+                self._read_index.waiting.append(request)
         elif isinstance(request.command, Receive) and not (request.is_first_attempt or request.repeated):
             self._receives.park(request, self.replication.last.seq)
         elif type(request.command) is Watch:
@@ -178,7 +184,26 @@ class Leader:
             *self._read_index.drain(),
             *self._results.drain(),
             *(self._watchers.waiting if self._watchers else ()),
+            *(self._sequencer.early_acks.drain() if self._sequencer.early_acks else ()),
         ]
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether sends may be acknowledged that are not committed yet."""
+        return self._sequencer.early_acks is not None and self._sequencer.early_acks.is_ahead
+
+    def hand_off(self, offer: Callable[[], None]) -> None:
+        """Calls ``offer`` as soon as a takeover can lose nothing."""
+        self._sequencer.offered_until_ms = self._env.now.monotonic_ms + HANDOFF_PAUSE_MS
+        if self._sequencer.early_acks and self.is_ahead:
+            self._sequencer.early_acks.handoff = lambda: self.hand_off(offer)
+        else:
+            offer()
+
+    def log(self, command: Command) -> None:
+        """Adds a command of the owner itself to the log. It is not repeated if the shard is lost."""
+        self._sequencer.add(command)
+        self._env.flush_soon(self.shard)
 
     def configure(self) -> None:
         """Puts changed settings of the queue, and a newer version of the cluster, into the log."""
@@ -330,6 +355,8 @@ class Leader:
         replication, results = self.replication, self._results
         results.heard(node)
         kept_up = replication.keeps_up(node)
+        if self._sequencer.early_acks is not None:
+            self._sequencer.early_acks.appended(node, message.seq)
         committed = replication.appended(node, message)
         if committed:
             self._commit()
@@ -401,6 +428,10 @@ class Leader:
         if self._results.bypassed and self.keeps_up(node):
             self._results.heard(node)  # it was only slow; in an idle queue, no Appended will show that
         self._housekeeping.summarized(summary)
+        if self._sequencer.early_acks is not None:
+            self._sequencer.early_acks.summary = self._receives.summary or summary
+        elif summary.acknowledges_first:
+            self._sequencer.early_acks = EarlyAcks(self._env, self.replication, summary)
         if not self.serving and summary.seq >= self.replication.commit_seq > 0:
             self.serving = True
             took_ms = self._env.now.monotonic_ms - self._began_ms
@@ -432,6 +463,8 @@ class Leader:
                     awaited.append((index, request))
             if awaited:
                 self._results.wait_for(item.seq, awaited)
+        if self._sequencer.early_acks is not None:
+            self._read_index.waiting += self._sequencer.early_acks.committed(commit_seq)
 
     def _measure(self, item: UnderWay) -> None:
         """All operations of an entry get the latency of the first one that is not a receive.

@@ -26,6 +26,7 @@ from distribution_manager.core.limits import (
     SWEEP_INTERVAL_MS,
 )
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication import Replication
 from shadowq.protocol.commands import (
@@ -69,6 +70,10 @@ class Sequencer:
         """The queue is being deleted: a Seal is in the log, or about to be."""
         self.clock_offset_ms = 0
         """The shard's time is the monotonic clock plus this."""
+        self.early_acks: EarlyAcks | None = None
+        """None unless the queue is, or has been, asynchronous."""
+        self.offered_until_ms = 0
+        """Until then, another manager is expected to take the shard over."""
         self._env = env
         self._internal: list[Command] = []
         self._internal_counter = 0
@@ -245,6 +250,7 @@ class Sequencer:
             self._callers.take(),
             replication.token.attempt,
             self.unix_offset_ms,
+            "" if self.early_acks is None else self._first_node(self.early_acks, seq, requests, operations),
         )
         data = encode(entry)
         replication.append(data)
@@ -255,6 +261,12 @@ class Sequencer:
         self._under_way_bytes += size_bytes
         self._sequenced_ms = now_ms
         return seq, [operation.command for operation in operations]
+
+    def _first_node(self, early_acks: EarlyAcks, seq: int, requests: list[Request], operations: list[Operation]) -> str:
+        now_ms = self._env.now.monotonic_ms
+        lag_ms = now_ms - self._under_way[0].since_ms if self._under_way else 0
+        paused = now_ms < max(self.offered_until_ms, self._env.leaving_until_ms)
+        return early_acks.admit(seq, requests, operations, lag_ms, paused)
 
     def _unix_ms(self) -> int:
         """Unix time, as most clocks of the cluster know it; in version 1, as the shard's own clock does."""

@@ -29,6 +29,7 @@ from distribution_manager.core.cluster.records import (
     encode_record,
     shard_record_key,
 )
+from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored
@@ -199,6 +200,9 @@ class Takeover:
         self.time.hear(node, message, asked_ms)
         if self.step is not Step.FENCE or not self._has_quorum() or self._links_missing():
             return
+        queue = self._env.directory.metadata(self.shard)
+        if queue is not None and is_asynchronous(queue) and self._answers_missing():
+            return  # one replica alone may have acknowledged sends; ``retry`` goes on without it
         if not self._answers_missing() or (self.time.clocks_agree() and not self._is_empty()):
             self._choose()
 

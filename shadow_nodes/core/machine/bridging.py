@@ -44,7 +44,7 @@ def accept_after(state: State, command: Accept, after: int, session: int, counte
                 position, taken = message.number, taken + 1
         position = max(position, command.through)
     if position > state.accepted.last.get(command.source, 0):
-        state.accepted.take(command.source, position, stamps.get(position, 0))
+        state.accepted.take(command.source, position, state.now_ms, stamps.get(position, 0))
     return Reached(position, taken)
 
 

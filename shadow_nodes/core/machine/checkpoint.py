@@ -59,6 +59,7 @@ def changed_rows(state: State) -> int:
         + state.duplicates.changed_rows()
         + state.attempts.changed_rows()
         + len(state.accepted.changed)
+        + len(state.accepted.deleted)
         + state.turns.changed_rows()
         + (state.index.pages.changed_rows() if state.has_index else 0)
     )
@@ -139,10 +140,16 @@ def _take_outbox(state: State, changes: RowChanges) -> None:
         changes.drop.append((Kind.OUTBOX, first))
     accepted = state.accepted
     for source in sorted(accepted.changed):
-        last, stamp = accepted.last[source], accepted.stamps.get(source)
-        row = StampedRow(source, last, stamp) if stamp else AcceptedRow(source, last)
+        last, stamp = accepted.last[source], accepted.stamps.get(source, 0)
+        row = (
+            StampedRow(source, last, stamp, accepted.used_ms[source])
+            if state.version > 1
+            else AcceptedRow(source, last)
+        )
         changes.puts.append((Kind.ACCEPTED, accepted.numbers[source], encode(row)))
     accepted.changed.clear()
+    changes.deletes.extend([(Kind.ACCEPTED, number) for number in accepted.deleted])
+    accepted.deleted.clear()
 
 
 def _take_dedup_windows(state: State, changes: RowChanges) -> None:
@@ -228,6 +235,8 @@ def _load_row(state: State, kind: int, key: int, value: bytes) -> None:
         row = decode_accepted(value)
         state.accepted.last[row.source] = row.last
         state.accepted.numbers[row.source] = key
+        state.accepted.used_ms[row.source] = row.used_ms
+        state.accepted.next_number = key + 1
         if row.stamp:
             state.accepted.stamps[row.source] = row.stamp
     else:

@@ -66,6 +66,8 @@ def digest(state: State, applied: Position) -> str:
     add(sorted(state.accepted.last.items()))
     for stamp in sorted(state.accepted.stamps.items()):
         add(stamp)
+    if newer:
+        add(sorted(state.accepted.used_ms.items()))
     add(state.next_attempt)
     add(state.duplicates.current(now_ms))
     add(state.attempts.current(now_ms))

@@ -10,7 +10,7 @@ the caller quarantines the replica.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -46,6 +46,7 @@ from shadowq.protocol.commands import (
     Describe,
     Entry,
     Export,
+    Forget,
     Note,
     Offer,
     Open,
@@ -135,6 +136,11 @@ class Machine:
     def sealed(self) -> bool:
         """The queue is being deleted."""
         return self._state.sealed
+
+    @property
+    def sources(self) -> Mapping[str, int]:
+        """When each source of an Accept or a Repair was last used."""
+        return self._state.accepted.used_ms
 
     # --- entries
 
@@ -231,6 +237,8 @@ class Machine:
                     self.extra_outcomes.append((command, Taken(skipped)))
             case Settle():
                 maintenance.settle(state, command)
+            case Forget():
+                state.accepted.forget(command.sources)
             case Redrive():
                 return receiving.redrive(state, command)
             case Cancel() | Describe() if not arriving.index_all_names(state):
@@ -306,6 +314,9 @@ class Machine:
         if state.queue.layout:
             head = head_ms(state, summary)
             summary = replace(summary, layout=state.queue.layout, closed=state.queue.closed, head_ms=head)
+        if settings.acknowledges_first and state.version > 1:
+            may_refuse = settings.fifo or settings.messages_max or state.queue.closed or state.sealed
+            summary = replace(summary, acknowledges_first=not may_refuse)
         return replace(summary, ready=0) if settings.fifo and summary.in_flight >= IN_FLIGHT_MAX_FIFO else summary
 
     def _due(self, now_ms: int) -> tuple[int, int, int]:

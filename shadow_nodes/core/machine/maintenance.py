@@ -70,6 +70,8 @@ def upgrade(state: State, command: Upgrade) -> None:
             f"the log goes on at version {command.version}, and this release knows version {NEWEST} at most: "
             "start the newer release again"
         )
+    if state.version == 1 and command.version > 1:
+        state.accepted.use_all(state.now_ms)
     state.version = max(state.version, command.version)
     _follow_settings(state)
     _forget_purged(state)

@@ -8,15 +8,19 @@ Invariant: a target takes messages for repeats only if their source was restored
 from __future__ import annotations
 
 import hashlib
-import re
 
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
-from shadowq.protocol.commands import NO_QUEUE_RECORD, NO_REPLICA_SET, OUTSIDE, OutboxMessage, Restore, outbox_name
-
-_OUTBOX_NAME = re.compile(r"[0-9a-f]{16}/[0-9]+@[0-9a-f]+")
-"""Other sources, such as replays, keep their names."""
+from shadowq.protocol.commands import (
+    NO_QUEUE_RECORD,
+    NO_REPLICA_SET,
+    OUTBOX_NAME,
+    OUTSIDE,
+    OutboxMessage,
+    Restore,
+    outbox_name,
+)
 
 
 def restore(state: State, command: Restore) -> None:
@@ -33,7 +37,7 @@ def restore(state: State, command: Restore) -> None:
         state.index.retimed = 0
         if command.new_name:
             state.index.inherited_below = state.table.next_key
-    for source in list(filter(_OUTBOX_NAME.fullmatch, state.accepted.last)):
+    for source in list(filter(OUTBOX_NAME.fullmatch, state.accepted.last)):  # others, such as replays, keep their names
         state.accepted.rename(source, outbox_name("", _outbox_id(source, command.cut)))
 
 

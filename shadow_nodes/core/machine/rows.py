@@ -129,9 +129,10 @@ class AcceptedRow(Value, frozen=True):
 
 
 class StampedRow(AcceptedRow, frozen=True):
-    """Since version 2, for a bridge's source. An AcceptedRow can be read as one."""
+    """Since version 2. Only a bridge's source has a stamp. An AcceptedRow can be read as one."""
 
     stamp: int = 0
+    used_ms: int = 0
 
 
 class MessageRow(Value, frozen=True):

@@ -178,7 +178,7 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
         last = message.number
     dependencies.link(state, batch)
     if last > state.accepted.last.get(command.source, 0):  # the next restore needs a restored outbox's full name
-        state.accepted.take(command.source, last)
+        state.accepted.take(command.source, last, now_ms)
     return skipped
 
 

@@ -34,7 +34,7 @@ def repair(state: State, command: Repair) -> Items | Refused:
     source = f"repair/{command.job}"
     done = state.accepted.last.get(source, -1)
     if command.job and command.handles:
-        state.accepted.take(source, max(done, *(key for key, _ in command.handles)))
+        state.accepted.take(source, max(done, *(key for key, _ in command.handles)), state.now_ms)
     return Items([None if key <= done else _repair_one(state, command, key, number) for key, number in command.handles])
 
 

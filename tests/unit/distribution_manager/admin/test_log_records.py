@@ -20,6 +20,7 @@ from shadowq.protocol.commands import (
     Describe,
     Entry,
     Export,
+    Forget,
     Items,
     Note,
     Offer,
@@ -104,7 +105,8 @@ def test_a_record_has_key_region_time_epoch_and_result() -> None:
 
 def test_every_command_has_a_name() -> None:
     assert record_of(Offer([Content("a")]))["operation"] == "send"  # and no Watch is logged
-    assert {Offer, Watch, *map(type, COMMANDS)} == set(Command.__args__)  # type: ignore[attr-defined]
+    assert record_of(Forget([("send/1", 5)]))["sources"] == ["send/1"]
+    assert {Forget, Offer, Watch, *map(type, COMMANDS)} == set(Command.__args__)  # type: ignore[attr-defined]
     words = [record["operation"] for record in records(logged(*COMMANDS), fifo=False, bodies=False)]
     assert words == [
         "takeover",

@@ -115,6 +115,9 @@ FAST = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessage
         ("q", {"MaxShards": "2", "MaxRate": "5"}, "one shard"),
         ("q", {"OnFull": "dead-letter"}, "RedrivePolicy"),
         ("q.fifo", {"MaxShards": "2", **FAST}, "keeps the number"),
+        ("q", {"Acknowledge": "all"}, "one of majority, first"),
+        ("q.fifo", {"Acknowledge": "first"}, "needs a standard queue"),
+        ("q", {"Acknowledge": "first", "MaxMessagesPerShard": "10"}, "without MaxMessagesPerShard"),
         ("q", {"Shards": "0"}, "from 1 to 32"),
         ("q.fifo", {"Shards": "2"}, "FifoThroughputLimit=perMessageGroupId"),
         ("q.fifo", {"Shards": "2", "MaxRate": "5", **FAST}, "MaxRatePerGroup works"),
@@ -135,6 +138,7 @@ async def test_changes_that_cannot_hold_are_refused(manager: MemoryManager, queu
     fifo = await manager.queues.create_queue("q.fifo", {"Shards": "4", **FAST}, {})
     for changed, attributes, reason in (
         (queue, {"Shards": "1", "MaxRate": "5"}, "still being drained"),
+        (fifo, {"Acknowledge": "first"}, "needs a standard queue"),
         (fifo, {"Shards": "5"}, "created with: 4"),
         (fifo, {"FifoThroughputLimit": "perQueue"}, "high-throughput mode"),
     ):
@@ -144,6 +148,8 @@ async def test_changes_that_cannot_hold_are_refused(manager: MemoryManager, queu
     manager.core.env.version = 1
     with pytest.raises(InvalidAttributeError, match="upgrade"):
         await manager.queues.create_queue("early", {}, {"shadowq:shards": "2"})
+    with pytest.raises(InvalidAttributeError, match="upgrade"):
+        await manager.queues.change_queue(queue, INTERNAL, {}, {"shadowq:acknowledge": "first"})
 
 
 def test_no_release_may_move_a_group_to_another_shard() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord
@@ -34,7 +35,7 @@ def entry(token: Token, seq: int) -> bytes:
 
 def replica(token: Token, *, committed: int) -> Replica:
     """A replica with three entries of this token."""
-    made = Replica(ReplicaRecord(SHARD), MemoryStore("i"), 1 << 20)
+    made = Replica(ReplicaRecord(SHARD), MemoryStore("i"), 1 << 20, Losses("n"))
     assert isinstance(made.fence(Fence(SHARD, token), "i", NOW), Fenced)
     entries = [entry(token, seq) for seq in (1, 2, 3)]
     assert made.append(Append(SHARD, token, LOG_START, entries, committed, want_results=False), NOW, None) == 3

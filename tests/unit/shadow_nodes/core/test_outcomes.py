@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core import outcomes, replica
+from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import ReplicaRecord, Store
 from shadow_nodes.storage.memory import MemoryStore
@@ -42,7 +43,7 @@ class Shard:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self.replica = Replica(ReplicaRecord(SHARD), store, LOG_BYTES)
+        self.replica = Replica(ReplicaRecord(SHARD), store, LOG_BYTES, Losses("n"))
         self.replica.fence(Fence(SHARD, TOKEN), "i", Now(0, 0))
         self.seq = 0
 
@@ -68,7 +69,7 @@ class Shard:
 
     def restart(self) -> None:
         (record,) = self.store.read_records()
-        self.replica = Replica(record, self.store, LOG_BYTES)
+        self.replica = Replica(record, self.store, LOG_BYTES, Losses("n"))
 
     def page(self, after_seq: int = 0, since_ms: int | None = None) -> LogPage:
         return self.replica.read_page(after_seq, since_ms)

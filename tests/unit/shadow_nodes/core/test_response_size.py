@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import ReplicaRecord
 from shadow_nodes.storage.memory import MemoryStore
@@ -14,7 +15,7 @@ SHARD = shard_key(7, 0)
 
 
 def test_the_outbox_messages_of_an_answer_fit_into_one_operation() -> None:
-    replica = Replica(ReplicaRecord(SHARD), MemoryStore("store"), LOG_RETAINED_BYTES_DEFAULT)
+    replica = Replica(ReplicaRecord(SHARD), MemoryStore("store"), LOG_RETAINED_BYTES_DEFAULT, Losses("n"))
     outbox = replica.machine._state.outbox
     for number in range(1, 101):
         outbox.put(OutboxMessage(number, (1, number, 0), Content("x" * 1_000_000), 0, "dead"), fifo=False)
