@@ -28,6 +28,16 @@ groups:
         annotations:
           summary: 'Queue {{ $labels.queue }}: its copies, notices or dead letters do not reach their queues'
           runbook: docs/alerts.md#shadowqoutboxstuck
+      - alert: ShadowQMessagesLost
+        # not increase(): a node that returns may count before its first scrape
+        expr: >-
+          shadowq_node_messages_lost_total + shadowq_node_messages_in_doubt_total > 0
+          unless shadowq_node_messages_lost_total + shadowq_node_messages_in_doubt_total
+          == shadowq_node_messages_lost_total offset 1h + shadowq_node_messages_in_doubt_total offset 1h
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }}: asynchronous queues have lost up to {{ $value }} messages'
+          runbook: docs/alerts.md#shadowqmessageslost
       - alert: ShadowQRequestsFail
         expr: sum by (code) (rate(shadowq_requests_total{code=~"ServiceUnavailable|InternalFailure|UNAVAILABLE|INTERNAL"}[5m])) > 0
         for: 5m

@@ -228,3 +228,17 @@ tests:
               summary: 'm1 cannot save its usage counts'
               runbook: docs/alerts.md#shadowqusageunsaved
       - {alertname: ShadowQUsageUnsaved, eval_time: 25m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shadowq_node_messages_lost_total{instance="n1"}', values: _x10 7x90}
+      - {series: 'shadowq_node_messages_in_doubt_total{instance="n1"}', values: _x10 2x90}
+    alert_rule_test:
+      - alertname: ShadowQMessagesLost
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: 'n1: asynchronous queues have lost up to 9 messages'
+              runbook: docs/alerts.md#shadowqmessageslost
+      - {alertname: ShadowQMessagesLost, eval_time: 75m}

@@ -264,7 +264,7 @@ def _aim(plan: Plan, profile: str, random: Random) -> Plan:
 
 
 def _asynchronous(plan: Plan, random: Random) -> Plan:
-    """Clients switch the attribute on and off. Owners are cut off with their regions, and there are fewer other faults."""
+    """Clients switch the attribute on and off. Owners are cut off with their regions. Other faults are fewer."""
     queues = [queue for queue in plan.queues if not queue["name"].endswith(".fifo")]
     queues = queues or [{"name": "s0", "factor": 2, "attributes": {}}]
     for queue in queues:
@@ -273,9 +273,8 @@ def _asynchronous(plan: Plan, random: Random) -> Plan:
     share = random.choice((0.05, 0.2, 0.6))
     faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and random.random() < share]
     for at_us in () if plan.promises_success else range(2 * SECOND, plan.load_us, 6 * SECOND):
-        faults.append(
-            Fault(at_us, random.choice(("region_cut", "region_cut", "etcd_cut")), 4 * SECOND, random.getrandbits(32))
-        )
+        kind = random.choice(("region_cut", "region_cut", "etcd_cut"))
+        faults.append(Fault(at_us, kind, 4 * SECOND, random.getrandbits(32)))
     return msgspec.structs.replace(
         plan,
         asynchronous=True,

@@ -6,11 +6,11 @@ import pytest
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import Tombstone, encode_record, tombstone_key
-from distribution_manager.core.cluster.transactions import Put, Transaction
+from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
 from distribution_manager.core.limits import SHARD_LISTS_INTERVAL_MS, TOMBSTONE_KEPT_MS, TOMBSTONE_KEPT_MS_MIN
 from distribution_manager.core.restored import deleted_queues
 from shadowq.protocol.commands import Batch, Content, Delete, Receive, Send
-from shadowq.protocol.node_messages import Shards
+from shadowq.protocol.node_messages import Fence, Shards, Token
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.sharded_world import ShardedWorld
 from tests.cluster.virtual_cluster import World
@@ -161,3 +161,27 @@ def test_shards_that_a_restored_etcd_lacked_at_the_deletion_are_erased_too() -> 
     world.start("c")
     world.run(3_000)
     assert not world.nodes["c"].core.replicas
+
+
+def test_an_empty_replica_that_a_late_fence_has_made_is_erased_too() -> None:
+    world = World()
+    world.ask(Send([Content("x")]))
+    delete(world, OTHER_ID, TOMBSTONE_KEPT_MS - 5_000)
+    world.run(3_000)
+    manager = world.managers["m1"]
+    manager.step(manager.core.env.send, "c", Fence(f"{OTHER_ID}/0", Token(1, 1)))
+    world.run(10)
+    assert len(world.nodes["c"].core.replicas) == 2
+    world.run(SHARD_LISTS_INTERVAL_MS)
+    assert list(world.nodes["c"].core.replicas) == [SHARD]
+
+
+def test_a_late_answer_of_etcd_brings_no_removed_key_back() -> None:
+    world, key = World(), tombstone_key(OTHER_ID)
+    delete(world, OTHER_ID, 0)
+    world.run(100)
+    late = world.etcd.transact(Transaction([], [], [key]))
+    world.etcd.transact(Transaction([], [Remove(key)]))
+    world.run(100)
+    world.managers["m1"].directory.outcome(late)
+    assert not world.managers["m1"].directory.tombstones
