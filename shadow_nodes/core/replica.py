@@ -492,7 +492,7 @@ class Replica:
         Until it is written and loaded, appends are answered with Gap. The present messages leave the memory, which may
         have no room for both.
         """
-        self.doubt_tail(self.promised.epoch)
+        self.doubt_tail(max(self.promised.epoch, position.epoch))
         self.installing = True
         self.machine.forget_messages()
         self.install_number = number

@@ -75,6 +75,8 @@ def test_deleted_queues_leave_nothing_behind() -> None:
 
         before, urls = shadowq._run(sizes()), use_queues(sqs)
         wait_for(lambda: len(stays.machine.sources) == 3, 60, "all three sources have sent")
+        for message in sqs.receive_message(QueueUrl=kept, MaxNumberOfMessages=10)["Messages"]:
+            sqs.delete_message(QueueUrl=kept, ReceiptHandle=message["ReceiptHandle"])
         words = {"brief-", *directory.queues} - {directory.queue_ids["stays"]}
         for url in urls:
             sqs.delete_queue(QueueUrl=url)
@@ -84,9 +86,9 @@ def test_deleted_queues_leave_nothing_behind() -> None:
 
         def is_clean() -> bool:
             shadowq.advance(SOURCES_CHECK_MS / 1000)
-            sqs.receive_message(QueueUrl=kept)  # expired messages and old read indexes go at the next use
+            sqs.receive_message(QueueUrl=kept)  # the last round of the read index goes when the next begins
             left = shadowq._run(sizes()) != before or shadowq._run(traces())
             print(left)
             return not left
 
-        wait_for(is_clean, 60, "nothing is left")
+        wait_for(is_clean, 30, "nothing is left")
