@@ -87,7 +87,7 @@ def time_check() -> None:
     for size in (100, 1_000, 10_000, 262_144):
         body = b'{"QueueUrl": "http://127.0.0.1:9324/000000000000/orders", "MessageBody": "' + b"x" * size + b'"}'
         fields = [(name.encode(), value.encode()) for name, value in signed("SendMessage", body).items()]
-        request = HttpRequest("POST", "/", Headers(fields))
+        request = HttpRequest("POST", "/", Headers.of(fields))
         request.body = body
         authenticate = partial(authenticator.authenticate, request)
         print(f"authenticate, body of {size:>7,} bytes: {best_us(authenticate):6.1f} µs")

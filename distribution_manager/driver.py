@@ -11,6 +11,9 @@ import logging
 import secrets
 from collections.abc import Callable
 from contextvars import ContextVar
+from functools import partial
+
+import msgspec
 
 from distribution_manager.coordination.interface import Coordination, key_prefix
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Greeting, ManagerMessage, Origin, Verdict
@@ -19,9 +22,9 @@ from distribution_manager.core.environment import Work
 from distribution_manager.core.events import Event
 from distribution_manager.core.manager import CoreConfig, ManagerCore
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.routing.router import OnAnswer
 from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.event_log import log_event
+from distribution_manager.later import Later
 from distribution_manager.links.interface import LinkEvents, Links
 from shadowq.background_tasks import BackgroundTasks
 from shadowq.clock import Clock
@@ -35,7 +38,17 @@ from shadowq.protocol.versions import NEWEST, OLDEST
 
 log = logging.getLogger(__name__)
 
-Answer = tuple[int, int, Verdict, Result | None, Summary | None]
+
+class Answer(msgspec.Struct, frozen=True, gc=False):
+    """``shard``: the one that has answered. ``session`` and ``counter`` are the operation's id."""
+
+    shard: ShardKey
+    session: int
+    counter: int
+    verdict: Verdict
+    result: Result | None
+    summary: Summary | None
+
 
 ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
 """The client's request for which the present task works. Front ends set it, and operations take it along."""
@@ -73,6 +86,8 @@ class ManagerDriver:
         self._loop = asyncio.get_running_loop()
         self._clock = clock or Clock(self._loop.time)
         self._flushing = False
+        self._answers: list[tuple[Later[Answer], Answer]] = []
+        """They are given out when the turn has ended: whoever gets one may call the core."""
         self._alarm: asyncio.TimerHandle | None = None
         self._tasks = BackgroundTasks(log, "a task of the driver failed")
         self.stopping = False
@@ -170,6 +185,9 @@ class ManagerDriver:
         except Exception:
             log.exception("a turn of the core failed, and what it had to do is lost")
             self.on_fatal()
+        answers, self._answers = self._answers, []
+        for later, answer in answers:
+            later.settle(answer)
 
     def _carry_out(self, work: Work) -> None:
         """Each peer gets one frame with all its messages."""
@@ -210,38 +228,28 @@ class ManagerDriver:
 
     # --- what comes in ---------------------------------------------------------------------------------------------
 
-    def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> asyncio.Future[Answer]:
+    def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
-        future, answered = self._new_answer()
+        later: Later[Answer] = Later()
+        if not self._flushing:  # the requests of one turn share its time
+            self.enter()
+        self.core.submit(shard, command, partial(self._answered, later), key=key, origin=ORIGIN.get())
+        return later
+
+    def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
+        """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up."""
+        later: Later[Answer] = Later()
         self.enter()
-        self.core.submit(shard, command, answered, key=key, origin=ORIGIN.get())
-        return future
-
-    def receive(
-        self, shard: ShardKey, command: Receive, wait_ms: int, key: str = ""
-    ) -> asyncio.Future[tuple[ShardKey, Answer]]:
-        """Waits up to ``wait_ms`` for messages, and says from which shard they are. Cancel the future to hang up."""
-        future: asyncio.Future[tuple[ShardKey, Answer]] = self._loop.create_future()
-
-        def answered(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
-            if not future.done():
-                future.set_result((request.shard, (request.session, request.counter, verdict, result, summary)))
-
-        self.enter()
-        wanted = lambda: not (future.done() or self.stopping)  # noqa: E731 - as short as it can be
+        answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping
         poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=ORIGIN.get())
-        future.add_done_callback(lambda _: self._hang_up(poll) if future.cancelled() else None)
-        return future
+        later.on_cancel = partial(self._hang_up, poll)
+        return later
 
-    def _new_answer(self) -> tuple[asyncio.Future[Answer], OnAnswer]:
-        """A future, and what sets it."""
-        future: asyncio.Future[Answer] = self._loop.create_future()
-
-        def answered(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
-            if not future.done():
-                future.set_result((request.session, request.counter, verdict, result, summary))
-
-        return future, answered
+    def _answered(
+        self, later: Later[Answer], request: Request, verdict: Verdict, result: Result | None, summary: Summary | None
+    ) -> None:
+        answer = Answer(request.shard, request.session, request.counter, verdict, result, summary)
+        self._answers.append((later, answer))
 
     async def transact(self, transaction: Transaction) -> Outcome | None:
         """Changes etcd as the core does, which hears of the outcome first. None: etcd has not answered."""

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 import msgspec
-from aiohttp import WSMsgType, web
+from aiohttp import web
 
 from shadow_nodes.catch_up import CatchUp
 from shadow_nodes.catch_up_routes import ReplicaRoutes
@@ -46,7 +46,7 @@ from shadowq.net.certificates import Certificates, client_tls, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import HealthListener, health_answer
 from shadowq.net.link_listener import BoundedRunner
-from shadowq.net.link_socket import accept_link
+from shadowq.net.link_socket import LinkSocket, accept_link
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.optional_tls import ALLOW
 from shadowq.net.peer_http import PeerHttp
@@ -234,16 +234,14 @@ class NodeServer:
     async def _link(self, request: web.Request) -> web.StreamResponse:
         return await accept_link(request, self._serve, ping_after_s=PROBE_SECONDS)
 
-    async def _serve(self, socket: web.WebSocketResponse, greeting: bytes) -> None:
+    async def _serve(self, socket: LinkSocket, greeting: bytes) -> None:
         """Raises ProtocolError."""
         driver, link = self.driver, next(self._link_ids)
         messages: list[ToNode] = decode_to_node(greeting)
         hello = messages[0] if messages else None
         if not isinstance(hello, Hello):
             raise ProtocolError(f"began with {type(hello).__name__}, not with Hello")
-        # aiohttp's inner writer: FrameWriter needs its transport, and must not wait
-        assert socket._writer is not None
-        writer: FrameWriter[ToManager] = FrameWriter(socket._writer, encode_frame)
+        writer: FrameWriter[ToManager] = FrameWriter(socket, encode_frame)
         extra = {"link": link, "manager": hello.manager}
         driver.guard(self._learn_version, hello.cluster_version)
         driver.connected(link, hello, writer)
@@ -251,11 +249,10 @@ class NodeServer:
         try:
             if len(messages) > 1:
                 driver.step(link, messages[1:])
-            while (frame := await socket.receive()).type is WSMsgType.BINARY:
-                driver.step(link, decode_to_node(frame.data))
+            await socket.read(lambda frame: driver.step(link, decode_to_node(frame)))
         finally:
             driver.disconnected(link)
-            log.info("manager %s is gone: %s", hello.manager, writer.broken or socket.close_code, extra=extra)
+            log.info("manager %s is gone: %s", hello.manager, writer.broken or socket.ended or "refused", extra=extra)
 
     # --- for operators ---------------------------------------------------------------------------------------------
 

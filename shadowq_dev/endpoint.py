@@ -89,7 +89,7 @@ class Endpoint:
         ``account``, ``region``: where the queue is, if its URL does not say it. "": ``account-id`` and ``arn-region``.
         """
         question = {"QueueUrl": queue, "AttributeNames": ["All"], "MessageAttributeNames": ["All"]}
-        request = HttpRequest("POST", "/", Headers([(b"x-amz-target", b"AmazonSQS.ReceiveMessage")]))
+        request = HttpRequest("POST", "/", Headers.of([(b"x-amz-target", b"AmazonSQS.ReceiveMessage")]))
         request.body = json.dumps(question).encode()
         home = Home(account or self._home.account, region or self._home.region)
         cluster = await self._clusters.at(home_in_url(queue, home) if self._separate else self._home)

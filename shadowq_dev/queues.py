@@ -12,6 +12,7 @@ from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.placement.placement import Placement
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidRedriveError
 from distribution_manager.queues.results import Message
 from distribution_manager.queues.service import QueueService, message_from
@@ -55,8 +56,11 @@ class Browser(QueueService):
         super().__init__(driver, coordination, access)
         self._node = node
 
-    async def receive(self, queue: QueueMetadata, principal: Principal, **options: Any) -> list[Message]:
+    def receive(self, queue: QueueMetadata, principal: Principal, **options: Any) -> Later[list[Message]]:
         """All messages, also those that are delayed or in flight. The options have no effect."""
+        return Later.of(self._browse(queue))
+
+    async def _browse(self, queue: QueueMetadata) -> list[Message]:
         found = []
         for shard in queue.live_shards:
             await self.summarize(queue, shard)  # then the node has applied everything that was acknowledged

@@ -71,7 +71,8 @@ class BackupApi:
             return web.Response(body=encode(Mark(env.unix_ms(), deleted=True)))
         if shard not in env.directory.shards:
             return refusal(503, f"this manager has no readable record of queue {queue_id_of(shard)}")
-        _, _, verdict, _, summary = await self._driver.submit(shard, None)
+        answer = await self._driver.submit(shard, None)
+        verdict, summary = answer.verdict, answer.summary
         if verdict is Verdict.GONE:
             return web.Response(body=encode(Mark(env.unix_ms(), deleted=True)))
         if summary is None:

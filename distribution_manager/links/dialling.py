@@ -28,10 +28,10 @@ from distribution_manager.links.settings import (
     LinkSettings,
 )
 from shadowq.net.connection_errors import explain
+from shadowq.net.link_socket import LinkSocket
 from shadowq.net.name_resolution import Endpoint, Resolver, is_fixed
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.frames import FrameWriter
-from shadowq.protocol.limits import FRAME_BYTES_MAX
 from shadowq.protocol.versions import WrongReleaseError
 
 Out = TypeVar("Out")
@@ -53,7 +53,8 @@ class _Dialled(Generic[In, Welcome]):
     """A link after the exchange of greetings. ``more_messages`` arrived in one frame with the peer's greeting."""
 
     endpoint: Endpoint
-    socket: aiohttp.ClientWebSocketResponse
+    handshake: aiohttp.ClientWebSocketResponse
+    socket: LinkSocket
     welcome: Welcome
     more_messages: list[In]
 
@@ -77,13 +78,16 @@ class _AddressWatch(Generic[In, Welcome]):
             self.task.cancel()
             await asyncio.wait([self.task])
         if self.new_link is not None:
-            await _abort(self.new_link.socket)
+            await _abort(self.new_link.handshake)
 
 
-async def _abort(socket: aiohttp.ClientWebSocketResponse) -> None:
-    # aiohttp has no public access to the transport
-    socket._writer.transport.abort()
-    await socket.close()
+def _transport(handshake: aiohttp.ClientWebSocketResponse) -> asyncio.Transport:
+    return handshake._writer.transport  # aiohttp has no public access to it
+
+
+async def _abort(handshake: aiohttp.ClientWebSocketResponse) -> None:
+    _transport(handshake).abort()
+    await handshake.close()
 
 
 class Dialler(Generic[Out, In, Welcome]):
@@ -218,8 +222,7 @@ class Dialler(Generic[Out, In, Welcome]):
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         socket = dialled.socket
-        # FrameWriter needs the transport, to which aiohttp has no public access
-        link = FrameWriter(socket._writer, self._encode, self._settings.waiting_bytes_max)
+        link = FrameWriter(socket, self._encode, self._settings.waiting_bytes_max)
         self._links[peer] = link
         self._last_warnings.pop(peer, None)
         self.wrong_releases.pop(peer, None)
@@ -230,8 +233,8 @@ class Dialler(Generic[Out, In, Welcome]):
             self._on_up(peer, dialled.welcome)
             if dialled.more_messages:
                 self._on_messages(peer, dialled.more_messages)
-            reason = await self._read(peer, socket)
-            log.warning("link to %s is down: %s", peer, link.broken or reason)
+            await socket.read(lambda frame: self._on_messages(peer, self._decode(frame)))
+            log.warning("link to %s is down: %s", peer, link.broken or socket.ended)
         finally:
             if self._links.get(peer) is link:
                 del self._links[peer]
@@ -240,7 +243,7 @@ class Dialler(Generic[Out, In, Welcome]):
                 self._breaks.append((peer, loop.time()))
             self._dropped.discard(peer)
             self._on_down(peer)
-            await socket.close()
+            await dialled.handshake.close()
         return loop.time() - start_s
 
     async def _follow_name(
@@ -265,14 +268,6 @@ class Dialler(Generic[Out, In, Welcome]):
             else:
                 link.abort(f"{address} has moved")
                 return
-
-    async def _read(self, peer: str, socket: aiohttp.ClientWebSocketResponse) -> str:
-        """Reads until the link breaks, and returns the reason. Raises ProtocolError."""
-        while True:
-            message = await socket.receive()
-            if message.type is not aiohttp.WSMsgType.BINARY:
-                return f"{message.type.name} {socket.close_code or ''}".strip()
-            self._on_messages(peer, self._decode(message.data))
 
     async def _dial(self, peer: str, address: str) -> _Dialled[In, Welcome]:
         """Tries all addresses of the name. Raises an error as ``_dial_any``."""
@@ -300,25 +295,24 @@ class Dialler(Generic[Out, In, Welcome]):
         if self._session is None:
             connector = aiohttp.TCPConnector(limit=0, force_close=True)
             self._session = aiohttp.ClientSession(connector=connector)
-        socket = await self._session.ws_connect(
+        handshake = await self._session.ws_connect(
             endpoint.url(self._settings.scheme, "/link"),
             headers=self._settings.secret.headers,
-            max_msg_size=FRAME_BYTES_MAX,
-            heartbeat=PING_AFTER_S,
             ssl=self._settings.client_tls or True,
             server_hostname=endpoint.name if self._settings.client_tls else None,
         )
         try:
-            await socket.send_bytes(self._encode([self._first_message()]))
-            message = await socket.receive()
-            if message.type is not aiohttp.WSMsgType.BINARY:
-                raise ProtocolError(f"refused: {message.extra or message.type.name} ({socket.close_code})")
-            messages = self._decode(message.data)
+            socket = LinkSocket(_transport(handshake), dialled=True, ping_after_s=PING_AFTER_S)
+            socket.send(self._encode([self._first_message()]))
+            greeting = await socket.greeting()
+            if greeting is None:
+                raise ProtocolError(f"refused: {socket.ended}")
+            messages = self._decode(greeting)
             if not messages:
                 raise ProtocolError("the first frame is empty")
-            return _Dialled(endpoint, socket, self._check_welcome(peer, messages[0]), messages[1:])
+            return _Dialled(endpoint, handshake, socket, self._check_welcome(peer, messages[0]), messages[1:])
         except BaseException:
-            await _abort(socket)
+            await _abort(handshake)
             raise
 
     def _note_release(self, peer: str, error: Exception) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from aiohttp import WSMsgType, web
+from aiohttp import web
 
 from distribution_manager.core.cluster.manager_messages import (
     Greeting,
@@ -19,7 +19,7 @@ from distribution_manager.core.cluster.manager_messages import (
 from distribution_manager.core.environment import ConnectionId
 from distribution_manager.links.manager_links import check_greeting
 from distribution_manager.links.settings import PING_AFTER_S, LinkSettings
-from shadowq.net.link_socket import accept_link
+from shadowq.net.link_socket import LinkSocket, accept_link
 from shadowq.protocol.frames import FrameWriter
 from shadowq.protocol.versions import OLDEST
 
@@ -61,12 +61,11 @@ class ManagerListener:
             raise web.HTTPUnauthorized(text="the managers of this cluster have a secret, and the request lacks it\n")
         return await accept_link(request, self._serve, ping_after_s=PING_AFTER_S)
 
-    async def _serve(self, socket: web.WebSocketResponse, greeting: bytes) -> None:
+    async def _serve(self, socket: LinkSocket, greeting: bytes) -> None:
         """Raises ProtocolError."""
         messages = decode_manager_frame(greeting)
         check_greeting(self._greeting, messages[0] if messages else ManagerPing(0), self._cluster_version())
-        assert socket._writer is not None
-        link = FrameWriter(socket._writer, encode_manager_frame, self._settings.waiting_bytes_max)
+        link = FrameWriter(socket, encode_manager_frame, self._settings.waiting_bytes_max)
         self._last_id += 1
         connection = self._last_id
         self._links[connection] = link
@@ -74,8 +73,7 @@ class ManagerListener:
         try:
             if messages[1:]:
                 self._on_request(connection, messages[1:])
-            while (frame := await socket.receive()).type is WSMsgType.BINARY:
-                self._on_request(connection, decode_manager_frame(frame.data))
+            await socket.read(lambda frame: self._on_request(connection, decode_manager_frame(frame)))
         finally:
             del self._links[connection]
             self._on_end(connection)

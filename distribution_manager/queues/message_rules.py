@@ -53,11 +53,11 @@ def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[Invalid
     if len(messages) > BATCH_MESSAGES_MAX:
         raise InvalidMessageError(f"One send has at most {BATCH_MESSAGES_MAX} messages, not {len(messages)}.")
     limit_bytes = int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))
-    sizes = [utf8_length(content.body) + len(content.attributes) for content in messages]
-    if sum(sizes) > limit_bytes:  # packed attributes are a little longer than what counts
-        sizes = [content_bytes(content) for content in messages]
     errors: list[InvalidMessageError | None] = []
-    for content, size_bytes in zip(messages, sizes, strict=True):
+    total_bytes = 0
+    for content in messages:
+        size_bytes = content_bytes(content)
+        total_bytes += size_bytes
         try:
             if size_bytes > limit_bytes:
                 raise InvalidMessageError(
@@ -69,13 +69,15 @@ def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[Invalid
             errors.append(error)
         else:
             errors.append(None)
-    if len(messages) > 1 and sum(sizes) > MESSAGE_BYTES_MAX:
-        raise InvalidMessageError(f"One send has at most {MESSAGE_BYTES_MAX} bytes, not {sum(sizes)}.")
+    if total_bytes > MESSAGE_BYTES_MAX and len(messages) > 1:
+        raise InvalidMessageError(f"One send has at most {MESSAGE_BYTES_MAX} bytes, not {total_bytes}.")
     return errors
 
 
 def content_bytes(content: Content) -> int:
     """Of the body, and of the attributes' names, types and values."""
+    if not content.attributes and content.body.isascii():
+        return len(content.body)
     size = utf8_length(content.body)
     for name, data_type, value in unpack_attributes(content.attributes):
         size += utf8_length(name) + utf8_length(data_type)

@@ -9,7 +9,8 @@ Invariant: an operation happens at most once, however often it is repeated insid
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import TypeVar
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -35,7 +36,8 @@ from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION, 
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
-from distribution_manager.driver import ManagerDriver
+from distribution_manager.driver import Answer, ManagerDriver
+from distribution_manager.later import Later, OrCoroutine
 from distribution_manager.queues.attribute_validation import (
     check_attributes,
     check_changed_placement,
@@ -98,6 +100,9 @@ LOOK_UPS_PER_SECOND_MAX = 200
 """How often a name that this manager's copy of etcd lacks is looked up there. Beyond that, the copy decides."""
 NO_CONDITIONS: Mapping[str, str] = {}
 
+T = TypeVar("T")
+SendOutcomes = list[SentMessage | RefusalReason | InvalidMessageError]
+
 
 class QueueService(ShardCalls):
     """Every method that talks to a queue raises UnavailableError, and NoSuchQueueError if the queue is gone.
@@ -122,6 +127,15 @@ class QueueService(ShardCalls):
         """
         if not self._directory.synchronized:
             raise UnavailableError("This manager has not read etcd yet; repeat the request.")
+
+    def open_known_queue(
+        self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
+    ) -> QueueMetadata | None:
+        """As ``open_queue``, without waiting. None: only that can tell whether the queue exists."""
+        queue = self._directory.queue(name)
+        if queue is not None:
+            self.access.check(principal, action, name, queue, conditions)
+        return queue
 
     async def open_queue(
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
@@ -375,13 +389,13 @@ class QueueService(ShardCalls):
 
     # --- messages --------------------------------------------------------------------------------------------------
 
-    async def send(
+    def send(
         self,
         queue: QueueMetadata,
         messages: list[Content],
         principal: Principal,
         conditions: Mapping[str, str] = NO_CONDITIONS,
-    ) -> list[SentMessage | RefusalReason | InvalidMessageError]:
+    ) -> Later[SendOutcomes]:
         """One outcome for each message, in order: an invalid message fails alone.
 
         The front end has set ``sender_id`` to the principal's, and has checked the attributes. Raises
@@ -389,9 +403,26 @@ class QueueService(ShardCalls):
         ``conditions``: for the permission to send to a message's reply queue. Raises AccessDeniedError.
         """
         errors = errors_of(queue, messages)
+        if any(errors) or may_ask(messages) or (queue.shards > 1 and queue.fifo):
+            return Later.of(self._sort_and_send(queue, messages, errors, (principal, conditions)))
+
+        def sent(answer: Answer) -> OrCoroutine[SendOutcomes]:
+            try:
+                result = self._result(answer, queue)
+            except NoSuchQueueError:
+                return self._at_successor(queue, lambda other: self.send(other, messages, principal, conditions))
+            return sent_messages(answer.session, answer.counter, len(messages), result, queue)
+
+        return self._driver.submit(queue.home, Send(messages), principal.access_key_id).then(sent)
+
+    async def _sort_and_send(
+        self, queue: QueueMetadata, messages: list[Content], errors: list[InvalidMessageError | None], asker: Asker
+    ) -> SendOutcomes:
+        """Some messages are invalid, or tasks, or belong to different shards."""
+        principal, conditions = asker
         valid, command = messages, Send
         if may_ask(messages):
-            valid = await self._task_checks.messages(queue, messages, errors, (principal, conditions))
+            valid = await self._task_checks.messages(queue, messages, errors, asker)
             command = Submit if any(content.task for content in valid) else Send
         if any(errors):
             valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
@@ -402,7 +433,7 @@ class QueueService(ShardCalls):
                 sent = await self._send_by_group(queue, command(valid), principal)
             else:
                 session, counter, result = await self.execute(queue, queue.home, command(valid), principal)
-                sent = sent_messages(session, counter, len(valid), result, fifo=queue.fifo)
+                sent = sent_messages(session, counter, len(valid), result, queue)
         except NoSuchQueueError:
             return await self.send(await self._successor(queue), messages, principal, conditions)
         if valid is messages:
@@ -410,9 +441,7 @@ class QueueService(ShardCalls):
         outcomes = iter(sent)
         return [next(outcomes) if error is None else error for error in errors]
 
-    async def _send_by_group(
-        self, queue: QueueMetadata, command: Send, principal: Principal
-    ) -> list[SentMessage | RefusalReason | InvalidMessageError]:
+    async def _send_by_group(self, queue: QueueMetadata, command: Send, principal: Principal) -> SendOutcomes:
         """If one of several shards refuses, its messages fail alone."""
         parts = places_by_shard(queue, (content.group_id for content in command.messages))
         outcomes: dict[int, SentMessage | RefusalReason | InvalidMessageError] = {}
@@ -426,12 +455,12 @@ class QueueService(ShardCalls):
                     raise
                 outcomes.update(dict.fromkeys(places, error.reason))
             else:
-                outcomes.update(zip(places, sent_messages(session, counter, len(places), result), strict=True))
+                outcomes.update(zip(places, sent_messages(session, counter, len(places), result, queue), strict=True))
 
         await together(send(*part) for part in parts.items())
         return [outcomes[place] for place in sorted(outcomes)]
 
-    async def receive(
+    def receive(
         self,
         queue: QueueMetadata,
         principal: Principal,
@@ -441,7 +470,7 @@ class QueueService(ShardCalls):
         wait_ms: int | None = None,
         attempt_id: str = "",
         client: str = "",
-    ) -> list[Message]:
+    ) -> Later[list[Message]]:
         """At most ``max_messages`` messages; waits up to ``wait_ms`` for the first. Raises OperationRefusedError.
 
         ``visibility_timeout_ms``, ``wait_ms``: None takes the queue's. ``attempt_id``: for FIFO queues; a receive that
@@ -452,25 +481,22 @@ class QueueService(ShardCalls):
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         command = Receive(max_messages, visibility_timeout_ms, attempt_id, consumer=consumer)
-        try:
-            shard, answer = await self._driver.receive(queue.home, command, wait_ms, principal.access_key_id)
-            _, _, result = self._checked(answer, queue, shard)
-        except NoSuchQueueError:
-            return await self.receive(
-                await self._successor(queue),
-                principal,
-                max_messages=max_messages,
-                visibility_timeout_ms=visibility_timeout_ms,
-                wait_ms=wait_ms,
-                attempt_id=attempt_id,
-                client=client,
-            )
-        assert isinstance(result, Batch), "a receive is answered by Batch"
-        return [message_from(shard, received) for received in result.messages]
+        return self._receive(queue, command, wait_ms, principal.access_key_id)
 
-    async def delete(
+    def _receive(self, queue: QueueMetadata, command: Receive, wait_ms: int, key: str) -> Later[list[Message]]:
+        def received(answer: Answer) -> OrCoroutine[list[Message]]:
+            try:
+                result = self._result(answer, queue)
+            except NoSuchQueueError:
+                return self._at_successor(queue, lambda other: self._receive(other, command, wait_ms, key))
+            assert isinstance(result, Batch), "a receive is answered by Batch"
+            return [message_from(answer.shard, message) for message in result.messages]
+
+        return self._driver.receive(queue.home, command, wait_ms, key).then(received)
+
+    def delete(
         self, queue: QueueMetadata, receipts: Sequence[str], principal: Principal, results: Sequence[str] = ()
-    ) -> list[RefusalReason | None]:
+    ) -> Later[list[RefusalReason | None]]:
         """One outcome for each receipt, in order; None: the message is deleted. Raises OperationRefusedError.
 
         ``results``: none, or one for each receipt. Raises InvalidMessageError for these.
@@ -479,44 +505,56 @@ class QueueService(ShardCalls):
         def command(places: list[int], handles: list[tuple[int, int]]) -> Delete:
             return Delete(handles, self._texts_at(places, results) if results else ())
 
-        return await self._use_receipts(queue, receipts, command, principal)
+        return self._use_receipts(queue, receipts, command, principal)
 
-    async def change_visibility(
+    def change_visibility(
         self,
         queue: QueueMetadata,
         receipts: Sequence[str],
         timeouts_ms: Sequence[int],
         principal: Principal,
         progress: Sequence[str] = (),
-    ) -> list[RefusalReason | None]:
+    ) -> Later[list[RefusalReason | None]]:
         """Makes each message visible again after its timeout, counted from now. Otherwise like ``delete``."""
 
         def command(places: list[int], handles: list[tuple[int, int]]) -> ChangeVisibility:
             changes = [(*handle, timeouts_ms[place]) for place, handle in zip(places, handles, strict=True)]
             return ChangeVisibility(changes, self._texts_at(places, progress) if progress else ())
 
-        return await self._use_receipts(queue, receipts, command, principal)
+        return self._use_receipts(queue, receipts, command, principal)
 
-    async def _use_receipts(
+    def _use_receipts(
         self,
         queue: QueueMetadata,
         receipts: Sequence[str],
         command: Callable[[list[int], list[tuple[int, int]]], Command],
         principal: Principal,
-    ) -> list[RefusalReason | None]:
+    ) -> Later[list[RefusalReason | None]]:
         outcomes, found = handles_by_shard(queue, receipts)
-        if any(outcomes) and name_unknown_shard(queue, receipts):
-            queue, _ = await self.with_all_shards(queue)
-            outcomes, found = handles_by_shard(queue, receipts)
         key = principal.access_key_id
-        answers = {shard: self._driver.submit(shard, command(*part), key) for shard, part in found.items()}
-        for shard, answer in answers.items():
-            set_outcomes(outcomes, found[shard][0], self._checked(await answer, queue, shard)[2])
-        return outcomes
 
-    async def report(
+        def used(answer: Answer) -> list[RefusalReason | None]:
+            set_outcomes(outcomes, found[answer.shard][0], self._result(answer, queue))
+            return outcomes
+
+        if len(found) == 1 and not any(outcomes):
+            ((shard, part),) = found.items()
+            return self._driver.submit(shard, command(*part), key).then(used)
+
+        async def ask_each_shard() -> list[RefusalReason | None]:
+            nonlocal queue, outcomes, found
+            if name_unknown_shard(queue, receipts):
+                queue, _ = await self.with_all_shards(queue)
+                outcomes, found = handles_by_shard(queue, receipts)
+            for answer in [self._driver.submit(shard, command(*part), key) for shard, part in found.items()]:
+                used(await answer)
+            return outcomes
+
+        return Later.of(ask_each_shard())
+
+    def report(
         self, queue: QueueMetadata, receipts: Sequence[str], reports: Sequence[WorkReport], principal: Principal
-    ) -> list[RefusalReason | None]:
+    ) -> Later[list[RefusalReason | None]]:
         """Keeps, retries or fails each message, unless another receive has got it. Otherwise like ``delete``."""
         self.check_upgraded()
         check_task_texts([report.text for report in reports])
@@ -524,7 +562,7 @@ class QueueService(ShardCalls):
         def command(places: list[int], handles: list[tuple[int, int]]) -> Report:
             return Report([(*handle, reports[place]) for place, handle in zip(places, handles, strict=True)])
 
-        return await self._use_receipts(queue, receipts, command, principal)
+        return self._use_receipts(queue, receipts, command, principal)
 
     async def check_message(self, queue: QueueMetadata, message: Content, asker: Asker) -> None:
         """Raises the InvalidMessageError or AccessDeniedError with which ``send`` would refuse the message."""
@@ -627,6 +665,9 @@ class QueueService(ShardCalls):
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
 
+    async def _at_successor(self, queue: QueueMetadata, again: Callable[[QueueMetadata], Awaitable[T]]) -> T:
+        return await again(await self._successor(queue))
+
     async def _successor(self, queue: QueueMetadata) -> QueueMetadata:
         """The queue that now has the name of a deleted queue. This manager's copy of etcd may still have the old one.
 
@@ -680,13 +721,14 @@ class QueueService(ShardCalls):
         await self._etcd.transact(Transaction([], [Remove(redrive_tasks.redrive_key(queue_id))]))
 
 
-def sent_messages(
-    session: int, counter: int, count: int, result: Result | None, *, fifo: bool = True
-) -> list[SentMessage | RefusalReason | InvalidMessageError]:
+def sent_messages(session: int, counter: int, count: int, result: Result | None, queue: QueueMetadata) -> SendOutcomes:
     """What became of each message of a send. A result may refuse some, or take them for duplicates."""
     if result is None:
+        if count == 1:
+            return [SentMessage(message_id(session, counter, 0))]
         return [SentMessage(message_id(session, counter, index)) for index in range(count)]
     assert isinstance(result, Sent), "a send is answered by Sent or nothing"
+    fifo = queue.fifo
     return [
         REASONS[one] if isinstance(one, Refusal) else SentMessage(message_id(*one[1]), one[0] if fifo else None)
         for one in result.messages

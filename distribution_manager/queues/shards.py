@@ -62,23 +62,23 @@ class ShardCalls:
 
         Raises OperationRefusedError where the shard refuses the whole command.
         """
-        return self._checked(await self._driver.submit(shard, command, principal.access_key_id), queue, shard)
+        answer = await self._driver.submit(shard, command, principal.access_key_id)
+        return answer.session, answer.counter, self._result(answer, queue)
 
-    def _checked(self, answer: Answer, queue: QueueMetadata, shard: ShardKey) -> tuple[int, int, Result | None]:
-        session, counter, verdict, result, _ = answer
-        if verdict is not Verdict.DONE:
-            self._raise_failure(verdict, queue, shard)
-        if type(result) is Refused:
-            raise refusal_error(result.refusal, queue.name)
-        return session, counter, result
+    def _result(self, answer: Answer, queue: QueueMetadata) -> Result | None:
+        """Raises unless the operation was carried out."""
+        if answer.verdict is not Verdict.DONE:
+            self._raise_failure(answer.verdict, queue, answer.shard)
+        if type(answer.result) is Refused:
+            raise refusal_error(answer.result.refusal, queue.name)
+        return answer.result
 
     async def summarize(self, queue: QueueMetadata, shard: ShardKey) -> Summary:
         """What the shard holds, linearizably."""
-        _, _, verdict, _, summary = await self._driver.submit(shard, None)
-        if verdict is not Verdict.DONE:
-            self._raise_failure(verdict, queue, shard)
-        assert summary is not None
-        return summary
+        answer = await self._driver.submit(shard, None)
+        self._result(answer, queue)
+        assert answer.summary is not None
+        return answer.summary
 
     def _raise_failure(self, verdict: Verdict, queue: QueueMetadata, shard: ShardKey) -> NoReturn:
         if verdict is Verdict.GONE:

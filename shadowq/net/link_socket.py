@@ -1,12 +1,20 @@
-"""The accepting side of a link: a WebSocket whose first frame is the peer's greeting."""
+"""The connection of a link: a WebSocket (RFC 6455) whose frames go straight to a function, without a task's turn.
+
+Model: aiohttp makes the handshake. Then a LinkSocket takes the transport over. No byte is lost by that: the dialling
+side greets only after the handshake, and the other side only answers. Frames are whole and binary. Our masks are zero,
+so no byte is touched: masks protect caching proxies from web pages, and a link meets neither. Release 0.1 sends others.
+Invariants: at most one incomplete frame is held, of at most FRAME_BYTES_MAX. A silent peer's link ends.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from struct import Struct
 
-from aiohttp import WSCloseCode, WSMsgType, web
+from aiohttp import WSCloseCode, web
 
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import FRAME_BYTES_MAX
@@ -16,28 +24,174 @@ CLOSE_TIMEOUT_S = 1.0
 CLOSE_REASON_BYTES_MAX = 120
 """A WebSocket close frame has room for 123 bytes of text."""
 
+_BINARY, _CLOSE, _PING, _PONG = 0x82, 0x88, 0x89, 0x8A
+"""A frame's first byte: its opcode, and the bit that says that it is whole."""
+_MASKED = 0x80
+_ZERO_MASK = bytes(4)
+_TWO_BYTES, _EIGHT_BYTES = 126, 127
+"""In the place of a small frame's length: the length follows, in so many bytes."""
+_SMALL, _MEDIUM, _LARGE = Struct(">BB"), Struct(">BBH"), Struct(">BBQ")
+
 log = logging.getLogger(__name__)
 
 
+class LinkSocket(asyncio.Protocol):
+    """After ``ping_after_s`` without data, the peer must answer a ping within half of this time."""
+
+    def __init__(self, transport: asyncio.Transport | None, *, dialled: bool, ping_after_s: float) -> None:
+        """Raises ConnectionError."""
+        if transport is None or transport.is_closing():
+            raise ConnectionResetError("the peer has closed the connection")
+        self.transport = transport
+        self.ended = ""
+        """Why no frame comes any more."""
+        self._loop = asyncio.get_running_loop()
+        self._handshaker = transport.get_protocol()
+        self._mask_bit, self._mask = (_MASKED, _ZERO_MASK) if dialled else (0, b"")
+        self._unread = bytearray()
+        self._on_frame: Callable[[bytes], object] = len
+        self._reading: asyncio.Future[None] = self._loop.create_future()
+        """While it is done, nobody takes frames."""
+        self._reading.cancel()
+        self._ping_after_s = ping_after_s
+        self._heard_s, self._pinged = self._loop.time(), False
+        self._timer = self._loop.call_later(ping_after_s, self._check_silence)
+        transport.set_protocol(self)
+
+    async def read(self, on_frame: Callable[[bytes], object]) -> None:
+        """Passes all frames on, until the link has ended. Raises ProtocolError, and what ``on_frame`` raises."""
+        self._on_frame, self._reading = on_frame, self._loop.create_future()
+        self._take_frames()
+        if self.ended:
+            self._end(self.ended)
+        elif not self.transport.is_closing():
+            self.transport.resume_reading()
+        await self._reading
+
+    async def greeting(self) -> bytes | None:
+        """The first frame; None if the link ends before. Later ones wait for ``read``. Raises ProtocolError."""
+        frames: list[bytes] = []
+
+        def keep(frame: bytes) -> None:
+            frames.append(frame)
+            self._reading.set_result(None)
+
+        await self.read(keep)
+        return frames[0] if frames else None
+
+    def send(self, frame: bytes, kind: int = _BINARY) -> None:
+        size = len(frame)
+        if size < _TWO_BYTES:
+            head = _SMALL.pack(kind, self._mask_bit | size)
+        elif size < 1 << 16:
+            head = _MEDIUM.pack(kind, self._mask_bit | _TWO_BYTES, size)
+        else:
+            head = _LARGE.pack(kind, self._mask_bit | _EIGHT_BYTES, size)
+        if not self.transport.is_closing():
+            self.transport.write(head + self._mask + frame)
+
+    async def refuse(self, reason: str) -> None:
+        """Tells the peer why the link ends, and gives it a moment to read that."""
+        text = reason.encode(errors="replace")[:CLOSE_REASON_BYTES_MAX].decode(errors="ignore")
+        self.send(WSCloseCode.POLICY_VIOLATION.to_bytes(2) + text.encode(), _CLOSE)
+        with suppress(TimeoutError, ProtocolError):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                await self.read(lambda _: None)
+
+    # --- the transport's callbacks ---------------------------------------------------------------------------------
+
+    def data_received(self, data: bytes) -> None:
+        self._heard_s, self._pinged = self._loop.time(), False
+        self._unread += data
+        if self._reading.done():
+            self.transport.pause_reading()
+        else:
+            self._take_frames()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._timer.cancel()
+        self._end(str(exc or "") or "the connection was closed")
+        self._handshaker.connection_lost(exc)
+
+    def _take_frames(self) -> None:
+        try:
+            while self._unread and not self._reading.done() and (found := take_frame(self._unread)):
+                kind, frame = found
+                if kind == _BINARY:
+                    self._on_frame(frame)
+                elif kind == _PING and not self.transport.get_write_buffer_size():  # or what waits is the answer
+                    self.send(frame, _PONG)
+                elif kind == _CLOSE:
+                    self._end(f"{frame[2:].decode(errors='replace') or 'closed'} ({int.from_bytes(frame[:2])})")
+        except Exception as error:
+            if self._reading.done():
+                raise
+            self._reading.set_exception(error)
+
+    def _end(self, reason: str) -> None:
+        self.ended = self.ended or reason
+        if not self._reading.done():
+            self._reading.set_result(None)
+
+    def _check_silence(self) -> None:
+        if self._pinged:
+            self._end("the peer does not answer pings")
+            self.transport.abort()
+            return
+        wait_s = self._heard_s + self._ping_after_s - self._loop.time()
+        if wait_s <= 0:
+            self._pinged, wait_s = True, self._ping_after_s / 2
+            self.send(b"", _PING)
+        self._timer = self._loop.call_later(wait_s, self._check_silence)
+
+
+def take_frame(data: bytearray) -> tuple[int, bytes] | None:
+    """Removes the first frame, and returns its kind and content. None: it is not complete. Raises ProtocolError."""
+    start = _SMALL.size
+    if len(data) < start:
+        return None
+    kind, size, masked = data[0], data[1] & ~_MASKED, data[1] & _MASKED
+    if kind != _BINARY and (kind not in (_CLOSE, _PING, _PONG) or size >= _TWO_BYTES):
+        raise ProtocolError(f"a link has whole, binary frames, and this one begins with {data[:start].hex()}")
+    if size >= _TWO_BYTES:
+        start = _MEDIUM.size if size == _TWO_BYTES else _LARGE.size
+        size = int.from_bytes(data[_SMALL.size : start])
+        if size > FRAME_BYTES_MAX:
+            raise ProtocolError(f"a frame has at most {FRAME_BYTES_MAX} bytes")
+    mask = data[start : start + len(_ZERO_MASK)] if masked else _ZERO_MASK
+    start += len(_ZERO_MASK) if masked else 0
+    if len(data) < start + size:
+        return None
+    frame = memoryview(data)[start : start + size].tobytes()
+    del data[: start + size]
+    if mask != _ZERO_MASK:
+        masks = (mask * (size // len(mask) + 1))[:size]
+        frame = (int.from_bytes(frame) ^ int.from_bytes(masks)).to_bytes(size)
+    return kind, frame
+
+
 async def accept_link(
-    request: web.Request, serve: Callable[[web.WebSocketResponse, bytes], Awaitable[None]], *, ping_after_s: float
+    request: web.Request, serve: Callable[[LinkSocket, bytes], Awaitable[None]], *, ping_after_s: float
 ) -> web.WebSocketResponse:
-    """Accepts a WebSocket, and serves it until it closes. ``serve`` gets the socket and its first frame.
+    """Accepts a link, and serves it until it closes. ``serve`` gets the socket and its first frame.
 
     If ``serve`` raises ProtocolError, the peer gets the reason in the close frame.
-    After ``ping_after_s`` without data, the peer must answer a WebSocket ping within half of this time.
     """
-    socket = web.WebSocketResponse(
-        max_msg_size=FRAME_BYTES_MAX, compress=False, heartbeat=ping_after_s, timeout=CLOSE_TIMEOUT_S
-    )
-    await socket.prepare(request)
+    handshake = web.WebSocketResponse(compress=False, timeout=CLOSE_TIMEOUT_S)
+    await handshake.prepare(request)
+    try:
+        socket = LinkSocket(request.transport, dialled=False, ping_after_s=ping_after_s)
+    except ConnectionError:
+        return handshake
     try:
         async with asyncio.timeout(GREETING_TIMEOUT_S):
-            greeting = await socket.receive()
-        if greeting.type is WSMsgType.BINARY:
-            await serve(socket, greeting.data)
+            greeting = await socket.greeting()
+        if greeting is not None:
+            await serve(socket, greeting)
     except (ProtocolError, TimeoutError) as error:
         reason = str(error) or "no greeting came in time"
         log.warning("closing the link from %s: %s", request.remote, reason)
-        await socket.close(code=WSCloseCode.POLICY_VIOLATION, message=reason.encode()[:CLOSE_REASON_BYTES_MAX])
-    return socket
+        await socket.refuse(reason)
+    finally:
+        socket.transport.abort()
+    return handshake

@@ -3,13 +3,13 @@
 Model: a frame carries a list of messages. It is handed to the transport at once.
 Invariant: the bytes that wait for one peer are bounded. If more than ``waiting_bytes_max`` wait when a frame is to be
 sent, the link is aborted, and its reader sees it closed.
-No I/O is imported here: the WebSocket is any object of this shape, such as aiohttp's writer.
+The socket is net/link_socket.py's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import Any, Generic, Protocol, TypeVar
+from collections.abc import Callable
+from typing import Generic, Protocol, TypeVar
 
 from shadowq.protocol.limits import FRAME_BYTES_MAX, MIB
 
@@ -17,29 +17,20 @@ M = TypeVar("M")
 
 WAITING_BYTES_MAX_DEFAULT = 32 * MIB
 """Bytes that may wait for a slow peer. With more, the link is dropped together with its backlog."""
-_BINARY = 0x2
-_NEVER_PAUSE = 1 << 30
-"""The transport's high-water mark, too high to be reached. The transport's own flow control would make a send wait;
-``waiting_bytes_max`` replaces it."""
-
-assert WAITING_BYTES_MAX_DEFAULT + FRAME_BYTES_MAX < _NEVER_PAUSE
 
 
 class Transport(Protocol):
     """The methods of an asyncio transport that are used here."""
 
     def get_write_buffer_size(self) -> int: ...
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None: ...
+    def is_closing(self) -> bool: ...
     def abort(self) -> None: ...
-    def close(self) -> None: ...
 
 
-class SocketWriter(Protocol):
-    """The methods of a WebSocket writer that are used here."""
-
+class Socket(Protocol):
     @property
-    def transport(self) -> Any: ...
-    def send_frame(self, message: bytes, opcode: int) -> Coroutine[Any, Any, None]: ...
+    def transport(self) -> Transport: ...
+    def send(self, frame: bytes) -> None: ...
 
 
 class FrameWriter(Generic[M]):
@@ -47,16 +38,14 @@ class FrameWriter(Generic[M]):
 
     def __init__(
         self,
-        writer: SocketWriter,
+        socket: Socket,
         encode: Callable[[list[M]], bytes],
         waiting_bytes_max: int = WAITING_BYTES_MAX_DEFAULT,
     ) -> None:
-        assert waiting_bytes_max + FRAME_BYTES_MAX < _NEVER_PAUSE
         self.broken = ""
         self.frames = 0
-        self._writer = writer
-        self._transport: Transport = writer.transport
-        self._transport.set_write_buffer_limits(high=_NEVER_PAUSE)
+        self._socket = socket
+        self._transport = socket.transport
         self._encode = encode
         self._waiting_bytes_max = waiting_bytes_max
 
@@ -84,20 +73,15 @@ class FrameWriter(Generic[M]):
             self.send(messages[middle:])
 
     def _write(self, frame: bytes) -> None:
+        if self._transport.is_closing():
+            self.broken = "the connection was closed"
+            return
         waiting = self._transport.get_write_buffer_size()
         if waiting > self._waiting_bytes_max:
             self.abort(f"{waiting} bytes wait for the peer, more than {self._waiting_bytes_max}")
             return
-        sending = self._writer.send_frame(frame, _BINARY)
-        try:
-            sending.send(None)
-        except StopIteration:
-            self.frames += 1
-        except OSError as error:
-            self.broken = f"{type(error).__name__}: {error}"
-        else:
-            sending.close()
-            raise AssertionError("a WebSocket whose transport is never paused made a send wait")
+        self._socket.send(frame)
+        self.frames += 1
 
     def abort(self, reason: str) -> None:
         """Drops the link and its backlog. The link's reader sees a closed connection."""

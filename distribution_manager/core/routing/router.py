@@ -21,19 +21,19 @@ from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summar
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
+_ASK_AGAIN = (Verdict.RETRY, Verdict.NOT_OWNER)
 
 
-class _ClientRequest(Request):
+class _ClientRequest(Request, kw_only=True):
     """A request of this manager's own clients. ``answered`` is called when it has ended."""
 
-    __slots__ = ("answered", "router")
     answered: OnAnswer
     router: Router
 
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
         if self.finished:
             return
-        if verdict is Verdict.RETRY or verdict is Verdict.NOT_OWNER:
+        if verdict in _ASK_AGAIN:
             self.repeated |= verdict is Verdict.RETRY
             self.router.wait(self)
             return
@@ -42,10 +42,9 @@ class _ClientRequest(Request):
         self.answered(self, verdict, result, summary)
 
 
-class _ForwardedRequest(Request):
+class _ForwardedRequest(Request, kw_only=True):
     """A request of another manager, which gets a Reply over ``connection``. ``number``: the number of its Forward."""
 
-    __slots__ = ("connection", "number", "router")
     connection: ConnectionId
     number: int
     router: Router
@@ -87,8 +86,8 @@ class Router:
     ) -> Request:
         """Sends an operation under a new id. ``wait_ms``: how long a receive may wait at the shard's owner."""
         now = self._env.now
-        self._counter += 1
-        counter = self._counter
+        wait_until_ms = now.monotonic_ms + wait_ms
+        counter = self._counter = self._counter + 1
         mine = self._mine.get(shard)
         if mine is None:
             mine = self._mine[shard] = OrderedDict()
@@ -98,16 +97,17 @@ class Router:
             counter,
             next(iter(mine), counter),
             command,
-            now=now,
-            deadline_ms=self._env.unix_ms() + OPERATION_HOLD_MS + wait_ms,
-            left_ms=OPERATION_HOLD_MS + wait_ms,
-            wait_ms=wait_ms,
-            hops=FORWARD_HOPS_MAX,
-            region=self._env.region,
-            key=key,
-            origin=origin,
+            now,
+            self._env.unix_ms() + OPERATION_HOLD_MS + wait_ms,
+            wait_until_ms + OPERATION_HOLD_MS,
+            wait_until_ms,
+            FORWARD_HOPS_MAX,
+            self._env.region,
+            key,
+            origin,
+            answered=answered,
+            router=self,
         )
-        request.router, request.answered = self, answered
         mine[counter] = request
         self._route(request)
         return request
@@ -132,23 +132,28 @@ class Router:
 
     def asked(self, connection: ConnectionId, message: Forward) -> None:
         """Another manager has forwarded a request."""
+        now = self._env.now
+        # the time that is left is right even if managers' clocks differ
+        left_ms = message.deadline_ms - now.clock_ms if message.left_ms is None else message.left_ms
         request = _ForwardedRequest(
             message.shard,
             message.session,
             message.counter,
             message.answered_below,
             message.command,
-            now=self._env.now,
+            arrived=now,
             deadline_ms=message.deadline_ms,
-            wait_ms=message.wait_ms,
+            expires_ms=now.monotonic_ms + max(0, left_ms),
+            wait_until_ms=now.monotonic_ms + message.wait_ms,
             hops=message.hops,
             region=message.region,
             repeated=message.repeated,
-            left_ms=message.left_ms,
             key=message.key,
             origin=message.origin,
+            connection=connection,
+            number=message.request,
+            router=self,
         )
-        request.router, request.connection, request.number = self, connection, message.request
         self._passing[connection, message.request] = request
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)

@@ -97,7 +97,9 @@ class Sequencer:
     def offer(self, request: Request) -> None:
         command = request.command
         if isinstance(command, Send):
-            request.size_bytes = sum(len(item.body) + len(item.attributes) for item in command.messages)
+            request.size_bytes = 0
+            for content in command.messages:
+                request.size_bytes += len(content.body) + len(content.attributes)
             if type(command) is Submit:
                 dependencies = sum(len(item.task.after) for item in command.messages if item.task)
                 request.size_bytes += DEPENDENCY_WEIGHT_BYTES * dependencies

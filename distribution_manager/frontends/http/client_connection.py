@@ -1,7 +1,7 @@
 """One client's connection: requests are answered one at a time, in the order in which they came.
 
 Model: received bytes become turns in a queue. A turn is a request, or the answer to a request that was refused. Each
-connection has one task and one timer. The timer checks the deadline when it fires, so a later deadline costs nothing.
+connection has one timer, and no task. The timer checks the deadline when it fires, so a later deadline costs nothing.
 Invariants: a connection without progress ends, whatever its client does. When a client hangs up, its request is
 cancelled: a long poll then ends within a second, and takes no messages (core/routing/long_poll.py). What is read
 ahead has a limit, and so has what all connections hold together (byte_budget.py).
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX, BadRequestError, RequestReader
+from distribution_manager.later import Later
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.http.server import HttpServer
@@ -70,8 +71,7 @@ class HttpConnection(asyncio.Protocol):
         """Received, but not parsed yet."""
         self._turns: deque[_Turn] = deque()
         self._running: HttpRequest | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._wake: asyncio.Future[None] | None = None
+        self._work: Later[None] | None = None
         self._partial: HttpRequest | None = None
         """The request whose body is arriving. It was admitted, or it was refused and its body is dropped."""
         self._refused = False
@@ -133,19 +133,23 @@ class HttpConnection(asyncio.Protocol):
             self._server.unchecked.report(self, 0)
         if self._clock is not None:
             self._clock.cancel()
-        if self._task is not None:
-            self._task.cancel()
-            self._task = self._running = None
+        work, self._work, self._running = self._work, None, None
+        if work is not None:
+            work.cancel()
 
     def data_received(self, data: bytes) -> None:
         if self._ending or self._broken:
             return
+        if self._secure and len(data) > PIECE_BYTES_MAX:
+            self._most_at_a_time = max(self._most_at_a_time, len(data))
         if self._unread:  # reading is paused, but TLS may still deliver data
             self._unread = memoryview(bytes(self._unread) + data)
+        elif (request := self._reader.whole(data)) is not None:
+            self._add(request)
+            if request is self._running:
+                return
         elif len(data) > PIECE_BYTES_MAX:
             self._unread = memoryview(data)
-            if self._secure:
-                self._most_at_a_time = max(self._most_at_a_time, len(data))
         else:
             self._parse(data)
         self._go_on()
@@ -336,35 +340,33 @@ class HttpConnection(asyncio.Protocol):
             self._end()
 
     def _start(self, request: HttpRequest) -> None:
-        self._running = request
-        if self._wake is not None:
-            self._wake.set_result(None)
-            self._wake = None
-        elif self._task is None:
-            self._task = self._loop.create_task(self._serve())
+        """The loop first reads from all connections, then handles their requests; later it writes their answers.
 
-    async def _serve(self) -> None:
-        """Until the connection is lost."""
-        while (request := self._running) is not None:
-            try:
-                response = await self._server.application.handle(request)
-            except Exception:
-                _log.exception("a request got no answer")
-                self.cut_off()
-                return
-            if self.transport is None:
-                return
-            self._running = None
-            self._write(request, response)
-            del request, response  # an idle connection holds neither
+        Like work in a row finds its code in the processor's caches. And pipelined requests keep nobody waiting.
+        """
+        self._running = request
+        self._loop.call_soon(self._handle, request)
+
+    def _handle(self, request: HttpRequest) -> None:
+        if self.transport is not None:
+            self._work = Later.of(self._server.application.handle(request)).always(self._handled)
+
+    def _handled(self, outcome: HttpResponse | BaseException) -> None:
+        self._loop.call_soon(self._answer, outcome)
+
+    def _answer(self, outcome: HttpResponse | BaseException) -> None:
+        if self.transport is None:
+            return
+        if not isinstance(outcome, HttpResponse):
+            _log.error("a request got no answer", exc_info=outcome)
+            self.cut_off()
+            return
+        request, self._running, self._work = self._running, None, None
+        self._write(request, outcome)
+        if self._turns or self._unread or self._continue or self.reading_paused:
             self._go_on()
-            if self._held and not self._turns:
-                self._report()
-            if self._running is None:
-                self._wake = self._loop.create_future()
-                await self._wake
-            else:
-                await asyncio.sleep(0)  # pipelined requests keep no other client waiting
+        if self._held and not self._turns:
+            self._report()
 
     def _write(self, request: HttpRequest | None, response: HttpResponse, *, last: bool = False) -> None:
         transport = self.transport

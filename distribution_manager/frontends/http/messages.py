@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
+import msgspec
+
 if TYPE_CHECKING:
     from distribution_manager.frontends.http.client_connection import HttpConnection
 
@@ -39,18 +41,19 @@ class Headers(dict[str, str]):
     Bytes that are not UTF-8 become surrogates (PEP 383), so that signatures can be computed from the original bytes.
     """
 
-    __slots__ = ("_repeated",)
+    _repeated: dict[str, list[str]] | None = None
 
-    def __init__(self, fields: Iterable[tuple[bytes, bytes]] = ()) -> None:
-        super().__init__()
-        self._repeated: dict[str, list[str]] | None = None
+    @classmethod
+    def of(cls, fields: Iterable[tuple[bytes, bytes]]) -> Headers:
+        headers = cls()
         for name, value in fields:
             key = _NAMES.get(name) or name.decode("latin-1").lower()
             text = value.decode("utf-8", "surrogateescape").rstrip(" \t")
-            if key in self:
-                self._repeat(key, text)
+            if key in headers:
+                headers._repeat(key, text)
             else:
-                self[key] = text
+                headers[key] = text
+        return headers
 
     def _repeat(self, key: str, text: str) -> None:
         if self._repeated is None:
@@ -71,46 +74,37 @@ class Problem(NamedTuple):
     reason: str
 
 
-class HttpRequest:
+class HttpRequest(msgspec.Struct, eq=False):
     """``path`` and ``query`` are still percent-encoded. ``body`` is as it was sent: it may be compressed.
 
     ``connection``: None in tests. ``problem``: set if the head can be read, but the request must be refused.
     ``remote``: the client's address. ``secure``: whether it came over TLS, here or to a proxy.
     """
 
-    __slots__ = (
-        "body",
-        "connection",
-        "headers",
-        "keep_alive",
-        "method",
-        "path",
-        "problem",
-        "query",
-        "remote",
-        "secure",
-        "version",
-    )
+    method: str
+    target: str
+    headers: Headers
+    body: bytes = b""
+    version: str = "1.1"
+    keep_alive: bool = True
+    problem: Problem | None = None
+    connection: HttpConnection | None = None
+    remote: str = ""
+    secure: bool = False
 
-    def __init__(
-        self, method: str, target: str, headers: Headers, version: str = "1.1", *, keep_alive: bool = True
-    ) -> None:
-        self.method = method
-        self.version = version
-        self.path, _, self.query = target.partition("?")
-        self.headers = headers
-        self.keep_alive = keep_alive
-        self.body = b""
-        self.problem: Problem | None = None
-        self.connection: HttpConnection | None = None
-        self.remote = ""
-        self.secure = False
+    @property
+    def path(self) -> str:
+        return self.target.partition("?")[0]
+
+    @property
+    def query(self) -> str:
+        return self.target.partition("?")[2]
 
     @property
     def size(self) -> int:
         """About how many bytes came."""
         fields = sum(map(len, self.headers)) + sum(map(len, self.headers.values()))
-        return len(self.path) + len(self.query) + fields + len(self.body)
+        return len(self.target) + fields + len(self.body)
 
     @property
     def scheme(self) -> str:
@@ -122,18 +116,17 @@ class HttpRequest:
         return "origin" in self.headers or self.headers.get("sec-fetch-site", "none") != "none"
 
 
-class HttpResponse:
+class HttpResponse(msgspec.Struct, gc=False):
     """``headers``: without Content-Length, Date and Connection, which the server adds."""
 
-    __slots__ = ("body", "headers", "status")
-
-    def __init__(self, body: bytes, headers: dict[str, str], status: int = 200) -> None:
-        self.body = body
-        self.headers = headers
-        self.status = status
+    body: bytes
+    headers: dict[str, str]
+    status: int = 200
 
     def encode(self, method: str, server_lines: str) -> bytes:
         """``server_lines``: complete header lines. The answer to a HEAD request has no body."""
-        lines = "".join([f"{name}: {value}\r\n" for name, value in self.headers.items()])
-        head = f"{_STATUS_LINES[self.status]}{lines}{server_lines}Content-Length: {len(self.body)}\r\n\r\n".encode()
+        lines = _STATUS_LINES[self.status]
+        for name, value in self.headers.items():
+            lines = f"{lines}{name}: {value}\r\n"
+        head = f"{lines}{server_lines}Content-Length: {len(self.body)}\r\n\r\n".encode()
         return head if method == _BODILESS_METHOD else head + self.body

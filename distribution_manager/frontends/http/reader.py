@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import httptools
 
+from distribution_manager.frontends.http.head_shapes import HeadShape, shape_of
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, Problem
 
 HEAD_BYTES_MAX = 32 * 1024
@@ -56,6 +57,15 @@ class RequestReader:
         self._ended = False
         self._dropping = False
         """The rest of this request's body is not kept."""
+        self._shape: HeadShape | None = None
+        """That of the last head."""
+        self._between_requests = True
+
+    def whole(self, data: bytes) -> HttpRequest | None:
+        """The usual case: the data is one request, like the last one. None: nothing was read, ``feed`` the data."""
+        if self._shape is not None and self._between_requests and len(data) <= self._body_bytes_max:
+            return self._shape.read(data)
+        return None
 
     def feed(self, data: bytes | memoryview) -> None:
         """``data``: at most HEAD_BYTES_MAX. After a request that ends the connection, nothing more is read.
@@ -110,6 +120,9 @@ class RequestReader:
 
     # --- called by the parser --------------------------------------------------------------------------------------
 
+    def on_message_begin(self) -> None:
+        self._between_requests = False
+
     def on_url(self, part: bytes) -> None:
         if not self._framing_only:
             self._target += part
@@ -123,16 +136,17 @@ class RequestReader:
         if self._framing_only:
             return
         parser = self._parser
-        headers = Headers(self._fields)
+        headers = Headers.of(self._fields)
         target = self._target.decode("latin-1")
         if not target.startswith("/"):
             target = _origin_form(target)
         version = parser.get_http_version()
         request = HttpRequest(
-            parser.get_method().decode(), target, headers, version, keep_alive=parser.should_keep_alive()
+            parser.get_method().decode(), target, headers, version=version, keep_alive=parser.should_keep_alive()
         )
         self.partial = request
         request.problem = _TOO_MANY_FIELDS if len(self._fields) > FIELDS_MAX else self._problem_of(headers, version)
+        self._shape = shape_of(request, self._fields) if request.problem is None else None
         self._target, self._fields = b"", []
         if request.problem is not None and request.problem.status != TOO_LARGE:
             raise ValueError(request.problem.reason)  # ends the parser, and comes out of feed as BadRequestError
@@ -162,6 +176,7 @@ class RequestReader:
         self.barren_bytes = 0
         self._framing_only = self._dropping = False
         self._ended = not request.keep_alive
+        self._between_requests = request.keep_alive
         self.partial = None
         self.complete.append(request)
 

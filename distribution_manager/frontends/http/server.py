@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Awaitable
 from dataclasses import dataclass
 from email.utils import formatdate
 from typing import Protocol
@@ -23,8 +24,11 @@ class Application(Protocol):
     body_bytes_max: int
     body_seconds_max: float
 
-    async def handle(self, request: HttpRequest) -> HttpResponse:
-        """Answers a complete request. Cancelled when the client disconnects. Raises nothing."""
+    def handle(self, request: HttpRequest) -> Awaitable[HttpResponse]:
+        """Answers a complete request. Cancelled when the client disconnects. Raises nothing.
+
+        A ``Later`` costs no task.
+        """
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Called before the body has arrived. Returns an answer if the request is refused whatever its body is."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 
+import msgspec
+
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
@@ -70,63 +72,46 @@ class Shared:
         self.deleted = Recent(config.name_reuse_seconds)
 
 
-class Call:
+class Call(msgspec.Struct, eq=False):
     """One request. ``action``: the permission that it needs. ``conditions``: what policies may ask about it.
 
     ``query``: whether it came over the Query protocol.
     """
 
-    __slots__ = (
-        "action",
-        "conditions",
-        "named_queue",
-        "principal",
-        "query",
-        "queue_name",
-        "queues",
-        "received",
-        "request",
-        "shared",
-        "trace_header",
-        "trace_id",
-        "used",
-    )
+    shared: Shared
+    queues: QueueService
+    request: HttpRequest
+    principal: Principal
+    conditions: Mapping[str, str]
+    action: str
+    query: bool
+    used: Counts
+    """What the request adds to the usage. Operations on messages add theirs."""
+    queue_name: str = ""
+    """The queue that the request is for, once it is known that it exists and that the principal may do this."""
+    named_queue: str = ""
+    """The queue that the request names, for the log. It may be any text."""
+    received: Sequence[Message] = ()
+    trace_id: str = ""
+    trace_header: str = ""
+    """If the request is traced: the AWSTraceHeader for its messages that have none."""
 
-    def __init__(
-        self,
-        shared: Shared,
-        request: HttpRequest,
-        principal: Principal,
-        conditions: Mapping[str, str],
-        action: str,
-        *,
-        query: bool,
-    ) -> None:
-        self.shared = shared
-        self.queues = shared.queues
-        self.request = request
-        self.principal = principal
-        self.conditions = conditions
-        self.action = action
-        self.query = query
-        self.queue_name = ""
-        """The queue that the request is for, once it is known that it exists and that the principal may do this."""
-        self.named_queue = ""
-        """The queue that the request names, for the log. It may be any text."""
-        self.received: Sequence[Message] = ()
-        self.trace_id = ""
-        self.trace_header = ""
-        """If the request is traced: the AWSTraceHeader for its messages that have none."""
-        self.used = Counts(operations=1)
-        """What the request adds to the usage. Operations on messages add theirs."""
-
-    async def queue(self, url: str | None) -> QueueMetadata:
-        """The queue that a QueueUrl names, if the principal may do the call's action on it."""
+    def known_queue(self, url: str | None) -> QueueMetadata | None:
+        """As ``queue``, without waiting. None: this manager has not heard of it."""
         if not url:
             raise missing_parameter("QueueUrl")
         name = self.named_queue = url.rstrip("/").rpartition("/")[2]
+        queue = self.queues.open_known_queue(name, self.action, self.principal, self.conditions)
+        if queue is not None:
+            self.queue_name = queue.name
+        return queue
+
+    async def queue(self, url: str | None) -> QueueMetadata:
+        """The queue that a QueueUrl names, if the principal may do the call's action on it."""
+        if (queue := self.known_queue(url)) is not None:
+            return queue
         try:
-            queue = await self.queues.open_queue(name, self.action, self.principal, self.conditions)
+            queue = await self.queues.open_queue(self.named_queue, self.action, self.principal, self.conditions)
         except InvalidQueueNameError as error:
             raise SqsError(errors.INVALID_ADDRESS, f"The address {url} is not valid for this endpoint.") from error
         self.queue_name = queue.name

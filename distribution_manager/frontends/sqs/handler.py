@@ -13,6 +13,7 @@ import logging
 import time
 import uuid
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
@@ -28,8 +29,11 @@ from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import decompressed
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import ApiOperation
+from distribution_manager.later import Later
+from distribution_manager.queues.errors import drop_tracebacks
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord, shortened
+from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.logs import printable
 
@@ -92,12 +96,11 @@ class SqsEndpoint:
         self._request_prefix = str(uuid.uuid4())[:24]
         self._requests = itertools.count(1)
 
-    async def handle(self, request: HttpRequest) -> HttpResponse:
+    def handle(self, request: HttpRequest) -> Later[HttpResponse]:
         began_s, query = time.perf_counter(), not _is_json(request)
         origin = Origin(request.remote, self._request_prefix, next(self._requests))
         record = RequestRecord(origin.request_id, request.remote)
         before = ORIGIN.set(origin)
-        code = ""
         call: Call | None = None
         try:
             if request.method not in ("GET", "POST"):
@@ -105,29 +108,56 @@ class SqsEndpoint:
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
             operation, decoded = self._decode(request, record, query=query)
-            call = Call(self._shared, request, principal, conditions, operation.action, query=query)
+            used = Counts(operations=1)
+            call = Call(self._shared, self._queues, request, principal, conditions, operation.action, query, used)
             if self._traced is None:
-                result = await operation.run(call, decoded)
+                work = operation.run(call, decoded)
             else:
-                result = await self._traced.run(operation, call, decoded, began_s)
-            response = _success(request, operation, result, record.request_id, query=query)
-            if failed := models.worst_failure(result):
+                work = self._traced.run(operation, call, decoded, began_s)
+            return Later.of(work).always(partial(self._answer, operation, call, record, began_s))
+        except Exception as error:
+            response = _failure(request, error, record)
+            self._account(record, request, call, began_s, record.code)
+            return Later.done(response)
+        finally:
+            ORIGIN.reset(before)
+
+    def _answer(
+        self,
+        operation: ApiOperation,
+        call: Call,
+        record: RequestRecord,
+        began_s: float,
+        outcome: models.ApiResult | BaseException | None,
+    ) -> HttpResponse:
+        request, code = call.request, ""
+        if isinstance(outcome, asyncio.CancelledError):
+            record.status, record.seconds = HUNG_UP, time.perf_counter() - began_s
+            self._log(record, request, call)
+            raise asyncio.CancelledError
+        try:
+            if isinstance(outcome, BaseException):
+                raise outcome
+            response = _success(request, operation, outcome, record.request_id, query=call.query)
+            if failed := models.worst_failure(outcome):
                 record.fail(failed.code, f"entry {failed.id}: {failed.message}", sender=failed.sender_fault)
-        except asyncio.CancelledError:
-            record.status = HUNG_UP
-            raise
         except Exception as error:
             response = _failure(request, error, record)
             code = record.code
-        finally:
-            ORIGIN.reset(before)
-            record.seconds = time.perf_counter() - began_s
-            self._log(record, request, call)
-        self._observe(record.operation, code, record.seconds, "" if call is None else call.queue_name)
+            drop_tracebacks(error)
+        self._account(record, request, call, began_s, code)
+        return response
+
+    def _account(
+        self, record: RequestRecord, request: HttpRequest, call: Call | None, began_s: float, code: str
+    ) -> None:
+        """In the request log, the metrics and the usage. ``code``: of the error; "" for success."""
+        seconds = record.seconds = time.perf_counter() - began_s
+        self._log(record, request, call)
+        self._observe(record.operation, code, seconds, "" if call is None else call.queue_name)
         if call is not None and self._meter is not None:
             call.used.failed = 1 if code else 0
-            self._meter.count(call.queue_name, call.principal, call.used, record.seconds)
-        return response
+            self._meter.count(call.queue_name, call.principal, call.used, seconds)
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Strangers get an error before their body is read."""

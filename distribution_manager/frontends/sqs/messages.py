@@ -37,6 +37,7 @@ from distribution_manager.frontends.sqs.validation import (
     user_attributes,
 )
 from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
+from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import (
     Attribute,
@@ -46,6 +47,7 @@ from distribution_manager.queues.message_rules import (
     unpack_attributes,
 )
 from distribution_manager.queues.results import Message, RefusalReason, SentMessage
+from distribution_manager.queues.service import SendOutcomes
 from distribution_manager.queues.texts import utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
@@ -57,26 +59,28 @@ Prepared: TypeAlias = tuple[Content, str | None, str | None]
 # --- sending -------------------------------------------------------------------------------------------------------
 
 
-async def send_message(call: Call, request: SendMessageRequest) -> SendMessageResult:
-    queue = await call.queue(request.queue_url)
-    if request.message_body is None or request.message_body == "":
+def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) -> Later[SendMessageResult]:
+    if not request.message_body:
         raise missing_parameter("MessageBody")
     if queue.fifo and request.message_group_id is None:
         raise missing_parameter("MessageGroupId")
     content, attributes, system_attributes = _prepare(call, queue, request)
-    (sent,) = await call.queues.send(queue, [content], call.principal, call.conditions)
-    if isinstance(sent, InvalidMessageError):
-        raise sent
-    if isinstance(sent, RefusalReason):
-        raise refusal_error(sent)
-    call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
-    number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
-    return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
+
+    def answer(outcomes: SendOutcomes) -> SendMessageResult:
+        (sent,) = outcomes
+        if not isinstance(sent, SentMessage):
+            raise refusal_error(sent) if isinstance(sent, RefusalReason) else sent
+        call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
+        number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
+        return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
+
+    return call.queues.send(queue, [content], call.principal, call.conditions).then(answer)
 
 
-async def send_message_batch(call: Call, request: SendMessageBatchRequest) -> SendMessageBatchResult:
+def send_message_batch(
+    call: Call, queue: QueueMetadata, request: SendMessageBatchRequest
+) -> Later[SendMessageBatchResult]:
     """Sends all valid entries at once. An invalid entry fails alone."""
-    queue = await call.queue(request.queue_url)
     check_batch(request.entries, "SendMessageBatchRequestEntry")
     entries = request.entries or []
     _check_whole_batch(queue, entries)
@@ -91,22 +95,27 @@ async def send_message_batch(call: Call, request: SendMessageBatchRequest) -> Se
         else:
             contents.append(prepared[0])
             valid.append((entry.id or "", prepared))
-    successful: list[SendResultEntry] = []
-    if contents:
-        results = await call.queues.send(queue, contents, call.principal, call.conditions)
-        for sent, (entry_id, (content, attributes, system_attributes)) in zip(results, valid, strict=True):
+
+    def answer(outcomes: SendOutcomes) -> SendMessageBatchResult:
+        successful: list[SendResultEntry] = []
+        for sent, (entry_id, (content, attributes, system_attributes)) in zip(outcomes, valid, strict=True):
             if not isinstance(sent, SentMessage):
                 why = refusal_error(sent) if isinstance(sent, RefusalReason) else sqs_error(sent)
                 failed.append(failed_entry(entry_id, why))
                 continue
-            call.used.sent += 1
             call.used.sent_bytes += content_bytes(content)
             md5 = text_md5(content.body)
             number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
             successful.append(SendResultEntry(entry_id, sent.message_id, md5, attributes, system_attributes, number))
-    places = {entry.id: place for place, entry in enumerate(entries)}
-    failed.sort(key=lambda entry: places[entry.id])
-    return SendMessageBatchResult(successful or None, failed or None)
+        call.used.sent = len(successful)
+        if failed:
+            places = {entry.id: place for place, entry in enumerate(entries)}
+            failed.sort(key=lambda entry: places[entry.id])
+        return SendMessageBatchResult(successful or None, failed or None)
+
+    if not contents:
+        return Later.done(answer([]))
+    return call.queues.send(queue, contents, call.principal, call.conditions).then(answer)
 
 
 def failed_entry(entry_id: str, error: SqsError) -> FailedEntry:
@@ -114,14 +123,14 @@ def failed_entry(entry_id: str, error: SqsError) -> FailedEntry:
 
 
 def _check_whole_batch(queue: QueueMetadata, entries: list[SendEntry]) -> None:
-    size = 0
+    size, fifo = 0, queue.fifo
     by_content = queue.attributes.get("ContentBasedDeduplication") == "true"
     for number, entry in enumerate(entries, 1):
         if not entry.message_body:
             raise missing_parameter(f"SendMessageBatchRequestEntry.{number}.MessageBody")
-        if queue.fifo and entry.message_group_id is None:
+        if fifo and entry.message_group_id is None:
             raise invalid_parameter("The request must contain the parameter MessageGroupId.")
-        if queue.fifo and entry.message_deduplication_id is None and not by_content:
+        if fifo and entry.message_deduplication_id is None and not by_content:
             raise invalid_parameter(RefusalReason.DEDUPLICATION_ID_MISSING.value)
         size += _size(entry)
     if size > MESSAGE_BYTES_MAX:
@@ -139,7 +148,8 @@ def _size(message: SendMessageRequest | SendEntry) -> int:
 
 def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | SendEntry) -> Prepared:
     """Raises SqsError or InvalidMessageError for what only SQS's form of a message can have wrong."""
-    _check_no_empty_ids(queue, message)
+    if message.message_group_id == "" or message.message_deduplication_id == "":
+        _check_no_empty_ids(queue, message)
     packed, md5, system_md5 = b"", None, None
     if message.message_attributes:
         attributes = user_attributes(message.message_attributes)
@@ -155,7 +165,7 @@ def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | Sen
         message.message_deduplication_id or "",
         call.principal.sender_id,
         trace or call.trace_header or _http_trace(call),
-        _delay_ms(queue, message.delay_seconds),
+        None if message.delay_seconds is None else _delay_ms(queue, message.delay_seconds),
     )
     return content, md5, system_md5
 
@@ -171,10 +181,8 @@ def _check_no_empty_ids(queue: QueueMetadata, message: SendMessageRequest | Send
         check_id("", "MessageDeduplicationId")
 
 
-def _delay_ms(queue: QueueMetadata, seconds: int | None) -> int | None:
+def _delay_ms(queue: QueueMetadata, seconds: int) -> int | None:
     """Messages of a FIFO queue have the queue's delay. They may name only 0, which has no effect."""
-    if seconds is None:
-        return None
     if queue.fifo:
         if seconds != 0:
             raise invalid_value(
@@ -212,8 +220,7 @@ SYSTEM_ATTRIBUTES = frozenset(
 _EVERY_ATTRIBUTE = frozenset({"All", "*", ".*"})
 
 
-async def receive_message(call: Call, request: ReceiveMessageRequest) -> ReceiveMessageResult:
-    queue = await call.queue(request.queue_url)
+def receive_message(call: Call, queue: QueueMetadata, request: ReceiveMessageRequest) -> Later[ReceiveMessageResult]:
     count, visibility, wait = request.max_number_of_messages, request.visibility_timeout, request.wait_time_seconds
     if count is None:
         count = 1
@@ -226,7 +233,29 @@ async def receive_message(call: Call, request: ReceiveMessageRequest) -> Receive
     if attempt_id:
         _check_attempt_id(queue, attempt_id)
     names, filters = _system_names(request), request.message_attribute_names
-    received = await call.queues.receive(
+
+    def answer(received: list[Message]) -> ReceiveMessageResult:
+        call.received = received
+        messages = []
+        for message in received:
+            content = message.content
+            call.used.received += 1
+            call.used.received_bytes += content_bytes(content)
+            attributes = _filtered(_attributes_of(message), filters) if filters else []
+            messages.append(
+                ReceivedMessage(
+                    message.message_id,
+                    message.receipt,
+                    text_md5(content.body),
+                    content.body,
+                    _system_attributes(call, queue, message, names) if names else None,
+                    attributes_md5(attributes) if attributes else None,
+                    {name: _value(data_type, value) for name, data_type, value in attributes} if attributes else None,
+                )
+            )
+        return ReceiveMessageResult(messages or None)
+
+    return call.queues.receive(
         queue,
         call.principal,
         max_messages=count,
@@ -234,26 +263,7 @@ async def receive_message(call: Call, request: ReceiveMessageRequest) -> Receive
         wait_ms=None if wait is None else wait * 1000,
         attempt_id=attempt_id,
         client=call.request.remote or "",
-    )
-    call.received = received
-    messages = []
-    for message in received:
-        content = message.content
-        call.used.received += 1
-        call.used.received_bytes += content_bytes(content)
-        attributes = _filtered(_attributes_of(message), filters) if filters else []
-        messages.append(
-            ReceivedMessage(
-                message.message_id,
-                message.receipt,
-                text_md5(content.body),
-                content.body,
-                _system_attributes(call, queue, message, names) if names else None,
-                attributes_md5(attributes) if attributes else None,
-                {name: _value(data_type, value) for name, data_type, value in attributes} if attributes else None,
-            )
-        )
-    return ReceiveMessageResult(messages or None)
+    ).then(answer)
 
 
 def _check_attempt_id(queue: QueueMetadata, attempt_id: str) -> None:

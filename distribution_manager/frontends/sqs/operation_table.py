@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from distribution_manager.access.policy import BATCHES
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import (
     message_move_tasks,
     messages,
@@ -17,6 +18,9 @@ from distribution_manager.frontends.sqs import (
     tags_and_permissions,
 )
 from distribution_manager.frontends.sqs.call import Call
+from distribution_manager.later import Later
+
+Run = Callable[[Call, Any], Awaitable[models.ApiResult | None]]
 
 
 class ApiOperation(NamedTuple):
@@ -28,20 +32,35 @@ class ApiOperation(NamedTuple):
     name: str
     action: str
     request: type[models.ApiRequest]
-    run: Callable[[Call, Any], Awaitable[models.ApiResult | None]]
+    run: Run
     decode: Callable[[bytes], models.ApiRequest]
 
 
-_TABLE: dict[type[models.ApiRequest], list[tuple[str, Callable[[Call, Any], Awaitable[models.ApiResult | None]]]]] = {
+def _on_queue(run: Callable[[Call, QueueMetadata, Any], Later[Any]]) -> Run:
+    """For the operations on messages. They need a task only if their queue has to be looked up in etcd."""
+
+    async def look_up_and_run(call: Call, request: Any) -> Any:
+        return await run(call, await call.queue(request.queue_url), request)
+
+    def begin(call: Call, request: Any) -> Awaitable[Any]:
+        queue = call.known_queue(request.queue_url)
+        return look_up_and_run(call, request) if queue is None else run(call, queue, request)
+
+    return begin
+
+
+_TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
     models.AddPermissionRequest: [("AddPermission", tags_and_permissions.add_permission)],
     models.CancelMessageMoveTaskRequest: [("CancelMessageMoveTask", message_move_tasks.cancel_message_move_task)],
     models.ChangeMessageVisibilityBatchRequest: [
-        ("ChangeMessageVisibilityBatch", received_messages.change_message_visibility_batch)
+        ("ChangeMessageVisibilityBatch", _on_queue(received_messages.change_message_visibility_batch))
     ],
-    models.ChangeMessageVisibilityRequest: [("ChangeMessageVisibility", received_messages.change_message_visibility)],
+    models.ChangeMessageVisibilityRequest: [
+        ("ChangeMessageVisibility", _on_queue(received_messages.change_message_visibility))
+    ],
     models.CreateQueueRequest: [("CreateQueue", queues.create_queue)],
-    models.DeleteMessageBatchRequest: [("DeleteMessageBatch", received_messages.delete_message_batch)],
-    models.DeleteMessageRequest: [("DeleteMessage", received_messages.delete_message)],
+    models.DeleteMessageBatchRequest: [("DeleteMessageBatch", _on_queue(received_messages.delete_message_batch))],
+    models.DeleteMessageRequest: [("DeleteMessage", _on_queue(received_messages.delete_message))],
     models.GetQueueAttributesRequest: [("GetQueueAttributes", queues.get_queue_attributes)],
     models.GetQueueUrlRequest: [("GetQueueUrl", queues.get_queue_url)],
     models.ListDeadLetterSourceQueuesRequest: [("ListDeadLetterSourceQueues", queues.list_dead_letter_source_queues)],
@@ -52,10 +71,10 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Callable[[Call, Any], Awai
         ("ListQueueTags", tags_and_permissions.list_queue_tags),
         ("PurgeQueue", received_messages.purge_queue),
     ],
-    models.ReceiveMessageRequest: [("ReceiveMessage", messages.receive_message)],
+    models.ReceiveMessageRequest: [("ReceiveMessage", _on_queue(messages.receive_message))],
     models.RemovePermissionRequest: [("RemovePermission", tags_and_permissions.remove_permission)],
-    models.SendMessageBatchRequest: [("SendMessageBatch", messages.send_message_batch)],
-    models.SendMessageRequest: [("SendMessage", messages.send_message)],
+    models.SendMessageBatchRequest: [("SendMessageBatch", _on_queue(messages.send_message_batch))],
+    models.SendMessageRequest: [("SendMessage", _on_queue(messages.send_message))],
     models.SetQueueAttributesRequest: [("SetQueueAttributes", queues.set_queue_attributes)],
     models.StartMessageMoveTaskRequest: [("StartMessageMoveTask", message_move_tasks.start_message_move_task)],
     models.TagQueueRequest: [("TagQueue", tags_and_permissions.tag_queue)],

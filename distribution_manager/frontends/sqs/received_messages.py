@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.call import TOTAL_TOO_LONG, Call, refusal_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value, missing_parameter
@@ -20,25 +21,28 @@ from distribution_manager.frontends.sqs.models import (
 )
 from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, split_texts
 from distribution_manager.frontends.sqs.validation import check_batch, check_visibility
+from distribution_manager.later import Later
 from distribution_manager.queues.results import RefusalReason
 
 _GONE = "Message does not exist or is not available for visibility timeout change"
 """A FIFO queue refuses a handle because it has expired, a standard queue only because the message is gone."""
 
 
-async def delete_message(call: Call, request: DeleteMessageRequest) -> None:
-    queue = await call.queue(request.queue_url)
+def delete_message(call: Call, queue: QueueMetadata, request: DeleteMessageRequest) -> Later[None]:
     receipt = request.receipt_handle
     if receipt is None:
         raise missing_parameter("ReceiptHandle")
-    (refusal,) = await delete_or_cancel(call, queue, [receipt])
-    if refusal is not None:
-        raise refusal_error(refusal, receipt)
-    call.used.deleted = 1
+
+    def answer(refusals: list[RefusalReason | None]) -> None:
+        (refusal,) = refusals
+        if refusal is not None:
+            raise refusal_error(refusal, receipt)
+        call.used.deleted = 1
+
+    return delete_or_cancel(call, queue, [receipt]).then(answer)
 
 
-async def delete_message_batch(call: Call, request: DeleteMessageBatchRequest) -> BatchResult:
-    queue = await call.queue(request.queue_url)
+def delete_message_batch(call: Call, queue: QueueMetadata, request: DeleteMessageBatchRequest) -> Later[BatchResult]:
     check_batch(request.entries, "DeleteMessageBatchRequestEntry")
     ids: list[str] = []
     receipts: list[str] = []
@@ -47,13 +51,15 @@ async def delete_message_batch(call: Call, request: DeleteMessageBatchRequest) -
             raise missing_parameter(f"DeleteMessageBatchRequestEntry.{number}.ReceiptHandle")
         ids.append(entry.id or "")
         receipts.append(entry.receipt_handle)
-    refusals = await delete_or_cancel(call, queue, receipts)
-    call.used.deleted = refusals.count(None)
-    return _batch_result(ids, receipts, refusals, [], refusal_error)
+
+    def answer(refusals: list[RefusalReason | None]) -> BatchResult:
+        call.used.deleted = refusals.count(None)
+        return _batch_result(ids, receipts, refusals, [], refusal_error)
+
+    return delete_or_cancel(call, queue, receipts).then(answer)
 
 
-async def change_message_visibility(call: Call, request: ChangeMessageVisibilityRequest) -> None:
-    queue = await call.queue(request.queue_url)
+def change_message_visibility(call: Call, queue: QueueMetadata, request: ChangeMessageVisibilityRequest) -> Later[None]:
     receipt, seconds = request.receipt_handle, request.visibility_timeout
     if receipt is None:
         raise missing_parameter("ReceiptHandle")
@@ -61,17 +67,22 @@ async def change_message_visibility(call: Call, request: ChangeMessageVisibility
         raise missing_parameter("VisibilityTimeout")
     check_visibility(seconds)
     (receipt,), progress = split_texts([receipt])
-    (refusal,) = await call.queues.change_visibility(queue, [receipt], [seconds * 1000], call.principal, progress)
-    if refusal is not None:
-        if refusal is RefusalReason.RECEIPT_EXPIRED and not queue.fifo:
-            raise invalid_value(receipt, "ReceiptHandle", f"{_GONE}.")
-        if refusal is RefusalReason.VISIBILITY_TOO_LONG:
-            raise invalid_value(seconds, "VisibilityTimeout", TOTAL_TOO_LONG)
-        raise refusal_error(refusal, receipt)
+
+    def answer(refusals: list[RefusalReason | None]) -> None:
+        (refusal,) = refusals
+        if refusal is not None:
+            if refusal is RefusalReason.RECEIPT_EXPIRED and not queue.fifo:
+                raise invalid_value(receipt, "ReceiptHandle", f"{_GONE}.")
+            if refusal is RefusalReason.VISIBILITY_TOO_LONG:
+                raise invalid_value(seconds, "VisibilityTimeout", TOTAL_TOO_LONG)
+            raise refusal_error(refusal, receipt)
+
+    return call.queues.change_visibility(queue, [receipt], [seconds * 1000], call.principal, progress).then(answer)
 
 
-async def change_message_visibility_batch(call: Call, request: ChangeMessageVisibilityBatchRequest) -> BatchResult:
-    queue = await call.queue(request.queue_url)
+def change_message_visibility_batch(
+    call: Call, queue: QueueMetadata, request: ChangeMessageVisibilityBatchRequest
+) -> Later[BatchResult]:
     check_batch(request.entries, "ChangeMessageVisibilityBatchRequestEntry")
     ids: list[str] = []
     receipts: list[str] = []
@@ -92,8 +103,11 @@ async def change_message_visibility_batch(call: Call, request: ChangeMessageVisi
             receipts.append(receipt)
             timeouts_ms.append(seconds * 1000)
     receipts, progress = split_texts(receipts)
-    refusals = await call.queues.change_visibility(queue, receipts, timeouts_ms, call.principal, progress)
-    return _batch_result(ids, receipts, refusals, failed, refusal_error if queue.fifo else _gone_error)
+
+    def answer(refusals: list[RefusalReason | None]) -> BatchResult:
+        return _batch_result(ids, receipts, refusals, failed, refusal_error if queue.fifo else _gone_error)
+
+    return call.queues.change_visibility(queue, receipts, timeouts_ms, call.principal, progress).then(answer)
 
 
 async def purge_queue(call: Call, request: QueueRequest) -> None:

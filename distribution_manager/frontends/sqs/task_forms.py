@@ -9,14 +9,13 @@ A reference is a message id, a name, or a name, a space and a group id.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-
 import msgspec
 
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import invalid_parameter
+from distribution_manager.later import Later
 from distribution_manager.queues.results import RefusalReason
 
 CANCEL = "cancel:"
@@ -32,7 +31,7 @@ def split_texts(handles: list[str]) -> tuple[list[str], list[str]]:
     return [part[0] for part in parts], [part[2] for part in parts]
 
 
-def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> Awaitable[list[RefusalReason | None]]:
+def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> Later[list[RefusalReason | None]]:
     joined = "".join(handles)
     if TEXT_MARK not in joined and CANCEL not in joined:
         return call.queues.delete(queue, handles, call.principal)
@@ -42,7 +41,7 @@ def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> Aw
         return call.queues.delete(queue, receipts, call.principal, results)
     if len(cancelled) != len(handles):
         raise invalid_parameter(f"In one batch, all receipt handles begin with {CANCEL} or none does.")
-    return call.queues.cancel(queue, cancelled, call.principal)
+    return Later.of(call.queues.cancel(queue, cancelled, call.principal))
 
 
 async def statuses(call: Call, queue: QueueMetadata, names: list[str]) -> dict[str, str]:

@@ -13,6 +13,7 @@ import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable
+from contextvars import copy_context
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -37,6 +38,7 @@ from distribution_manager.frontends.sqs import models
 from distribution_manager.frontends.sqs.call import Call, sqs_error
 from distribution_manager.frontends.sqs.operation_table import ApiOperation
 from distribution_manager.frontends.sqs.validation import TRACE_HEADER
+from distribution_manager.later import Later
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.tracing import W3C, mark_failed, trace_of
 
@@ -140,11 +142,15 @@ class TracedCalls:
         self.left_out += not within
         return within
 
-    async def _receive(self, call: Call, work: Awaitable[models.ApiResult | None]) -> models.ApiResult | None:
+    def _receive(self, call: Call, work: Awaitable[models.ApiResult | None]) -> Later[models.ApiResult | None]:
         """A receive that is not traced may get messages that are."""
-        result = await work
-        self._deliver(call, None)
-        return result
+        context = copy_context()  # it has the request's ORIGIN
+
+        def received(result: models.ApiResult | None) -> models.ApiResult | None:
+            context.run(self._deliver, call, None)
+            return result
+
+        return Later.of(work).then(received)
 
     async def _traced(
         self, span: Span, operation: ApiOperation, call: Call, request: models.ApiRequest, began_s: float

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 
 import msgspec
@@ -16,6 +15,7 @@ from distribution_manager.core.cluster.records import NodeRecord, QueueMetadata,
 from distribution_manager.core.cluster.transactions import Put, Snapshot, Transaction
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.driver import Answer, ManagerDriver
+from distribution_manager.later import Later
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.queues.service import QueueService
@@ -103,30 +103,25 @@ class MemoryManager(ManagerDriver):
     def random_bits(self) -> int:
         return next(self._random)
 
-    def receive(
-        self, shard: ShardKey, command: Receive, wait_ms: int, key: str = ""
-    ) -> asyncio.Future[tuple[ShardKey, Answer]]:
-        async def answer() -> tuple[ShardKey, Answer]:
-            return shard, await self.submit(shard, command, key)
-
+    def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
         self.waits_ms.append(wait_ms)
-        return asyncio.ensure_future(answer())
+        return self.submit(shard, command, key)
 
-    def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> asyncio.Future[Answer]:
-        future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        if self.failure is not None:
-            future.set_exception(self.failure)
-        elif self.core.directory.is_deleted(shard):
-            future.set_result((LIFE, next(self._counters), Verdict.GONE, None, None))
-        elif self.refusal is not None:
-            future.set_result((LIFE, next(self._counters), Verdict.DONE, Refused(self.refusal), None))
-        elif command is None:
-            future.set_result((LIFE, 0, Verdict.DONE, None, self.machine(shard).summary(self.now_ms)))
-        else:
-            counter, result = self._apply(shard, command)
-            self._deliver_outbox(shard)
-            future.set_result((LIFE, counter, Verdict.DONE, result, None))
-        return future
+    def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
+        later: Later[Answer] = Later()
+        later.settle(self.failure or self._answer(shard, command))
+        return later
+
+    def _answer(self, shard: ShardKey, command: Command | None) -> Answer:
+        if self.core.directory.is_deleted(shard):
+            return Answer(shard, LIFE, next(self._counters), Verdict.GONE, None, None)
+        if self.refusal is not None:
+            return Answer(shard, LIFE, next(self._counters), Verdict.DONE, Refused(self.refusal), None)
+        if command is None:
+            return Answer(shard, LIFE, 0, Verdict.DONE, None, self.machine(shard).summary(self.now_ms))
+        counter, result = self._apply(shard, command)
+        self._deliver_outbox(shard)
+        return Answer(shard, LIFE, counter, Verdict.DONE, result, None)
 
     def _apply(self, shard: ShardKey, command: Command) -> tuple[int, Result | None]:
         machine, counter = self.machine(shard), next(self._counters)

@@ -90,4 +90,4 @@ async def test_long_polls_end_when_the_manager_stops(driver: ManagerDriver, monk
     driver.stopping = True
     assert not wanted()
     answered(Mock(), Verdict.DONE, Batch([]), None)
-    assert (await future)[1][3] == Batch([])
+    assert (await future).result == Batch([])

@@ -185,7 +185,7 @@ def test_there_is_a_bound(separate: ShadowQ, monkeypatch: pytest.MonkeyPatch) ->
 )
 def test_which_home_a_request_is_for(target: str, headers: dict[str, str], home: Home) -> None:
     fields = [(name.encode(), value.encode()) for name, value in headers.items()]
-    assert queue_home(HttpRequest("GET", target, Headers(fields)), Home(OURS, IRELAND), 1000) == home
+    assert queue_home(HttpRequest("GET", target, Headers.of(fields)), Home(OURS, IRELAND), 1000) == home
 
 
 @pytest.mark.parametrize(
@@ -199,6 +199,6 @@ def test_which_home_a_request_is_for(target: str, headers: dict[str, str], home:
 )
 def test_a_signature_names_the_callers_home(credential: str, home: Home) -> None:
     text = f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host, Signature=0"
-    signed = HttpRequest("POST", "/", Headers([(b"authorization", text.encode())]))
+    signed = HttpRequest("POST", "/", Headers.of([(b"authorization", text.encode())]))
     presigned = HttpRequest("GET", f"/?X-Amz-Credential={credential.replace('/', '%2F')}&X-Amz-Expires=60", Headers())
     assert caller_home(signed, Home(OURS, IRELAND)) == caller_home(presigned, Home(OURS, IRELAND)) == home

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from shadowq.protocol.frames import FrameWriter
 
 
@@ -14,19 +12,16 @@ class Socket:
         self.transport = self
         self.aborted = False
 
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        pass
-
     def get_write_buffer_size(self) -> int:
         return 0
 
     def abort(self) -> None:
         self.aborted = True
 
-    def close(self) -> None:
-        raise AssertionError("nobody closes it")
+    def is_closing(self) -> bool:
+        return self.aborted
 
-    def send_frame(self, message: bytes, opcode: int) -> Any:
+    def send(self, frame: bytes) -> None:
         raise AssertionError("nothing can be sent")
 
 

@@ -87,7 +87,7 @@ def test_bytes_that_are_not_utf_8_are_kept() -> None:
 
 
 def test_a_missing_header() -> None:
-    headers = Headers([(b"A", b"1")])
+    headers = Headers.of([(b"A", b"1")])
     assert headers.getall("a") == ["1"]
     with pytest.raises(KeyError):
         headers.getall("b")

@@ -116,7 +116,7 @@ class Endpoint:
     async def _answer(self, method: str, path: str, headers: dict[str, str], body: bytes) -> HttpResponse:
         await self._make_queues()
         fields = [(name.encode(), value.encode()) for name, value in headers.items()]
-        request = HttpRequest(method, path, Headers(fields))
+        request = HttpRequest(method, path, Headers.of(fields))
         request.body = body
         return await self._handle(request)
 

@@ -39,7 +39,7 @@ class Endpoint:
 
     async def call(self, operation: str, headers: dict[str, str] | None = None, **body: Any) -> Any:
         fields = {"x-amz-target": f"AmazonSQS.{operation}", **(headers or {})}
-        request = HttpRequest("POST", "/", Headers((k.encode(), v.encode("latin-1")) for k, v in fields.items()))
+        request = HttpRequest("POST", "/", Headers.of((k.encode(), v.encode("latin-1")) for k, v in fields.items()))
         request.body, request.remote = json.dumps({"QueueUrl": "q", **body}).encode(), "192.0.2.1"
         return json.loads((await self._sqs.handle(request)).body)
 
