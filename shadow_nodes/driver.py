@@ -115,6 +115,8 @@ class NodeDriver:
         self._turn_scheduled = False
         self._write_in_progress: asyncio.Future[Any] | None = None
         self._write_began_s = 0.0
+        self._write_is_long = False
+        """The time of such a write says nothing about the disk."""
         self._idle_from_s = self._next_reclaim_s = 0.0
         self._retry_timer: asyncio.TimerHandle | None = None
         self._stopped = False
@@ -206,7 +208,9 @@ class NodeDriver:
             if due and self.core.store.has_space_to_reclaim:
                 self._next_reclaim_s = now_s + RECLAIM_INTERVAL_SECONDS
                 self._begin_write(self.core.store.reclaim_space).add_done_callback(self._space_reclaimed)
-        elif self.snapshots_copying or not self.write_scheduler.inline or self._is_long(batch.writes):
+            return
+        self._write_is_long = bool(self.snapshots_copying) or self._is_long(batch.writes)
+        if self._write_is_long or not self.write_scheduler.inline:
             done = self._begin_write(self._timed_write, batch)
             done.add_done_callback(lambda done: self._written_in_thread(batch, done))
         else:
@@ -266,7 +270,7 @@ class NodeDriver:
             self._turn()
 
     def _written(self, batch: NodeBatch, seconds: float, *, inline: bool) -> None:
-        if not _is_large(batch.writes) and not self.snapshots_copying:
+        if not self._write_is_long and not self.snapshots_copying:
             self.write_scheduler.observe(seconds)
         if self.core.out_of_room:
             log.warning("the disk has room again")

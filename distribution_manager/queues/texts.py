@@ -10,7 +10,7 @@ find_invalid_character = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-
 """Finds characters that XML 1.0 cannot have. SQS refuses them, because one of its protocols answers in XML."""
 
 
-_CONTROL_CHARACTERS = bytes(set(range(0x20)) - set(b"\t\n\r"))
+_CONTROLS_TO_SPACES = bytes(byte if byte in b"\t\n\r" else max(byte, 0x20) for byte in range(256))
 
 
 def is_xml_text(text: str) -> bool:
@@ -19,7 +19,7 @@ def is_xml_text(text: str) -> bool:
         encoded = text.encode()
     except UnicodeEncodeError:  # half of a surrogate pair
         return False
-    if len(encoded.translate(None, _CONTROL_CHARACTERS)) < len(encoded):
+    if encoded.translate(_CONTROLS_TO_SPACES) != encoded:
         return False
     return text.isascii() or not ("\ufffe" in text or "\uffff" in text)
 

@@ -256,10 +256,12 @@ class LogStore:
         self._count_entries(before.shards)
 
     def _append(self, head: bytes, entries: list[bytes]) -> Place:
-        with self._database.guarding("writing the log"):
-            try:
-                return self._log.append(head, entries)
-            except NoRoomError:
+        try:
+            return self._log.append(head, entries)
+        except Exception as error:
+            with self._database.guarding("writing the log"):  # only now, so that a write does not pay for it
+                if not isinstance(error, NoRoomError):
+                    raise
                 self._fold()  # segments may go then
                 return self._log.append(head, entries)
 
@@ -311,7 +313,7 @@ class LogStore:
         shard = self._shards.get(write.shard)
         if shard is None:
             shard = self._shards[write.shard] = _Shard(record)
-        unfolded = self._unfolded.setdefault(write.shard, Unfolded())
+        unfolded = self._unfolded.get(write.shard) or self._unfolded.setdefault(write.shard, Unfolded())
         if write.install is not None:
             unfolded.install = write.install
             shard.places.runs = []
@@ -322,7 +324,8 @@ class LogStore:
             place = place_after(place, len(entry.data))
         if write.checkpoint is not None:
             changes = write.checkpoint.changes
-            self._unfolded_bytes += unfolded.add(write.checkpoint, self._referring(shard, changes))
+            with self._database.guarding("reading the log"):
+                self._unfolded_bytes += unfolded.add(write.checkpoint, self._referring(shard, changes))
             self._deleted |= bool(changes.deletes or changes.drop)
         if write.trim is not None:
             shard.places.trim(record.log_start.seq)
@@ -355,8 +358,7 @@ class LogStore:
     def _entry(self, shard: _Shard, seq: int) -> tuple[Place, bytes]:
         """Where the data of an entry begins, and the data; nothing if the log does not have it."""
         for _, place in shard.places.entries(seq - 1, seq):
-            with self._database.guarding("reading the log"):
-                return data_place(place), self._log.read(place)
+            return data_place(place), self._log.read(place)
         return 0, b""
 
     @property

@@ -29,8 +29,8 @@ HANDLE_LENGTH = 36
 
 def message_id(session: int, counter: int, index: int) -> str:
     """The message's UUID (RFC 9562, version 8: custom), from its send's operation id and its index in that send."""
-    low = f"{(0b10 << 62) | (counter << INDEX_BITS) | index:016x}"
-    return f"{_session_part(session)}-{low[:4]}-{low[4:]}"
+    low = ((0b10 << 62) | (counter << INDEX_BITS) | index).to_bytes(8)
+    return f"{_session_part(session)}-{low.hex('-', 6)}"
 
 
 def derived_id(unique: bytes) -> tuple[int, int, int]:

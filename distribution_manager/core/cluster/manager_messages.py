@@ -51,7 +51,7 @@ class Origin(Value, frozen=True):
     @property
     def request_id(self) -> str:
         """As the client is told it. It looks like a UUID."""
-        return f"{self.prefix}{self.number:012x}"
+        return self.prefix + self.number.to_bytes(6).hex()
 
 
 NO_ORIGIN = Origin()

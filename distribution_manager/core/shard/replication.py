@@ -202,7 +202,7 @@ class Replication:
                 self._copy_from_another(follower)
                 return False
             follower.stream()
-        return self.advance()
+        return follower.matched > self.commit_seq and self.advance()
 
     def advance(self) -> bool:
         """Commits what the quorums hold. Returns whether more is committed now."""

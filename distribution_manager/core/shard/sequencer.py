@@ -192,7 +192,7 @@ class Sequencer:
         unix_ms = self._unix_ms()
         while self.waiting and len(requests) < ENTRY_OPERATIONS_MAX and size_bytes < ENTRY_BYTES_MAX:
             request = self.waiting.popleft()
-            if isinstance(request.command, Receive):
+            if type(request.command) is Receive:
                 self.expected_messages -= request.command.max_messages
             if request.finished:
                 continue
@@ -202,7 +202,7 @@ class Sequencer:
                 continue
             requests.append(request)
             size_bytes += request.size_bytes
-            if isinstance(request.command, Seal):
+            if type(request.command) is Seal:
                 self.seal()
         return requests
 

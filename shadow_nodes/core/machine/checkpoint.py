@@ -109,20 +109,21 @@ def _take_messages(state: State, changes: RowChanges) -> None:
         changes.drop.append((Kind.CONTENT, table.purged_below))
         if state.version > 1:
             changes.drop.append((Kind.TURN, table.purged_below))
+    message_kind, content_kind = Kind.MESSAGE.value, Kind.CONTENT.value  # plain numbers are quicker, also for SQLite
     for key in table.deleted:
         if key not in table.without_row:
-            deletes.append((Kind.MESSAGE, key))
-        deletes.append((Kind.CONTENT, key))
+            deletes.append((message_kind, key))
+        deletes.append((content_kind, key))
     for key in sorted(table.changed):
         if key in table.messages:
-            puts.append((Kind.MESSAGE, key, encode(message_row(table.messages[key]))))
+            puts.append((message_kind, key, encode(message_row(table.messages[key]))))
         else:
-            deletes.append((Kind.MESSAGE, key))
+            deletes.append((message_kind, key))
     for key, content, seq in table.arrivals():
         if key in table.messages:
-            puts.append((Kind.MESSAGE, key, encode(message_row(table.messages[key]))))
-        puts.append((Kind.CONTENT, key, encode(content)))
-        changes.in_log[Kind.CONTENT, key] = seq
+            puts.append((message_kind, key, encode(message_row(table.messages[key]))))
+        puts.append((content_kind, key, encode(content)))
+        changes.in_log[content_kind, key] = seq
     table.checkpointed()
 
 

@@ -314,12 +314,14 @@ class MessageTable:
 
     def arrivals(self) -> Iterator[tuple[int, Content, int]]:
         """(key, content, seq of its entry) of the messages that came after the last checkpoint, sorted by key."""
-        entries = self._entries
-        place = 0
+        entries = iter([*self._entries, (self.next_key, 0)])
+        next_key, next_seq = next(entries)
+        seq = next_seq
         for key, content in self._new.items():
-            while place + 1 < len(entries) and entries[place + 1][0] <= key:
-                place += 1
-            yield key, content, entries[place][1]
+            while next_key <= key:
+                seq = next_seq
+                next_key, next_seq = next(entries)
+            yield key, content, seq
 
     def checkpointed(self) -> None:
         """A checkpoint was taken, with all present messages."""

@@ -226,8 +226,8 @@ async def test_an_invalid_frame_closes_the_link_and_others_are_informed(start_no
 async def test_a_silent_manager_is_reported(start_node, connect, monkeypatch) -> None:
     server = await start_node(DecidedStore())
     watcher = await connect(server, name="watcher", process_id=1)
-    await (await connect(server)).welcome()
     started = asyncio.get_running_loop().time()
+    await (await connect(server)).welcome()
     silent = Sighting("m1", LIFE, LinkState.SILENT)
     pinging = asyncio.create_task(ping_forever(watcher))
     await watcher.take(Sightings, lambda message: silent in message.sightings)

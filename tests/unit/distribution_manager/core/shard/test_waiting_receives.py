@@ -22,9 +22,10 @@ def receive(wait_ms: int = 0, most: int = 1, at_ms: int = 0) -> Request:
         1,
         0,
         Receive(most),
-        now=Now(at_ms, at_ms),
+        arrived=Now(at_ms, at_ms),
         deadline_ms=at_ms + 10_000,
-        wait_ms=wait_ms,
+        expires_ms=at_ms + 10_000,
+        wait_until_ms=at_ms + wait_ms,
         hops=0,
         region="here",
     )

@@ -20,6 +20,7 @@ from distribution_manager.frontends.http.server import ConnectionBounds, HttpSer
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import ACCESS_DENIED, SqsError
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
+from distribution_manager.later import Later
 from shadowq.protocol.commands import Receive
 from shadowq.protocol.limits import MIB
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
@@ -592,11 +593,9 @@ class SilentManager(MemoryManager):
         self.waiting = asyncio.Event()
         self.cancelled = asyncio.Event()
 
-    def receive(self, shard: str, command: Receive, wait_ms: int, key: str = "") -> asyncio.Future[Answer]:
+    def receive(self, shard: str, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
         self.waiting.set()
-        future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
-        future.add_done_callback(lambda done: done.cancelled() and self.cancelled.set())
-        return future
+        return Later(on_cancel=self.cancelled.set)
 
 
 @pytest.mark.parametrize("reset", [False, True], ids=["closed", "reset"])

@@ -19,6 +19,7 @@ from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.frontends.sqs.traced_calls import TracedCalls
+from distribution_manager.later import Later
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
@@ -125,10 +126,11 @@ async def test_a_client_that_hangs_up_leaves_a_span_and_a_line(
 ) -> None:
     caplog.set_level(logging.INFO)
     endpoint = Endpoint(manager, 1)
-    monkeypatch.setattr(manager, "receive", lambda *_: asyncio.Future())
+    monkeypatch.setattr(manager, "receive", lambda *_: Later())
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
             await endpoint.call("ReceiveMessage")
+    await asyncio.sleep(0)  # the traced call has a task, which ends now
     assert [span.status.is_ok for span in endpoint.spans()] == [True]
     assert [(line.status, line.client) for line in caplog.records] == [(HUNG_UP, "192.0.2.1")]
 

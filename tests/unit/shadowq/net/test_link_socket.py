@@ -1,0 +1,59 @@
+"""Links speak WebSocket as aiohttp does, which release 0.1 uses."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator
+from functools import partial
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from shadowq.net.link_listener import BoundedRunner
+from shadowq.net.link_socket import LinkSocket, accept_link, take_frame
+from shadowq.protocol.errors import ProtocolError
+
+
+@pytest.fixture
+async def peer(request: pytest.FixtureRequest) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+    async def echo(socket: LinkSocket, greeting: bytes) -> None:
+        socket.send(greeting)
+        await socket.read(socket.send)
+
+    app = web.Application()
+    app.router.add_get("/", partial(accept_link, serve=echo, ping_after_s=getattr(request, "param", 60)))
+    runner = BoundedRunner(app, lambda _: True)
+    url = f"ws://127.0.0.1:{await runner.start('127.0.0.1', 0, None)}/"
+    async with aiohttp.ClientSession() as session, session.ws_connect(url, autoping=False) as socket:
+        yield socket
+    await runner.stop()
+
+
+async def test_frames_of_all_lengths(peer: aiohttp.ClientWebSocketResponse) -> None:
+    frames = [random.Random(size).randbytes(size) for size in (1, 0, 125, 126, 127, 65_535, 65_536, 1_000_003)]
+    for frame in frames:
+        await peer.send_bytes(frame)
+    assert [await peer.receive_bytes() for _ in frames] == frames
+    await peer.ping(b"there?")
+    assert (await peer.receive())[:2] == (aiohttp.WSMsgType.PONG, b"there?")
+
+
+@pytest.mark.parametrize("peer", [0.01], indirect=True)
+async def test_a_silent_peer_is_pinged_and_dropped(peer: aiohttp.ClientWebSocketResponse) -> None:
+    assert [message.type async for message in peer] == [aiohttp.WSMsgType.PING]
+
+
+@pytest.mark.parametrize("head", [b"\x82\x7e\x01\x00", b"\x82\xff" + (256).to_bytes(8) + bytes(4)])
+def test_a_frame_that_arrives_byte_by_byte(head: bytes) -> None:
+    content, data, found = bytes(range(256)), bytearray(), []
+    for byte in (head + content) * 2:
+        data.append(byte)
+        found.append(take_frame(data))
+    assert list(filter(None, found)) == [(0x82, content)] * 2
+
+
+@pytest.mark.parametrize("head", [b"\x81\0", b"\x02\0", b"\x89\x7e", b"\x82\x7f" + b"\xff" * 8])
+def test_frames_that_links_lack(head: bytes) -> None:
+    with pytest.raises(ProtocolError):
+        take_frame(bytearray(head))
