@@ -102,7 +102,9 @@ class Sequencer:
     def offer(self, request: Request) -> None:
         command = request.command
         if isinstance(command, Send):
-            request.size_bytes = sum(len(item.body) + len(item.attributes) for item in command.messages)
+            request.size_bytes = 0
+            for content in command.messages:
+                request.size_bytes += len(content.body) + len(content.attributes)
             if type(command) is Submit:
                 dependencies = sum(len(item.task.after) for item in command.messages if item.task)
                 request.size_bytes += DEPENDENCY_WEIGHT_BYTES * dependencies
@@ -195,7 +197,7 @@ class Sequencer:
         unix_ms = self._unix_ms()
         while self.waiting and len(requests) < ENTRY_OPERATIONS_MAX and size_bytes < ENTRY_BYTES_MAX:
             request = self.waiting.popleft()
-            if isinstance(request.command, Receive):
+            if type(request.command) is Receive:
                 self.expected_messages -= request.command.max_messages
             if request.finished:
                 continue
@@ -205,7 +207,7 @@ class Sequencer:
                 continue
             requests.append(request)
             size_bytes += request.size_bytes
-            if isinstance(request.command, Seal):
+            if type(request.command) is Seal:
                 self.seal()
         return requests
 
