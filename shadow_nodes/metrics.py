@@ -6,11 +6,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import Protocol, TypeVar, runtime_checkable
 
-from prometheus_client import CollectorRegistry, Histogram, Info, ProcessCollector, generate_latest
+from prometheus_client import CollectorRegistry, Info, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from shadow_nodes.core.store_interface import ShardWrite
+from shadowq.histogram import Histogram
 from shadowq.protocol.node_messages import ToManager
 from shadowq.version import VERSION
 
@@ -54,18 +55,8 @@ class NodeMetrics(Collector):
         self.counters: dict[str, tuple[str, Callable[[], int]]] = {}
         self.memory_limit: Callable[[], tuple[str, int] | None] = lambda: None
         self.database: InDatabase | None = None
-        self._write_seconds = Histogram(
-            "shadowq_node_write_seconds",
-            "Time of one durable transaction of the store",
-            buckets=WRITE_SECONDS_BUCKETS,
-            registry=self.registry,
-        )
-        self._batch_shards = Histogram(
-            "shadowq_node_batch_shards",
-            "Shards written in one transaction",
-            buckets=BATCH_BUCKETS,
-            registry=self.registry,
-        )
+        self._write_seconds = Histogram(WRITE_SECONDS_BUCKETS)
+        self._batch_shards = Histogram(BATCH_BUCKETS)
         Info("shadowq_build", "The version that runs", registry=self.registry).info({"version": VERSION})
         ProcessCollector(registry=self.registry)
         self.registry.register(self)
@@ -79,7 +70,8 @@ class NodeMetrics(Collector):
             self.batches_in_thread += 1
         for write in writes:
             self.entries += len(write.entries)
-            self.entry_bytes += sum(len(entry.data) for entry in write.entries)
+            for entry in write.entries:
+                self.entry_bytes += len(entry.data)
             self.fences += write.promised is not None and write.install is None
             self.checkpoints += write.checkpoint is not None
             self.installs += write.install is not None
@@ -95,6 +87,8 @@ class NodeMetrics(Collector):
             ("snapshots_installed", "Snapshots of other nodes put in place", self.installs),
         ):
             yield _counter(name, help_text, {(): value}, ())
+        yield self._write_seconds.family("shadowq_node_write_seconds", "Time of one durable transaction of the store")
+        yield self._batch_shards.family("shadowq_node_batch_shards", "Shards written in one transaction")
         batches = {("loop",): self.batches_inline, ("thread",): self.batches_in_thread}
         yield _counter("batches_written", "Transactions, by where they ran", batches, ("where",))
         sends = {(kind.__name__,): count for kind, count in self.sends.items()}

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Callable, Iterator
-from itertools import accumulate
 
-from prometheus_client import CollectorRegistry, Gauge, Histogram, Info, ProcessCollector, generate_latest
+from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.openmetrics.exposition import generate_latest as generate_open_metrics
 from prometheus_client.registry import Collector
@@ -21,25 +20,11 @@ from prometheus_client.samples import Exemplar
 from distribution_manager.admin.queue_metrics import QueueMetrics
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.driver import ManagerDriver
+from shadowq.histogram import Histogram
 from shadowq.version import VERSION
 
 _SECONDS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0)
 _SIZES = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000)
-
-
-class _Seconds:
-    """A histogram with the bounds ``_SECONDS``. The last bucket counts all longer times."""
-
-    def __init__(self) -> None:
-        self.buckets = [0] * (len(_SECONDS) + 1)
-        self.sum = 0.0
-        self.exemplars: dict[int, Exemplar] = {}
-        """By bucket: its last request that was traced."""
-
-    def cumulative(self) -> list[tuple[str, float] | tuple[str, float, Exemplar]]:
-        bounds = [*map(str, _SECONDS), "+Inf"]
-        buckets = enumerate(zip(bounds, accumulate(self.buckets), strict=True))
-        return [(*bucket, self.exemplars[index]) if index in self.exemplars else bucket for index, bucket in buckets]
 
 
 class Metrics(Collector):
@@ -53,17 +38,10 @@ class Metrics(Collector):
         self._counters: list[tuple[str, str, Callable[[], float]]] = []
         self._requests: dict[tuple[str, str], int] = {}
         """Counts by operation and code."""
-        self._seconds: dict[str, _Seconds] = {}
+        self._seconds: dict[str, Histogram] = defaultdict(lambda: Histogram(_SECONDS))
         """By operation."""
-        self._batch = Histogram(
-            "shadowq_entry_operations", "Operations per committed entry", buckets=_SIZES, registry=self.registry
-        )
-        self._quorum = Histogram(
-            "shadowq_quorum_wait_seconds",
-            "Time from an entry's sequencing to its commit",
-            buckets=_SECONDS,
-            registry=self.registry,
-        )
+        self._batch = Histogram(_SIZES)
+        self._quorum = Histogram(_SECONDS)
         Info("shadowq_build", "The version that runs", registry=self.registry).info({"version": VERSION})
         ProcessCollector(registry=self.registry)
         self.registry.register(_CoreCollector(driver.core))
@@ -77,8 +55,7 @@ class Metrics(Collector):
         self._counters.append((name, text, read))
 
     def add_exemplar(self, operation: str, seconds: float, trace_id: str) -> None:
-        exemplar = Exemplar({"trace_id": trace_id}, seconds, time.time())
-        self._seconds.setdefault(operation, _Seconds()).exemplars[bisect_left(_SECONDS, seconds)] = exemplar
+        self._seconds[operation].add_exemplar(Exemplar({"trace_id": trace_id}, seconds, time.time()))
 
     def observe_request(self, operation: str, code: str, seconds: float, queue: str) -> None:
         """``code`` is "" for success, ``queue`` "" if the request was for none that exists."""
@@ -86,11 +63,7 @@ class Metrics(Collector):
             self._queues.observe_request(queue, operation, code, seconds)
         key = operation, code
         self._requests[key] = self._requests.get(key, 0) + 1
-        times = self._seconds.get(operation)
-        if times is None:
-            times = self._seconds[operation] = _Seconds()
-        times.buckets[bisect_left(_SECONDS, seconds)] += 1
-        times.sum += seconds
+        self._seconds[operation].observe(seconds)
 
     def request_totals(self) -> tuple[int, int]:
         """How many requests of clients have ended, and how many of them with an error."""
@@ -101,7 +74,7 @@ class Metrics(Collector):
         self._quorum.observe(wait_ms / 1000)
 
     def collect(self) -> Iterator[Metric]:
-        """The metrics of client requests. They are counted here, because counters of prometheus_client are slow."""
+        """The metrics of requests and entries. They are counted here, because counters of prometheus_client are slow."""
         requests = CounterMetricFamily("shadowq_requests", "Client requests", labels=["operation", "code"])
         for (operation, code), count in list(self._requests.items()):
             requests.add_metric([operation or "unknown", code or "ok"], count)
@@ -112,8 +85,10 @@ class Metrics(Collector):
             labels=["operation"],
         )
         for operation, times in list(self._seconds.items()):
-            seconds.add_metric([operation or "unknown"], times.cumulative(), times.sum)
+            seconds.add_metric([operation or "unknown"], times.buckets(), times.sum)
         yield seconds
+        yield self._batch.family("shadowq_entry_operations", "Operations per committed entry")
+        yield self._quorum.family("shadowq_quorum_wait_seconds", "Time from an entry's sequencing to its commit")
         for name, text, read in self._counters:
             yield CounterMetricFamily(name, text, read())
 

@@ -12,6 +12,8 @@ from itertools import groupby
 from operator import itemgetter
 from zlib import crc32
 
+from shadow_nodes.core.store_interface import Row
+
 PART_BYTES_MIN = 64
 """Smaller values are stored in their rows: a LogPart would save little."""
 _OFFSET_BITS = 32
@@ -43,10 +45,6 @@ class LogPart(bytes):
 
     __slots__ = ()
 
-    @classmethod
-    def of(cls, value: bytes, place: Place) -> LogPart:
-        return cls(_PART.pack(place, len(value), crc32(value)))
-
     def unpacked(self) -> tuple[Place, int, int]:
         """Place, bytes and crc32 of the value."""
         found: tuple[Place, int, int] = _PART.unpack(self)
@@ -67,10 +65,16 @@ def runs_of(parts: Iterable[LogPart]) -> Iterator[tuple[int, list[int]]]:
         yield segment, [size_bytes for _, size_bytes in run]
 
 
-def find(data: bytes, value: bytes, start: int) -> int:
-    """As ``data.find(value, start)``, and quick for long values."""
-    head = value[:_SEARCHED_BYTES]
-    found = data.find(head, start)
-    while found >= 0 and not data.startswith(value, found):
-        found = data.find(head, found + 1)
-    return found
+def as_parts(rows: list[Row], indices: list[int], data: bytes, data_place: Place) -> None:
+    """Gives the rows at these indices LogParts, as far as an entry has their values, in this order."""
+    end = 0
+    for index in indices:
+        kind, key, value = rows[index]
+        head = value[:_SEARCHED_BYTES]
+        start = data.find(head, end)
+        while start >= 0 and not data.startswith(value, start):
+            start = data.find(head, start + 1)
+        if start < 0:  # the manager that has encoded the entry is of another release
+            return
+        end = start + len(value)
+        rows[index] = kind, key, LogPart(_PART.pack(data_place + start, len(value), crc32(value)))

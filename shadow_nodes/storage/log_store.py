@@ -20,6 +20,7 @@ from __future__ import annotations
 import enum
 import threading
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -37,7 +38,7 @@ from shadow_nodes.core.store_interface import (
 )
 from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
-from shadow_nodes.storage.log_part import PART_BYTES_MIN, LogPart, Place, find
+from shadow_nodes.storage.log_part import PART_BYTES_MIN, LogPart, Place, as_parts
 from shadow_nodes.storage.log_places import LogPlaces, Run
 from shadow_nodes.storage.segment_use import SegmentUse
 from shadow_nodes.storage.segments import BLOCK_BYTES, Commit, SegmentLog, data_place, place_after
@@ -335,31 +336,14 @@ class LogStore:
 
     def _referring(self, shard: _Shard, changes: RowChanges) -> list[Row]:
         """The rows of ``puts``. If a value is in the log, the row says where, and the value is not written again."""
-        if not changes.in_log:
-            return changes.puts
-        rows: list[Row] = []
-        seq, place, data, searched = 0, 0, b"", 0
-        for kind, key, value in changes.puts:
-            entry_seq = changes.in_log.get((kind, key), 0)
-            if not entry_seq or len(value) < PART_BYTES_MIN:
-                rows.append((kind, key, value))
-                continue
-            if entry_seq != seq:
-                seq, (place, data), searched = entry_seq, self._entry(shard, entry_seq), 0
-            found = searched if data.startswith(value, searched) else find(data, value, searched)
-            if found < 0:  # the manager that has encoded the entry is of another release
-                searched = len(data)
-                rows.append((kind, key, value))
-            else:
-                searched = found + len(value)
-                rows.append((kind, key, LogPart.of(value, place + found)))
+        rows, by_entry = list(changes.puts), defaultdict[int, list[int]](list)
+        for index, (kind, key, value) in enumerate(rows):
+            if len(value) >= PART_BYTES_MIN and (seq := changes.in_log.get((kind, key))):
+                by_entry[seq].append(index)
+        for seq, indices in by_entry.items():
+            for _, place in shard.places.entries(seq - 1, seq):  # none if the log does not have it
+                as_parts(rows, indices, self._log.read(place), data_place(place))
         return rows
-
-    def _entry(self, shard: _Shard, seq: int) -> tuple[Place, bytes]:
-        """Where the data of an entry begins, and the data; nothing if the log does not have it."""
-        for _, place in shard.places.entries(seq - 1, seq):
-            return data_place(place), self._log.read(place)
-        return 0, b""
 
     @property
     def can_be_taken_over(self) -> bool:

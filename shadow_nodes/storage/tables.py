@@ -208,7 +208,7 @@ def outcome_crc(space: int, seq: int, value: bytes) -> int:
 
 def row_crc(space: int, kind: int, key: int, value: bytes) -> int:
     if type(value) is LogPart:
-        return IN_LOG + crc32(value, crc32(_pack_row_key(space, kind, key), 1))
+        return IN_LOG + crc32(_pack_row_key(space, kind, key) + value, 1)
     return crc32(value, crc32(_pack_row_key(space, kind, key)))
 
 

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import sqlite3
 from array import array
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from functools import cache
 from operator import itemgetter
 from typing import Any, TypeVar
 from zlib import crc32
@@ -426,11 +427,13 @@ class StoreTransaction:
         return deleted
 
     def _insert_rows(self, space: int, rows: dict[RowKey, bytes]) -> None:
-        parameters: list[Any] = []
+        """Binding a parameter costs as much as SQLite's work for a row. So space and kind are bound only once."""
+        by_kind: dict[int, list[Any]] = defaultdict(list)
         for (kind, key), value in rows.items():
-            parameters += (space, kind, key, row_crc(space, kind, key, value), bytearray(value))
-        # OR FAIL spares SQLite a journal for each statement: any error ends the whole transaction anyway
-        insert(self._connection, "INSERT OR FAIL INTO rows VALUES ", 5, parameters)
+            by_kind[kind] += key, row_crc(space, kind, key, value), bytearray(value)
+        for kind, parameters in by_kind.items():
+            # OR FAIL spares SQLite a journal for each statement: any error ends the whole transaction anyway
+            insert(self._connection, "INSERT OR FAIL INTO rows VALUES ", 3, parameters, shared=(space, kind))
 
     def _insert_outcomes(self, space: int, chunks: list[tuple[int, bytes]]) -> None:
         parameters: list[Any] = []
@@ -603,17 +606,17 @@ def _end_of_step(rows: sqlite3.Cursor) -> tuple[int, ...] | None:
     return None
 
 
-_statements: dict[tuple[str, int, int], str] = {}
-
-
-def insert(connection: sqlite3.Connection, head: str, columns: int, parameters: list[Any]) -> None:
-    """Inserts len(parameters) / columns rows."""
+def insert(
+    connection: sqlite3.Connection, head: str, columns: int, parameters: list[Any], shared: tuple[int, ...] = ()
+) -> None:
+    """Inserts len(parameters) / columns rows. Each begins with the ``shared`` values."""
     size = STATEMENT_ROWS_MAX * columns
     for start in range(0, len(parameters), size):
-        part = parameters[start : start + size] if len(parameters) > size else parameters
-        rows = len(part) // columns
-        statement = _statements.get((head, columns, rows))
-        if statement is None:
-            row = "(" + ",".join("?" * columns) + ")"
-            statement = _statements[head, columns, rows] = head + ",".join([row] * rows)
-        connection.execute(statement, part)
+        part = parameters[start : start + size]
+        connection.execute(_insertion(head, len(shared), columns, len(part) // columns), [*shared, *part])
+
+
+@cache
+def _insertion(head: str, shared: int, columns: int, rows: int) -> str:
+    row = ",".join([*(f"?{number + 1}" for number in range(shared)), *"?" * columns])
+    return head + ",".join([f"({row})"] * rows)
