@@ -95,7 +95,8 @@ class BridgeApi:
             kind = "FIFO" if queue.fifo else "standard"
             return refusal(400, f"the messages leave {queue.name} as dead letters: name another {kind} queue")
         command, ids = Export(0, 0, (queue.name, target.name)), list[str]()
-        for shard in queue.live_shards:
+        shards, _ = await self._queues.live_shards(queue)
+        for shard in shards:
             _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
             assert isinstance(result, Exported), "an Export is answered by Exported"
             ids += (message_id(*message.message_id) for message in result.messages)

@@ -119,6 +119,8 @@ TAKEOVER_STAGGER_MS = 40
 """If an owner is gone, the other managers try to take its lock one after the other, this far apart, nearest first."""
 TAKEOVER_RETRY_MS = 250
 """A takeover repeats a step that had no result for this long."""
+LOCK_OVERDUE_MS = 1_000
+"""A takeover that has no lock after this long may be cut off from etcd. Its requests then look for another owner."""
 CLOCK_DOUBT_TIMEOUT_MS = 1_000
 """If a quorum refuses an owner's time, the owner gives up after this long. Not at once: the next owner's time may be
 refused too."""

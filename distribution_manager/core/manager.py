@@ -24,7 +24,9 @@ from distribution_manager.core.cluster.manager_messages import (
     ManagerPing,
     ManagerPong,
     Origin,
+    Owners,
     Reply,
+    WhoOwns,
     Withdraw,
 )
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, shard_record_key, shards_of
@@ -44,6 +46,7 @@ from distribution_manager.core.events import (
 )
 from distribution_manager.core.limits import HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.outbox_delivery import deliver
+from distribution_manager.core.owner_search import OwnerSearch
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.growth import Growth
 from distribution_manager.core.placement.handoff import Handoffs
@@ -105,6 +108,7 @@ class ManagerCore:
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
         self.router = Router(env, self.ownership.own)
+        self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(config.manager, config.region, self.directory, env.links)
         self.handoffs = Handoffs(env, self.ownership)
         self.promoter = Promoter(env, self.ownership, self.handoffs, self.topology, config.promotion)
@@ -202,6 +206,7 @@ class ManagerCore:
         self._report_latencies()
         self.ownership.tell_a_few()
         self.ownership.adopt_orphans(self._needs_owner)
+        self._owner_search.tick()
         self.promoter.tick()
         self.repair.tick()
         self.growth.tick()
@@ -347,6 +352,8 @@ class ManagerCore:
         for message in messages:
             if isinstance(message, Reply):
                 self.router.replied(message)
+            elif isinstance(message, Owners):
+                self._owner_search.answered(message)
             elif isinstance(message, ManagerPong):
                 link.load = message.load
                 link.round_trip.add(self.env.now.monotonic_ms - message.sent_at)
@@ -360,6 +367,8 @@ class ManagerCore:
                 self.handoffs.offered(message)
             elif isinstance(message, Withdraw):
                 self.router.withdrawn(connection, message.request)
+            elif isinstance(message, WhoOwns):
+                self._owner_search.asked(connection, message)
             elif isinstance(message, ManagerPing):
                 self.env.reply(connection, ManagerPong(message.sent_at, self._neighbours.load))
 

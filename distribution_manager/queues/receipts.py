@@ -11,11 +11,11 @@ from shadowq.protocol.ids import decode_handle
 
 
 def handles_by_shard(
-    queue: QueueMetadata, receipts: Sequence[str]
+    queue: QueueMetadata, receipts: Sequence[str], further: Sequence[ShardKey] = ()
 ) -> tuple[list[RefusalReason | None], dict[ShardKey, tuple[list[int], list[tuple[int, int]]]]]:
     """The outcomes so far; and for each shard, the places of its receipts in ``receipts``, and its handles.
 
-    A deleted queue that had the same name counts as another queue.
+    ``further``: shards of the queue that its record may lack. A deleted queue of the same name is another queue.
     """
     outcomes: list[RefusalReason | None] = [None] * len(receipts)
     found: dict[ShardKey, tuple[list[int], list[tuple[int, int]]]] = {}
@@ -24,7 +24,7 @@ def handles_by_shard(
         if decoded is None:
             outcomes[place] = RefusalReason.RECEIPT_INVALID
             continue
-        if not (decoded[0] in found or decoded[0] == queue.home or decoded[0] in queue.shard_keys):
+        if not (decoded[0] in found or decoded[0] == queue.home or decoded[0] in [*queue.shard_keys, *further]):
             outcomes[place] = RefusalReason.RECEIPT_OF_OTHER_QUEUE
             continue
         shard, key, delivery = decoded
@@ -37,10 +37,10 @@ def handles_by_shard(
     return outcomes, found
 
 
-def name_unknown_shard(queue: QueueMetadata, receipts: Sequence[str]) -> bool:
-    """Whether a receipt is of this queue, but of a shard that its record lacks. Another manager may know that one."""
+def name_unknown_shard(queue: QueueMetadata, receipts: Sequence[str], further: Sequence[ShardKey]) -> bool:
+    """Whether a receipt is of this queue, but of a shard that neither its record nor ``further`` has."""
     shards = {decoded[0] for decoded in map(decode_handle, receipts) if decoded is not None}
-    return any(shard.startswith(queue.queue_id) for shard in shards.difference(queue.shard_keys))
+    return any(shard.startswith(queue.queue_id) for shard in shards.difference(queue.shard_keys, further))
 
 
 def set_outcomes(outcomes: list[RefusalReason | None], places: list[int], result: Result | None) -> None:

@@ -58,7 +58,7 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.message_rules import check_receive, check_references, check_task_texts, errors_of
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
 from distribution_manager.queues.procedures import Procedure
-from distribution_manager.queues.receipts import handles_by_shard, name_unknown_shard, set_outcomes
+from distribution_manager.queues.receipts import handles_by_shard, set_outcomes
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
 from distribution_manager.queues.shards import ShardCalls, references_by_shard, together
 from distribution_manager.queues.tags import (
@@ -542,10 +542,9 @@ class QueueService(ShardCalls):
             return self._driver.submit(shard, command(*part), key).then(used)
 
         async def ask_each_shard() -> list[RefusalReason | None]:
-            nonlocal queue, outcomes, found
-            if name_unknown_shard(queue, receipts):
-                queue, _ = await self.with_all_shards(queue)
-                outcomes, found = handles_by_shard(queue, receipts)
+            nonlocal outcomes, found
+            if any(outcomes):
+                outcomes, found = handles_by_shard(queue, receipts, await self._shards_of_receipts(queue, receipts))
             for answer in [self._driver.submit(shard, command(*part), key) for shard, part in found.items()]:
                 used(await answer)
             return outcomes
@@ -628,8 +627,8 @@ class QueueService(ShardCalls):
     async def purge(self, queue: QueueMetadata, principal: Principal) -> QueueMetadata:
         """Deletes all messages that were sent before. Returns the queue that was purged: it may be a successor."""
         try:
-            queue, _ = await self.with_all_shards(queue)
-            await together(self.execute(queue, shard, Purge(), principal) for shard in queue.live_shards)
+            shards, _ = await self.live_shards(queue)
+            await together(self.execute(queue, shard, Purge(), principal) for shard in shards)
         except NoSuchQueueError:
             return await self.purge(await self._successor(queue), principal)
         return queue

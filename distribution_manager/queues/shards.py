@@ -1,24 +1,30 @@
 """How the queue service asks the shards of a queue: one of them, several at once, or all.
 
 Sends to standard queues and all receives are addressed to the home shard: core/sharding/ chooses for them.
-Invariant: "all" are those that the home shard's log names, even if this manager has not heard of some yet.
+Invariant: "all" are those that the home shard's log names, even if this manager's copy of etcd lacks some.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterable, Sequence
 from typing import NoReturn, TypeVar
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
-from distribution_manager.core.cluster.shard_layout import fixed_shards, shard_of_group
+from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key, shards_of
+from distribution_manager.core.cluster.shard_layout import (
+    fixed_shards,
+    further_shards,
+    live_shards_with,
+    shard_of_group,
+)
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.queues.errors import NoSuchQueueError, ShardNotNamedError, UnavailableError, refusal_error
 from distribution_manager.queues.procedures import Procedures
+from distribution_manager.queues.receipts import name_unknown_shard
 from shadowq.protocol.commands import Command, Refused, Result, ShardKey, Summary
 
 T = TypeVar("T")
@@ -40,20 +46,23 @@ class ShardCalls:
             raise NoSuchQueueError(queue.name)
         return found
 
-    async def with_all_shards(self, queue: QueueMetadata) -> tuple[QueueMetadata, Summary]:
-        """The queue with a layout that lacks no acknowledged message; and its home shard's summary."""
+    async def live_shards(self, queue: QueueMetadata) -> tuple[list[ShardKey], Summary]:
+        """The shards that may hold acknowledged messages, and the summary of the first: the home shard."""
         home = await self.summarize(queue, queue.home)
-        if queue.layout_number < home.layout:
-            queue = await self._read_again(queue)
-        if queue.layout_number < home.layout:
-            raise UnavailableError(queue_transactions.FORMER_RECORD.format(queue.name))
-        return queue, home
+        return live_shards_with(queue, further_shards(home)), home
+
+    async def _shards_of_receipts(self, queue: QueueMetadata, receipts: Sequence[str]) -> list[ShardKey]:
+        """Shards of the queue that its record may lack. If a receipt names yet another, the home shard is asked."""
+        hinted = [queue.shard(number) for number in self._directory.hinted_shards(queue)]
+        if not name_unknown_shard(queue, receipts, hinted):
+            return hinted
+        return shards_of(queue.queue_id, len((await self.summarize(queue, queue.home)).states))
 
     async def summarize_all(self, queue: QueueMetadata) -> dict[ShardKey, Summary]:
         """Of every shard that may hold messages, in the order of their numbers."""
-        queue, home = await self.with_all_shards(queue)
-        others = await together(self.summarize(queue, shard) for shard in queue.live_shards[1:])
-        return dict(zip(queue.live_shards, [home, *others], strict=True))
+        shards, home = await self.live_shards(queue)
+        others = await together(self.summarize(queue, shard) for shard in shards[1:])
+        return dict(zip(shards, [home, *others], strict=True))
 
     async def execute(
         self, queue: QueueMetadata, shard: ShardKey, command: Command, principal: Principal

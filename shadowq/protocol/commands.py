@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import enum
 import re
+from typing import Literal
 
 import msgspec
 
@@ -18,6 +19,9 @@ from shadowq.protocol.value import Value as Value  # noqa: PLC0414
 
 ShardKey = str
 """``<queue id, 16 hex digits>/<shard number>``. Queue ids are never reused, so shard keys are not either."""
+
+ShardState = Literal["open", "closed", "idle"]
+"""See docs/design/shards.md."""
 
 
 def shard_key(queue_id: int, shard: int) -> ShardKey:
@@ -158,12 +162,14 @@ class QueueRecord(Value, frozen=True):
 
     Replicas keep it, and need not understand it. ``version``: the record's own; 0: none is known.
     ``layout``: the number of its layout of shards; 0: it has one shard. ``closed``: this shard refuses an Offer.
+    ``states``: of each shard of that layout. Only the home shard of a standard queue has them.
     """
 
     version: int = 0
     value: bytes = b""
     layout: int = 0
     closed: bool = False
+    states: tuple[ShardState, ...] = ()
 
 
 NO_QUEUE_RECORD = QueueRecord()
@@ -677,6 +683,8 @@ class Summary(Value, frozen=True):
     """With a layout: when the next message was sent, less the advantage of its priority. None: age does not decide."""
     acknowledges_first: bool = False
     """The queue is asynchronous, and the shard refuses no PLAIN_SENDS before the next Configure or Seal."""
+    states: tuple[ShardState, ...] = ()
+    """As in the log's QueueRecord. By these a manager finds the queue's other shards without etcd."""
 
     @property
     def blocked(self) -> int:

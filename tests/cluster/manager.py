@@ -214,8 +214,10 @@ class Manager(Process):
         directory = self.core.directory
         self.step(directory.snapshot if isinstance(item, Snapshot) else directory.changes, item)
         targets = [*directory.nodes, *(name for name in directory.managers if name != self.name)]
-        for name in [name for name in self.links if name not in targets]:
-            self.links[name].close_end(self)
+        for name, link in list(self.links.items()):
+            # a manager may lose its lease because etcd has failed: its link stays as long as it works
+            if name not in targets and not (link.welcomed and isinstance(link.listener, Manager)):
+                link.close_end(self)
         for name in targets:
             self.dial(name)
 

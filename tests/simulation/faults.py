@@ -43,6 +43,8 @@ class Faults(RareFaults):
         """The only process whose clock may be wrong by more than CLOCK_SKEW_MAX_MS. "": none."""
         self.victims: list[str] = []
         """Processes that were crashed, paused or cut off."""
+        self.cut_from_etcd: set[str] = set()
+        """Managers that were cut off from etcd alone. They could change no attributes."""
         for fault in world.plan.faults:
             world.loop.later(fault.at_us, self._begin, fault)
 
@@ -410,6 +412,7 @@ class Faults(RareFaults):
 
     def _etcd_cut(self, random: Random, fault: Fault) -> Callable[[], None]:
         one = self._manager(random).name
+        self.cut_from_etcd.add(one)
         return self._cut([(one, ETCD), (ETCD, one)])
 
     def _lease_end(self, random: Random, fault: Fault) -> Callable[[], None] | bool | None:

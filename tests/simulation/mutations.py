@@ -575,7 +575,7 @@ def _python(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def hunt(mutation: Mutation | None, seeds: int) -> str:
+def hunt(mutation: Mutation | None, seeds: int, jobs: int) -> str:
     """Returns a row of the table. ``mutation`` None: the unchanged code, which must not fail."""
     with tempfile.TemporaryDirectory() as directory:
         root = Path(directory)
@@ -585,7 +585,7 @@ def hunt(mutation: Mutation | None, seeds: int) -> str:
         profile = "all" if mutation is None else mutation.profile
         start = time.monotonic()
         scripts = re.findall(r"^--- (\w+)\.txt", _python(root, "tests.scenarios").stdout, re.MULTILINE)
-        done = _python(root, "tests.simulation", "--seeds", f"1-{seeds}", "--stop", "--profile", profile)
+        done = _python(root, "tests.simulation", f"--seeds=1-{seeds}", f"--jobs={jobs}", "--stop", "--profile", profile)
     name = "none: the unchanged code" if mutation is None else mutation.name
     match = re.search(r"seed (\d+): (?:invalid|unknown): ([^:]*): ([^\n]*)", done.stdout)
     if match is None:
@@ -600,6 +600,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", default="", help="only faults with this text in their name")
     parser.add_argument("--seeds", type=int, default=400)
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument(
         "--check", action="store_true", help="only check that each fault still finds its place in the code"
     )
@@ -608,7 +609,7 @@ def main() -> int:
     if arguments.check:
         return check(chosen)
     for mutation in chosen:
-        print(hunt(mutation, arguments.seeds), flush=True)
+        print(hunt(mutation, arguments.seeds, arguments.jobs), flush=True)
     return 0
 
 

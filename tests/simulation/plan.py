@@ -320,10 +320,10 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
         queue["attributes"] |= {"Shards": random.choice("1223")} | (mode if queue["name"].endswith(".fifo") else {})
     share = random.choice((0.15, 0.4, 1))
     faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and random.random() < share]
-    if not plan.promises_success and random.random() < 0.5:  # managers then go by different layouts
-        faults += [
-            Fault(at_us, "etcd_cut", 3 * SECOND, random.getrandbits(32)) for at_us in range(0, plan.load_us, 4 * SECOND)
-        ]
+    if random.random() < 0.6:  # managers then go by different layouts; a long cut outlasts the calls that wait
+        lasts_us = random.choice((3, 15, 30)) * SECOND
+        times_us = range(random.randrange(2 * SECOND), plan.load_us, lasts_us + SECOND)
+        faults += [Fault(at_us, "etcd_cut", lasts_us, random.getrandbits(32)) for at_us in times_us]
     return msgspec.structs.replace(
         plan,
         shards=True,

@@ -177,7 +177,8 @@ class World(Chance):
         for process in self.processes.values():
             process.start()
         self.loop.run(2 * SECOND)
-        creator = Client(self, "creator")
+        plain = ShardsClient if self.plan.shards else Client
+        creator = plain(self, "creator")
         waiting = list(self.plan.queues)
 
         def create_next() -> None:
@@ -192,7 +193,6 @@ class World(Chance):
         tasks = self.plan.tasks
         if tasks is not None:
             self.names = [tasks.queue]
-        plain = ShardsClient if self.plan.shards else Client
         for number in range(self.plan.clients):
             (plain(self, f"c{number}") if tasks is None else TaskClient(self, f"c{number}", tasks)).start()
         faults = self.faults = Faults(self)
@@ -282,6 +282,7 @@ class World(Chance):
                 and (op.status == "unknown" or self._wrongly_refused(op))
                 and op.queue not in dropped
                 and op.manager not in victims
+                and not (op.kind == "configure" and op.manager in self.faults.cut_from_etcd)
             ][:5]
         faults = self.faults.happened if hasattr(self, "faults") else {}
         faults |= self._layouts.steps if self._layouts else {}

@@ -10,7 +10,7 @@ never safety. A queue whose record cannot be read is reported as unreadable, nev
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from typing import Any, NamedTuple
 
 import msgspec
@@ -157,6 +157,8 @@ class Directory:
         """Of the last removal that the watch has brought."""
         self._hints: dict[ShardKey, tuple[int, ManagerProcess | None]] = {}
         """(epoch, owner) as another manager has told us; epoch 0 for the last known owner of an unreadable record."""
+        self._further_shards: dict[str, dict[int, int]] = {}
+        """By queue id: when its home shard last named each further shard, by that one's number. See ``hint_shards``."""
 
     # --- updates from etcd -----------------------------------------------------------------------------------------
 
@@ -213,6 +215,8 @@ class Directory:
         value = (record, item.mod_revision) if kind.with_revision else record
         self._tables[prefix][item.key if kind.whole_key else name] = value
         self._mark_readable(item.key)
+        if prefix == "shards":
+            self._hints.pop(name, None)  # it may be from before a restore, and would keep us from taking the shard
         if kind.notice:
             self.changed.append((prefix, name))
 
@@ -253,6 +257,8 @@ class Directory:
             self._list_name(name, listed=False)
         if prefix == "shards":
             self._hints.pop(name, None)
+        if prefix == "meta":
+            self._further_shards.pop(name, None)
         if prefix in {"shards", "managers"}:
             self.changed.append((prefix, name))
 
@@ -266,10 +272,23 @@ class Directory:
         if kind is not None:
             self._tables[prefix].pop(key if kind.whole_key else name, None)
 
-    def hint(self, shard: ShardKey, epoch: int, owner: ManagerProcess | None) -> None:
-        """Another manager has told us a shard's owner. It is used if its epoch is newer than the one we know."""
-        if epoch > self.epoch_and_owner(shard)[0] and not self.is_deleted(shard):
+    def hint(self, shard: ShardKey, epoch: int, owner: ManagerProcess | None) -> bool:
+        """Another manager has told us a shard's owner. Returns whether it is used: its epoch must be a newer one."""
+        is_news = epoch > self.epoch_and_owner(shard)[0] and not self.is_deleted(shard)
+        if is_news:
             self._hints[shard] = (epoch, owner)
+        return is_news
+
+    def hint_shards(self, home: ShardKey, further: list[int], since_ms: float, now_ms: int) -> None:
+        """At some time since ``since_ms``, the home shard's log said that these further shards may hold messages.
+
+        Answers may overtake each other. So one that lacks a shard counts only if that was named before ``since_ms``.
+        Versions are not compared: a restored etcd gives them out again.
+        """
+        queue_id = queue_id_of(home)
+        if queue_id in self.queues:
+            kept = {number: ms for number, ms in self._further_shards.get(queue_id, {}).items() if ms >= since_ms}
+            self._further_shards[queue_id] = kept | dict.fromkeys(further, now_ms)
 
     # --- questions -------------------------------------------------------------------------------------------------
 
@@ -325,6 +344,10 @@ class Directory:
 
     def metadata(self, shard: ShardKey) -> QueueMetadata | None:
         return self.queues.get(queue_id_of(shard))
+
+    def hinted_shards(self, queue: QueueMetadata) -> Set[int]:
+        """The numbers of the further shards that the queue's home shard has named. Its record may lack them."""
+        return self._further_shards.get(queue.queue_id, {}).keys()
 
     def region_of(self, node: str) -> str:
         """Returns "" for an unknown node."""

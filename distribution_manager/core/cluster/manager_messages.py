@@ -130,7 +130,19 @@ class Handoff(Value, frozen=True, tag=6):
     clients: dict[str, float] = {}
 
 
-ManagerMessage = Greeting | ManagerPing | ManagerPong | Forward | Reply | Withdraw | Handoff
+class WhoOwns(Value, frozen=True, tag=8):
+    """etcd does not tell the sender who owns these shards. The answer is Owners. Since version 2."""
+
+    shards: list[ShardKey]
+
+
+class Owners(Value, frozen=True, tag=9):
+    """(shard, epoch, owner) of those that the sender's copy of etcd has."""
+
+    owners: list[tuple[ShardKey, int, ManagerProcess | None]]
+
+
+ManagerMessage = Greeting | ManagerPing | ManagerPong | Forward | Reply | Withdraw | Handoff | WhoOwns | Owners
 
 encode_manager_frame = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[ManagerMessage]).decode

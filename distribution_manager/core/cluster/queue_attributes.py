@@ -18,11 +18,11 @@ from distribution_manager.core.cluster.records import QueueMetadata, decode_reco
 from distribution_manager.core.cluster.schedules import running_schedules, schedules_of
 from distribution_manager.core.cluster.shard_layout import (
     ACKNOWLEDGE,
-    ON_FULL,
     SHARD_NUMBERS,
     SHARD_SIZE,
     SHARD_TAGS,
     SHARDS,
+    evicts,
     is_asynchronous,
     shard_of_group,
 )
@@ -195,7 +195,7 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
         content_based_deduplication=attributes.get("ContentBasedDeduplication") == "true",
         deduplication_scope_group=attributes.get("DeduplicationScope") == "messageGroup",
         messages_max=int(attributes.get(SHARD_SIZE, 0)),
-        evicts=attributes.get(ON_FULL) == "dead-letter",
+        evicts=evicts(metadata),
         acknowledges_first=is_asynchronous(metadata),
     )
     settings = with_task_settings(settings, metadata.attributes)

@@ -27,7 +27,7 @@ from typing import Annotated, Literal, TypeVar, get_args
 
 import msgspec
 
-from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.commands import ShardKey, ShardState
 from shadowq.protocol.errors import RejectedError, UnreadableError
 from shadowq.protocol.node_messages import Token
 from shadowq.protocol.versions import NEWEST, OLDEST
@@ -127,9 +127,6 @@ def queue_id_of(shard: ShardKey) -> str:
 
 def number_of(shard: ShardKey) -> int:
     return int(shard.partition("/")[2])
-
-
-ShardState = Literal["open", "closed", "idle"]
 
 
 class ShardPlace(StoredRecord, frozen=True):

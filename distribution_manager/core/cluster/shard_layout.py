@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from hashlib import blake2b
 
-from distribution_manager.core.cluster.records import QueueMetadata, number_of
+from distribution_manager.core.cluster.records import QueueMetadata, encode_record, number_of
 from distribution_manager.core.cluster.task_attributes import RATE_MAX, STATUS_RETENTION, tags_of
-from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.commands import QueueRecord, ShardKey, Summary
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 SHARDS = "Shards"
@@ -55,9 +55,28 @@ def is_asynchronous(queue: QueueMetadata) -> bool:
     return queue.attributes.get(ACKNOWLEDGE) == "first"
 
 
+def evicts(queue: QueueMetadata) -> bool:
+    return queue.attributes.get(ON_FULL) == "dead-letter"
+
+
 def is_closed(queue: QueueMetadata, shard: ShardKey) -> bool:
     """Also true of a shard that the record lacks, as in a restored etcd."""
     return number_of(shard) > 0 and shard not in queue.shards_in("open")
+
+
+def record_for_log(queue: QueueMetadata, shard: ShardKey) -> QueueRecord:
+    states = tuple(place.state for place in queue.layout) if shard == queue.home and not queue.fifo else ()
+    return QueueRecord(queue.version, encode_record(queue), queue.layout_number, is_closed(queue, shard), states)
+
+
+def further_shards(home: Summary) -> list[int]:
+    """The numbers of the other shards that may hold messages, by the home shard's log."""
+    return [number for number, state in enumerate(home.states) if number and state != "idle"]
+
+
+def live_shards_with(queue: QueueMetadata, further: Iterable[int]) -> list[ShardKey]:
+    """Those that may hold messages by this record, or are among the ``further`` ones. In the order of their numbers."""
+    return sorted({*queue.live_shards, *map(queue.shard, further)}, key=number_of)
 
 
 def fixed_shards(queue: QueueMetadata) -> list[ShardKey]:
@@ -85,7 +104,7 @@ def conflict(queue: QueueMetadata) -> str:
         return f"A FIFO queue keeps the number of Shards that it is created with: {queue.shards}."
     if most_shards(queue) < wanted_shards(queue):
         return f"{MAX_SHARDS} must be at least {SHARDS}: {wanted_shards(queue)}."
-    if queue.attributes.get(ON_FULL) == "dead-letter" and (queue.fifo or "RedrivePolicy" not in queue.attributes):
+    if evicts(queue) and (queue.fifo or "RedrivePolicy" not in queue.attributes):
         return f"{ON_FULL}=dead-letter needs a standard queue with a RedrivePolicy; others can refuse sends."
     if is_asynchronous(queue) and queue.fifo:
         return f"{ACKNOWLEDGE}=first needs a standard queue. A FIFO queue's order and deduplication need the majority."

@@ -47,8 +47,8 @@ class Request(msgspec.Struct, eq=False):
         return self.arrived.monotonic_ms
 
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
-        """Ends the request, or makes it wait for another owner. With DONE comes a result or a summary; with the DONE of
-        a send, neither."""
+        """Ends the request, or makes it wait for another owner. With DONE come a result, a summary or both; with the
+        DONE of a send, neither."""
         raise NotImplementedError
 
     def stopped_ms(self, now: Now) -> int:
@@ -63,3 +63,8 @@ class Request(msgspec.Struct, eq=False):
         if not isinstance(command, Receive) or self.wait_until_ms > self.arrived_ms:
             return False
         return command.attempt_id != "" or bool(command.again)
+
+
+def if_it_names_shards(summary: Summary | None) -> Summary | None:
+    """Such a summary goes with each result. The manager that has asked may not know all shards of the queue."""
+    return summary if summary is not None and summary.states else None

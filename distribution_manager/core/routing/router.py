@@ -14,10 +14,11 @@ from math import inf
 
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Forward, Origin, Reply, Verdict, Withdraw
 from distribution_manager.core.cluster.records import ManagerProcess
+from distribution_manager.core.cluster.shard_layout import further_shards
 from distribution_manager.core.environment import ConnectionId, Environment
 from distribution_manager.core.limits import FORWARD_HOPS_MAX, REROUTE_INTERVAL_MS
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
+from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary, Watch
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
@@ -39,6 +40,8 @@ class _ClientRequest(Request, kw_only=True):
             return
         self.finished = True
         self.router.ended(self)
+        if summary is not None and summary.states:
+            self.router.hear_shards(self, summary)
         self.answered(self, verdict, result, summary)
 
 
@@ -118,6 +121,11 @@ class Router:
         del mine[request.counter]
         if not mine:
             del self._mine[request.shard]
+
+    def hear_shards(self, request: Request, home: Summary) -> None:
+        """The home shard has named its queue's shards. No quorum confirms a Watch, so its answer may be of any age."""
+        since_ms = -inf if type(request.command) is Watch else request.arrived_ms
+        self._env.directory.hint_shards(request.shard, further_shards(home), since_ms, self._env.now.monotonic_ms)
 
     def withdraw(self, request: Request) -> None:
         """The client of this receive has hung up. Unless it is in the log already, it takes no messages."""

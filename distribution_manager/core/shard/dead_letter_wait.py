@@ -15,25 +15,27 @@ from collections.abc import Callable
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import DEAD_LETTER_WAIT_MS
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Result
+from shadowq.protocol.commands import Result, Summary
 
 
 class DeadLetterWait:
-    def __init__(self, env: Environment, answer: Callable[[Request, Result | None], None], *, fifo: bool) -> None:
+    def __init__(
+        self, env: Environment, answer: Callable[[Request, Result | None, Summary], None], *, fifo: bool
+    ) -> None:
         self._env = env
         self._answer = answer
         self._fifo = fifo
-        self._waiting: deque[tuple[int, int, Request, Result | None]] = deque()
-        """(outbox number of the last dead letter, until when it waits, request, result), sorted by both."""
+        self._waiting: deque[tuple[int, int, Request, Result | None, Summary]] = deque()
+        """(outbox number of the last dead letter, until when it waits, request, result, summary), sorted by both."""
         self._delivered = 0
         self._in_vain = False
 
-    def add(self, request: Request, result: Result | None, number: int) -> None:
+    def add(self, request: Request, result: Result | None, summary: Summary, number: int) -> None:
         """``number``: of the receive's last dead letter in the outbox."""
         if self._in_vain or number <= self._delivered:
-            self._answer(request, result)
+            self._answer(request, result, summary)
             return
-        self._waiting.append((number, self._env.now.monotonic_ms + DEAD_LETTER_WAIT_MS, request, result))
+        self._waiting.append((number, self._env.now.monotonic_ms + DEAD_LETTER_WAIT_MS, request, result, summary))
         self._env.later(DEAD_LETTER_WAIT_MS, self._give_up)
 
     def delivered(self, through: int) -> None:
@@ -41,17 +43,17 @@ class DeadLetterWait:
         self._delivered = max(self._delivered, through)
         self._in_vain = False
         while self._waiting and self._waiting[0][0] <= through:
-            _, _, request, result = self._waiting.popleft()
+            _, _, request, result, summary = self._waiting.popleft()
             request.may_find_more = self._fifo
-            self._answer(request, result)
+            self._answer(request, result, summary)
 
     def _give_up(self) -> None:
         while self._waiting and self._waiting[0][1] <= self._env.now.monotonic_ms:
             self._in_vain = True
-            _, _, request, result = self._waiting.popleft()
-            self._answer(request, result)
+            _, _, request, result, summary = self._waiting.popleft()
+            self._answer(request, result, summary)
 
     def drain(self) -> list[Request]:
-        requests = [request for _, _, request, _ in self._waiting]
+        requests = [request for _, _, request, _, _ in self._waiting]
         self._waiting.clear()
         return requests

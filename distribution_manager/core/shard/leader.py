@@ -14,8 +14,8 @@ from math import inf
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.queue_attributes import settings_of
 from distribution_manager.core.cluster.quorum import quorum
-from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, encode_record
-from distribution_manager.core.cluster.shard_layout import is_closed
+from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.core.cluster.shard_layout import record_for_log
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import (
@@ -35,7 +35,7 @@ from distribution_manager.core.limits import (
     RESULT_BOUND_MS,
     TAKEOVER_RETRY_MS,
 )
-from distribution_manager.core.routing.request import Request
+from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
@@ -236,9 +236,7 @@ class Leader:
         if self._version == 1 or metadata.version <= self._logged_queue_version:
             return NO_QUEUE_RECORD
         self._logged_queue_version = metadata.version
-        return QueueRecord(
-            metadata.version, encode_record(metadata), metadata.layout_number, is_closed(metadata, self.shard)
-        )
+        return record_for_log(metadata, self.shard)
 
     @property
     def unix_time_was_set(self) -> bool:
@@ -492,7 +490,7 @@ class Leader:
             return
         for request in confirmed:
             if request.command is not None:
-                request.finish(Verdict.DONE, Batch([]))
+                request.finish(Verdict.DONE, Batch([]), if_it_names_shards(self._receives.summary))
         counting = [request for request in confirmed if request.command is None]
         if counting:
             self._results.count(counting)

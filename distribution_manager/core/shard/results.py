@@ -19,7 +19,7 @@ from distribution_manager.core.limits import (
     PROMOTE_AFTER_MS,
     RESULT_BOUND_MS,
 )
-from distribution_manager.core.routing.request import Request
+from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
 from distribution_manager.core.shard.replication import Replication
@@ -99,7 +99,7 @@ class Results:
             for index, request in item.requests:
                 result = results.get((item.seq, index))
                 if dead_letters and (item.seq, index) in dead_letters:
-                    self.dead_letter_wait.add(request, result, dead_letters[item.seq, index])
+                    self.dead_letter_wait.add(request, result, message.summary, dead_letters[item.seq, index])
                 else:
                     self._finish(request, result, message.summary)
         awaited.extendleft(reversed(missed))
@@ -132,11 +132,14 @@ class Results:
         for request in counted:
             request.finish(Verdict.DONE, summary=message.summary)
 
-    def _finish(self, request: Request, result: Result | None, summary: Summary | None = None) -> None:
+    def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
         """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
         if isinstance(result, Batch) and result.until_ms:
             request.visible_ms = result.until_ms - self._clock_offset_ms
-        request.finish(Verdict.DONE, result, summary if type(request.command) is Accept else None)
+        if type(request.command) is Accept:
+            request.finish(Verdict.DONE, result, summary)
+        else:
+            request.finish(Verdict.DONE, result, None if result is None else if_it_names_shards(summary))
 
     def heard(self, node: str) -> None:
         if node == self.primary:

@@ -11,7 +11,7 @@ from math import inf
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import FAR_SIGNAL_DELAY_MS
-from distribution_manager.core.routing.request import Request
+from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard.sequencer import Sequencer
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
@@ -43,7 +43,9 @@ class Watchers:
             told = ready if request.region == self._env.region or now_ms >= self._far_ms else 0
             if told or now_ms >= request.wait_until_ms:
                 rate = self._traffic.rates(now_ms).messages
-                request.finish(Verdict.DONE, Readiness(told, self._waited_ms(shard_ms), rate))
+                request.finish(
+                    Verdict.DONE, Readiness(told, self._waited_ms(shard_ms), rate), if_it_names_shards(summary)
+                )
             elif not request.finished:
                 self.waiting.append(request)
         if not self.waiting:

@@ -2,7 +2,8 @@
 
 Model: consumers wait here, in order. One Watch for each shard says when messages are ready (shard/watchers.py). A
 consumer whose time is up draws a *ticket*. A shard confirms all tickets that were drawn before it was asked, by a
-summary without ready messages or by an empty receive. Both are linearizable.
+summary without ready messages or by an empty receive. Both are linearizable. The home shard's answers name the
+other shards, so none is left out because this manager's copy of etcd is old.
 Invariant: a consumer is told "empty" only when all shards that are not silent have confirmed its ticket, and at least
 one has.
 """
@@ -18,6 +19,7 @@ from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.shard_layout import live_shards_with
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import (
     LONG_POLL_SLICE_MS,
@@ -112,7 +114,9 @@ class Dispatcher:
 
     def _follow(self, queue: QueueMetadata) -> None:
         known, self._queue = {shard.key: shard for shard in self._shards}, queue
-        self._shards = [known.get(key) or _Shard(key, distance(self._env, key)) for key in queue.live_shards]
+        self._hinted = self._env.directory.hinted_shards(queue)
+        live = live_shards_with(queue, self._hinted)
+        self._shards = [known.get(key) or _Shard(key, distance(self._env, key)) for key in live]
 
     # --- consumers -------------------------------------------------------------------------------------------------
 
@@ -182,7 +186,7 @@ class Dispatcher:
 
     def _step(self) -> None:
         queue = self._env.directory.queues.get(self._queue.queue_id, self._queue)
-        if queue is not self._queue:
+        if queue is not self._queue or self._env.directory.hinted_shards(queue) != self._hinted:
             self._follow(queue)
         self._answer_empty()
         in_vain = bool(self._overdue) and next(iter(self._overdue)).last_result is not None

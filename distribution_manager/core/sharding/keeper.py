@@ -128,10 +128,10 @@ class Keeper:
     def _heard(
         self, asked: _Round, request: Request, _: Verdict, result: Result | None, summary: Summary | None
     ) -> None:
-        if summary is not None:
-            asked.summaries[request.shard] = summary
-        elif isinstance(result, Readiness):
+        if isinstance(result, Readiness):
             asked.rate += result.rate
+        elif summary is not None:
+            asked.summaries[request.shard] = summary
         asked.awaited -= 1
         if not asked.awaited:
             self._end(asked)

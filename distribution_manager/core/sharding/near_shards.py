@@ -2,6 +2,7 @@
 
 Model: equally near shards take turns. A shard that refuses, because it is closed or full, passes the turn to the next.
 If all refuse, the nearest has the last word. It may then evict its oldest messages.
+The home shard's refusal names the open shards. Those that this manager did not know get their turn, too.
 Invariant: a send goes to another shard only after a refusal, never after silence. So at most one shard takes it.
 """
 
@@ -11,7 +12,7 @@ from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.shard_layout import SHARD_SIZE
+from distribution_manager.core.cluster.shard_layout import SHARD_SIZE, evicts, is_closed, most_shards
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
@@ -40,6 +41,12 @@ def may_refuse(queue: QueueMetadata) -> bool:
     return (queue.shards > 1 or SHARD_SIZE in queue.attributes) and not queue.fifo
 
 
+def _unknown_open_shards(queue: QueueMetadata, home: Summary) -> list[ShardKey]:
+    """The shards that are open by the home shard's log, but not by this record."""
+    named = [queue.shard(number) for number, state in enumerate(home.states) if state == "open"]
+    return [shard for shard in named if is_closed(queue, shard)]
+
+
 class NearShards:
     def __init__(self, env: Environment, router: Router) -> None:
         self._env = env
@@ -52,8 +59,13 @@ class NearShards:
         self._orders.clear()
 
     def send(self, queue: QueueMetadata, command: Send, answered: OnAnswer, key: str, origin: Origin) -> None:
-        shards = [queue.home] if any(content.group_id for content in command.messages) else self._in_order(queue)
-        self._offer(queue, [*shards, shards[0]] if len(shards) > 1 else shards, command, answered, (key, origin))
+        if any(content.group_id for content in command.messages):
+            self._offer(queue, [queue.home], command, answered, (key, origin))
+            return
+        shards = self._in_order(queue)
+        if len(shards) > 1 or (evicts(queue) and most_shards(queue) > 1):
+            shards = [*shards, shards[0]]
+        self._offer(queue, shards, command, answered, (key, origin), learns=True)
 
     def _in_order(self, queue: QueueMetadata) -> list[ShardKey]:
         if queue.queue_id in self._orders:
@@ -75,11 +87,16 @@ class NearShards:
         command: Send,
         answered: OnAnswer,
         caller: tuple[str, Origin],
+        *,
+        learns: bool = False,
     ) -> None:
+        """``learns``: the home shard's refusal may add to the ``shards``."""
+
         def ended(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
             refused = type(result) is Refused and result.refusal in _TRY_ANOTHER
-            if refused and len(shards) > 1:
-                self._offer(queue, shards[1:], command, answered, caller)
+            others = [*(_unknown_open_shards(queue, summary) if learns and summary else ()), *shards[1:]]
+            if refused and others:
+                self._offer(queue, others, command, answered, caller, learns=learns and summary is None)
             elif result == Refused(Refusal.CLOSED):  # the home shard is never closed
                 self._offer(queue, [queue.home], command, answered, caller)
             else:

@@ -1,7 +1,7 @@
 """A client's receive from a queue, however many shards that has.
 
 Model: with one shard, the receive waits at its owner (routing/long_poll.py). With several, it waits at this manager
-(dispatcher.py), and visits shards that have messages. It goes over to that if the queue gets shards meanwhile.
+(dispatcher.py), and visits shards that have messages. It goes over to that if it hears of more shards.
 Invariant: it takes new messages from one shard at a time, and ends with the first that it gets.
 """
 
@@ -82,8 +82,9 @@ class QueuePoll(Consumer):
         )
 
     def _spread_queue(self) -> QueueMetadata | None:
-        queue = self._env.directory.metadata(self._home)
-        return queue if queue is not None and queue.is_spread else None
+        directory = self._env.directory
+        queue = directory.metadata(self._home)
+        return queue if queue is not None and (queue.is_spread or directory.hinted_shards(queue)) else None
 
     def _stays_home(self) -> bool:
         return self.wanted() and self._spread_queue() is None

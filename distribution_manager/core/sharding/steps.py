@@ -12,10 +12,10 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace, ShardState
+from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace
 from distribution_manager.core.cluster.shard_layout import QUEUE_SHARDS_MAX, is_closed
 from distribution_manager.core.sharding.planner import Planner
-from shadowq.protocol.commands import ShardKey, Summary
+from shadowq.protocol.commands import ShardKey, ShardState, Summary
 
 
 def has_layout(queue: QueueMetadata, shard: ShardKey, summary: Summary) -> bool:

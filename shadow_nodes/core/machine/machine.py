@@ -312,8 +312,8 @@ class Machine:
         if state.task_mode:
             summary = timers.with_tasks(state, summary, now_ms)
         if state.queue.layout:
-            head = head_ms(state, summary)
-            summary = replace(summary, layout=state.queue.layout, closed=state.queue.closed, head_ms=head)
+            queue, head = state.queue, head_ms(state, summary)
+            summary = replace(summary, layout=queue.layout, closed=queue.closed, states=queue.states, head_ms=head)
         if settings.acknowledges_first and state.version > 1:
             may_refuse = settings.fifo or settings.messages_max or state.queue.closed or state.sealed
             summary = replace(summary, acknowledges_first=not may_refuse)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
-from distribution_manager.core.cluster.shard_layout import shard_of_group
+from distribution_manager.core.cluster.shard_layout import further_shards, live_shards_with, shard_of_group
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import (
     Batch,
@@ -58,8 +58,10 @@ class ShardsBackend(Backend):
                 answer("unknown", None)
             elif isinstance(result, Refused):
                 answer("refused", result)
+            elif command is None:
+                answer("ok", summary)
             else:
-                answer("ok", summary or (request.session, request.counter, _with_unique_keys(result, request.shard)))
+                answer("ok", (request.session, request.counter, _with_unique_keys(result, request.shard)))
 
         if self._life == self.process.life_number and self.process.alive:
             self.process.submit(shard, command, wait_ms, answered, self.wanted)
@@ -70,26 +72,30 @@ class ShardsBackend(Backend):
         self._call(queue.home, None, 0, lambda status, value: then(value) if status == "ok" else answer(status, None))
 
     def _purge(self, queue: QueueMetadata, home: Summary, answer: Answer) -> None:
-        queue, statuses = self.process.directory.queues.get(queue.queue_id, queue), []
+        shards = live_shards_with(queue, further_shards(home))
+        self._call_all(shards, Purge(), lambda status: answer(status, None))
 
-        def purged(status: str, _: Any) -> None:
+    def _call_all(self, shards: list[ShardKey], command: Command | None, then: Callable[[str], None]) -> None:
+        statuses = []
+
+        def ended(status: str, _: Any) -> None:
             statuses.append(status)
-            if len(statuses) == len(queue.live_shards):
-                answer("ok" if set(statuses) == {"ok"} else "unknown", None)
+            if len(statuses) == len(shards):
+                then("ok" if set(statuses) == {"ok"} else "unknown")
 
-        if queue.layout_number < home.layout:
-            self.process.run(
-                lambda: queue_transactions.look_up(queue.name), lambda *_: self._purge_later(queue, home, answer)
-            )
-            return
-        for shard in queue.live_shards:
-            self._call(shard, Purge(), 0, purged)
+        for shard in shards:
+            self._call(shard, command, 0, ended)
 
-    def _purge_later(self, queue: QueueMetadata, home: Summary, answer: Answer) -> None:
-        if self.process.directory.queues.get(queue.queue_id, queue).layout_number < home.layout:
-            answer("refused", None)
-        else:
-            self._purge(queue, home, answer)
+    def create(self, queue: dict[str, Any], op: Op, answer: Answer) -> None:
+        """Then it uses each shard, which so gets its first owner. That needs etcd."""
+
+        def created(status: str, made: Any) -> None:
+            if status == "ok":
+                self._call_all(made.live_shards, None, lambda status: answer(status, made))
+            else:
+                answer(status, made)
+
+        super().create(queue, op, created)
 
     def change(self, name: str, op: Op, attributes: dict[str, str | None], answer: Answer) -> None:
         def change(queue: QueueMetadata, logged: int) -> None:

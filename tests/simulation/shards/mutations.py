@@ -33,7 +33,12 @@ SHARD_MUTATIONS = (
     _fault(
         "an idle shard opens at once", "sharding/steps", 'return "closed" if wanted or', 'return "open" if wanted or'
     ),
-    _fault("closed shards are not read", "sharding/dispatcher", "in queue.live_shards]", 'in queue.shards_in("open")]'),
+    _fault(
+        "closed shards are not read",
+        "sharding/dispatcher",
+        "live = live_shards_with(queue, self._hinted)",
+        'live = queue.shards_in("open")',
+    ),
     _fault(
         "one empty shard makes the queue empty",
         "sharding/dispatcher",
@@ -46,6 +51,38 @@ SHARD_MUTATIONS = (
         "sharding/dispatcher",
         "inf, max(shard.confirmed, tickets), request",
         "inf, self._tickets + 1, request",
+        "calm-shards",
+    ),
+    _fault(
+        "P7, receives go by etcd alone",
+        "sharding/dispatcher",
+        "live_shards_with(queue, self._hinted)",
+        "queue.live_shards",
+        "calm-shards",
+    ),
+    _fault(
+        "P7, an empty answer names no shards",
+        "shard/leader",
+        "Batch([]), if_it_names_shards(self._receives.summary))",
+        "Batch([]))",
+        "calm-shards",
+    ),
+    _fault(
+        "P7, closed shards are not named", "cluster/shard_layout", 'state != "idle"]', 'state == "open"]', "calm-shards"
+    ),
+    _fault(
+        "P7, nobody is asked who owns a new shard",
+        "owner_search",
+        "shard not in self._env.directory.shards if",
+        "False if",
+        "calm-shards",
+    ),
+    _fault("P7, a former owner waits for etcd", "shard/owner", " or epoch > self.record.epoch", "", "calm-shards"),
+    _fault(
+        "P7, a manager that is offered a shard waits for etcd",
+        "shard/owner",
+        "self._cause == change_reasons.HANDOFF or ",
+        "",
         "calm-shards",
     ),
 )

@@ -12,6 +12,7 @@ from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryW
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.queue_attributes import settings_of
 from distribution_manager.core.cluster.records import NodeRecord, QueueMetadata, encode_record, node_key
+from distribution_manager.core.cluster.shard_layout import record_for_log
 from distribution_manager.core.cluster.transactions import Put, Snapshot, Transaction
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.driver import Answer, ManagerDriver
@@ -28,7 +29,6 @@ from shadowq.protocol.commands import (
     Configure,
     Entry,
     Operation,
-    QueueRecord,
     Receive,
     Refusal,
     Refused,
@@ -92,7 +92,7 @@ class MemoryManager(ManagerDriver):
             self.machines[shard] = Machine()
             queue = self.core.directory.metadata(shard)
             assert queue is not None
-            self._apply(shard, Configure(settings_of(queue, shard), QueueRecord(1, b"", queue.layout_number)))
+            self._apply(shard, Configure(settings_of(queue, shard), record_for_log(queue, shard)))
         return self.machines[shard]
 
     # --- methods of a driver that the queue service calls

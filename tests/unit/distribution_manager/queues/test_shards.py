@@ -36,6 +36,10 @@ async def queue(manager: MemoryManager) -> QueueMetadata:
     return made
 
 
+async def is_down(*_: object) -> None:
+    raise UnavailableError("etcd did not answer in time")
+
+
 async def receipts(manager: MemoryManager, queue: QueueMetadata) -> list[str]:
     """The receipt handles of one message from each shard."""
     found = []
@@ -70,12 +74,14 @@ async def test_purging_and_deleting_reach_every_shard(manager: MemoryManager, qu
 
 
 async def test_a_manager_that_has_not_heard_of_a_shard_misses_nothing(
-    manager: MemoryManager, queue: QueueMetadata
+    manager: MemoryManager, queue: QueueMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     queues, former = manager.queues, msgspec.structs.replace(queue, shards=1, layout=(), layout_number=0)
-    assert await queues.delete(former, await receipts(manager, queue), INTERNAL) == [None, None]
-    assert await queues.counts(former) == Counts(4, 0, 0)
-    await queues.purge(former, INTERNAL)
+    with monkeypatch.context() as without_etcd:
+        without_etcd.setattr(procedures.Procedures, "run", is_down)
+        assert await queues.delete(former, await receipts(manager, queue), INTERNAL) == [None, None]
+        assert await queues.counts(former) == Counts(4, 0, 0)
+        await queues.purge(former, INTERNAL)
     assert await queues.counts(queue) == Counts(0, 0, 0)
     await queues.delete_queue(former, INTERNAL)
     assert manager.machine(queue.shard(1)).sealed
@@ -85,9 +91,6 @@ async def test_a_manager_that_has_not_heard_of_a_shard_misses_nothing(
 async def test_no_shard_takes_sends_while_a_deletion_waits_for_etcd(
     manager: MemoryManager, queue: QueueMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def is_down(*_: object) -> None:
-        raise UnavailableError("etcd did not answer in time")
-
     monkeypatch.setattr(procedures.Procedures, "run", is_down)
     with pytest.raises(UnavailableError):
         await manager.queues.delete_queue(queue, INTERNAL)

@@ -1,0 +1,43 @@
+"""Asks the other managers who owns a shard, when etcd does not tell.
+
+Model: a request may wait for a shard whose record this manager lacks, or for a lock that etcd does not answer. At each
+tick, all linked managers are asked about such shards. They answer from their copies of etcd.
+Invariant: an answer is only a hint where to send requests. No lock is taken or given up because of it.
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.cluster.manager_messages import Owners, WhoOwns
+from distribution_manager.core.environment import ConnectionId, Environment
+from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.routing.router import Router
+from shadowq.protocol.commands import ShardKey
+
+
+class OwnerSearch:
+    def __init__(self, env: Environment, router: Router, ownership: Ownership) -> None:
+        self._env = env
+        self._router = router
+        self._ownership = ownership
+
+    def tick(self) -> None:
+        shards = list(filter(self._is_in_doubt, self._router.busy_shards()))
+        if shards and self._env.version > 1:  # release 0.1 does not know the question
+            for manager in self._env.links.managers:
+                self._env.send_to_manager(manager, WhoOwns(shards))
+
+    def _is_in_doubt(self, shard: ShardKey) -> bool:
+        owner = self._ownership.owners.get(shard)
+        return shard not in self._env.directory.shards if owner is None else owner.waits_for_etcd
+
+    def asked(self, connection: ConnectionId, message: WhoOwns) -> None:
+        """Hints are not passed on: one from before a restore of etcd would never die out."""
+        known = self._env.directory.shards
+        records = [(shard, known[shard][0]) for shard in message.shards if shard in known]
+        self._env.reply(connection, Owners([(shard, record.epoch, record.owner) for shard, record in records]))
+
+    def answered(self, message: Owners) -> None:
+        for shard, epoch, owner in message.owners:
+            if self._is_in_doubt(shard) and self._env.directory.hint(shard, epoch, owner):
+                self._router.recall_from(shard, owner)
+                self._router.reconsider(shard)

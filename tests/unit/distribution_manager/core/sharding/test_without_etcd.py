@@ -1,0 +1,118 @@
+"""P7: a manager that is cut off from etcd finds shards and their owners all the same."""
+
+from __future__ import annotations
+
+import pytest
+
+from distribution_manager.core.cluster.directory import Directory
+from distribution_manager.core.cluster.records import (
+    ManagerProcess,
+    QueueMetadata,
+    ReplicaId,
+    ShardRecord,
+    encode_record,
+    shard_record_key,
+)
+from distribution_manager.core.cluster.transactions import KeyValue
+from distribution_manager.core.limits import LOCK_OVERDUE_MS
+from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
+from tests.cluster.cluster import SHARD
+from tests.cluster.sharded_world import ShardedWorld, bodies
+
+FOR_EVER_MS = 10**9
+
+
+def cut_off(world: ShardedWorld, manager: str) -> None:
+    world.delays["watch", manager] = FOR_EVER_MS
+    world.loses = lambda source, target, message: (source, target) == (manager, "etcd")
+
+
+def grown_behind_m4(**attributes: str) -> ShardedWorld:
+    world = ShardedWorld(1, managers=4, **attributes)
+    cut_off(world, "m4")
+    world.change(Shards="3")
+    world.reach("open", "open", "open")
+    assert world.managers["m4"].directory.queues[world.stored.queue_id].shards == 1
+    return world
+
+
+def test_it_says_empty_only_after_it_has_asked_the_new_shards() -> None:
+    world = grown_behind_m4()
+    world.give("m3", "x")
+    assert [world.take("m4"), world.take("m4")] == [["x"], []]
+
+
+def test_a_backlog_in_the_home_shard_hides_no_new_shard() -> None:
+    world = grown_behind_m4()
+    world.give("m3", "old")
+    world.run(3_000)
+    world.give("m1", *"123456789")
+    assert ["old"] in [world.take("m4") for _ in range(4) if not world.run(400)]
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_its_waiting_consumer_follows_several_changes(shards: int) -> None:
+    world = ShardedWorld(shards, managers=4)
+    cut_off(world, "m4")
+    answers = world.submit(Receive(), 600_000, "m4")
+    for count in (3, 1, 3):
+        world.change(Shards=str(count))
+        world.reach(*["open"] * count, *["idle"] * (3 - count))
+    world.give("m3", "x")
+    world.wait(answers.copy, within_ms=2_000)
+    assert bodies(answers[0]) == ["x"]
+
+
+def test_it_stops_asking_shards_that_are_idle() -> None:
+    world = grown_behind_m4()
+    directory = world.managers["m4"].directory
+    assert (world.take("m4"), directory.hinted_shards(world.stored)) == ([], {1, 2})
+    world.change(Shards="1")
+    world.reach("open", "idle", "idle")
+    assert (world.take("m4"), directory.hinted_shards(world.stored)) == ([], set())
+
+
+def test_its_sends_are_refused_only_when_the_new_shards_are_full_too() -> None:
+    world = grown_behind_m4(MaxMessagesPerShard="10")
+    for _ in range(3):
+        world.give("m4", *"0123456789")
+    assert world.ask(Send([Content("x")]), manager="m4")[1] == Refused(Refusal.FULL)
+    assert world.held() == [10, 10, 10]
+
+
+def test_a_shard_that_it_is_offered_stays_in_reach() -> None:
+    world = ShardedWorld(1)
+    cut_off(world, "m2")
+    world.managers["m2"].take(SHARD)
+    assert world.wait(world.submit(Send([Content("x")]), manager="m2").copy) < 2 * LOCK_OVERDUE_MS
+    assert world.take("m2") == ["x"]
+
+
+@pytest.mark.parametrize("cut", ["m1", "m2"])
+def test_it_finds_the_next_owner(cut: str) -> None:
+    """m1 is the former owner. It dies, unless it is the one that is cut off."""
+    world = ShardedWorld(1)
+    cut_off(world, cut)
+    world.managers["m3"].take(SHARD)
+    if cut != "m1":
+        world.crash("m1")
+    world.run(500)
+    world.give(cut, "x")
+    assert world.take(cut) == ["x"]
+
+
+def test_an_answer_that_was_overtaken_takes_no_shard_away() -> None:
+    directory, queue = Directory(), QueueMetadata(queue_id="a" * 16, name="q")
+    directory.queues[queue.queue_id] = queue
+    directory.hint_shards(queue.home, [1], since_ms=10, now_ms=20)
+    directory.hint_shards(queue.home, [], since_ms=5, now_ms=30)
+    assert directory.hinted_shards(queue) == {1}
+    directory.hint_shards(queue.home, [2], since_ms=21, now_ms=40)
+    assert directory.hinted_shards(queue) == {2}
+
+
+def test_a_record_that_is_written_anew_after_a_restore_replaces_a_hint() -> None:
+    directory, record = Directory(), ShardRecord(epoch=1, replicas=(ReplicaId(node="a", incarnation="1"),))
+    directory.hint(SHARD, 7, ManagerProcess(manager="m1", process_id=1))
+    directory.learn(KeyValue(shard_record_key(SHARD), encode_record(record), 5))
+    assert directory.epoch_and_owner(SHARD) == (1, None)
