@@ -86,6 +86,7 @@ class ManagerDriver:
         self._loop = asyncio.get_running_loop()
         self._clock = clock or Clock(self._loop.time)
         self._flushing = False
+        self._last_steps: list[Callable[[], None]] = []
         self._answers: list[tuple[Later[Answer], Answer]] = []
         """They are given out when the turn has ended: whoever gets one may call the core."""
         self._alarm: asyncio.TimerHandle | None = None
@@ -175,10 +176,19 @@ class ManagerDriver:
             self._loop.call_soon(self._flush)
         self.core.turn(self.now())
 
+    def at_end_of_turn(self, step: Callable[[], None]) -> None:
+        """What the step submits still belongs to this turn."""
+        self.enter()
+        self._last_steps.append(step)
+
     def _flush(self) -> None:
-        self._flushing = False
         try:
             self.core.turn(self.now())
+            try:
+                while self._last_steps:
+                    self._last_steps.pop(0)()
+            finally:
+                self._flushing = False
             self.core.flush()
             self._carry_out(self.core.take_work())
             self._set_alarm()

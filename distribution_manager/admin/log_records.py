@@ -1,7 +1,8 @@
-"""Makes JSON records of a logged entry, for people and their tools: one record for each operation."""
+"""Makes JSON records of a logged entry, for people and their tools: one record for each request."""
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from typing import Any
 
@@ -41,25 +42,41 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
     """
     entry = logged.entry
     time = time_text(entry.unix_ms / 1000)
-    for index, operation in enumerate(entry.operations):
+    indices = itertools.count()
+    for place, operation in enumerate(entry.operations):
         command = operation.command
         asked = operation.caller and not isinstance(command, INTERNAL)
         caller = logged.callers.get(operation.caller, UNKNOWN_CALLER) if asked else None
-        record: LogRecord = {
-            "type": "operation",
-            "seq": entry.seq,
-            "index": index,
-            "time": time,
-            "time_ms": entry.unix_ms,
-            "epoch": entry.epoch,
-            "key": None if caller is None else caller.key,
-            "region": None if caller is None else caller.region,
-        }
-        if caller is not None and caller.request_prefix:
-            origin = Origin(caller.client, caller.request_prefix, operation.request)
-            record |= {"client": origin.client, "request_id": origin.request_id}
-        record |= _described(command, (entry.sessions[operation.session].id, operation.counter), bodies=bodies)
-        yield record | _result(record, command, logged.outcomes.get(index), fifo=fifo)
+        described = _described(command, (entry.sessions[operation.session].id, operation.counter), bodies=bodies)
+        described |= _result(described, command, logged.outcomes.get(place), fifo=fifo)
+        for request, part in _by_request(operation, described):
+            record: LogRecord = {
+                "type": "operation",
+                "seq": entry.seq,
+                "index": next(indices),
+                "time": time,
+                "time_ms": entry.unix_ms,
+                "epoch": entry.epoch,
+                "key": None if caller is None else caller.key,
+                "region": None if caller is None else caller.region,
+            }
+            if caller is not None and caller.request_prefix:
+                origin = Origin(caller.client, caller.request_prefix, request)
+                record |= {"client": origin.client, "request_id": origin.request_id}
+            yield record | part
+
+
+def _by_request(operation: commands.Operation, described: LogRecord) -> Iterator[tuple[int, LogRecord]]:
+    """A bundle is shown as its client has sent it. It may have lost messages if its queue was replaced meanwhile."""
+    requests = operation.request, *operation.bundled
+    if not operation.bundled or len(requests) != len(described.get("messages", ())):
+        yield operation.request, described
+        return
+    for request, message in zip(requests, described["messages"], strict=True):
+        part = described | {"messages": [message]}
+        if part["result"] == "partly refused":
+            part["result"] = "refused" if "refused" in message else "ok"
+        yield request, part
 
 
 class MessageHistory:

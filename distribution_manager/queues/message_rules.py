@@ -52,18 +52,13 @@ def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[Invalid
     """
     if len(messages) > BATCH_MESSAGES_MAX:
         raise InvalidMessageError(f"One send has at most {BATCH_MESSAGES_MAX} messages, not {len(messages)}.")
-    limit_bytes = int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))
     errors: list[InvalidMessageError | None] = []
     total_bytes = 0
     for content in messages:
         size_bytes = content_bytes(content)
         total_bytes += size_bytes
         try:
-            if size_bytes > limit_bytes:
-                raise InvalidMessageError(
-                    f"One or more parameters are invalid. Reason: Message must be shorter than {limit_bytes} bytes."
-                )
-            check_message(queue, content)
+            check_message(queue, content, size_bytes)
         except InvalidMessageError as error:
             drop_tracebacks(error)
             errors.append(error)
@@ -85,11 +80,13 @@ def content_bytes(content: Content) -> int:
     return size
 
 
-def check_message(queue: QueueMetadata, content: Content) -> None:
-    """Raises InvalidMessageError if the message cannot be sent to this queue, whatever its size.
-
-    The attributes have a check of their own.
-    """
+def check_message(queue: QueueMetadata, content: Content, size_bytes: int) -> None:
+    """Raises InvalidMessageError if the message cannot be sent to this queue. Attributes have a check of their own."""
+    limit_bytes = int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))
+    if size_bytes > limit_bytes:
+        raise InvalidMessageError(
+            f"One or more parameters are invalid. Reason: Message must be shorter than {limit_bytes} bytes."
+        )
     check_characters(content.body)
     if content.trace_header:
         check_characters(content.trace_header)

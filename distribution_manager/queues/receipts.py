@@ -43,7 +43,7 @@ def name_unknown_shard(queue: QueueMetadata, receipts: Sequence[str], further: S
     return any(shard.startswith(queue.queue_id) for shard in shards.difference(queue.shard_keys, further))
 
 
-def set_outcomes(outcomes: list[RefusalReason | None], places: list[int], result: Result | None) -> None:
+def set_outcomes(outcomes: list[RefusalReason | None], places: Sequence[int], result: Result | None) -> None:
     if result is None:
         return
     assert isinstance(result, Items), "a delete or change of visibility is answered by Items or nothing"

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from operator import itemgetter
 from typing import TypeVar
 from uuid import UUID
 
@@ -31,7 +32,7 @@ from distribution_manager.core.cluster.queue_attributes import (
 from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
 from distribution_manager.core.cluster.redrive_tasks import RedriveTask
 from distribution_manager.core.cluster.schedules import schedules_of
-from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES, conflict, places_by_shard, shard_of_group
+from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES, conflict, has_size, places_by_shard, shard_of_group
 from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION, is_task_attribute
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
@@ -45,6 +46,7 @@ from distribution_manager.queues.attribute_validation import (
     check_throughput,
     implied_by,
 )
+from distribution_manager.queues.bundles import BUNDLED_BYTES_MAX, Bundles
 from distribution_manager.queues.errors import (
     InvalidAttributeError,
     InvalidMessageError,
@@ -55,7 +57,7 @@ from distribution_manager.queues.errors import (
     OperationRefusedError,
     UnavailableError,
 )
-from distribution_manager.queues.message_rules import check_receive, check_references, check_task_texts, errors_of
+from distribution_manager.queues.message_rules import check_message, check_receive, check_references, check_task_texts, content_bytes, errors_of
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
 from distribution_manager.queues.procedures import Procedure
 from distribution_manager.queues.receipts import handles_by_shard, set_outcomes
@@ -93,7 +95,7 @@ from shadowq.protocol.commands import (
     Statuses,
     Submit,
 )
-from shadowq.protocol.ids import encode_handle, message_id
+from shadowq.protocol.ids import decode_handle, encode_handle, message_id, message_ids
 from shadowq.protocol.tasks import Status, WorkReport
 
 LOOK_UPS_PER_SECOND_MAX = 200
@@ -101,7 +103,8 @@ LOOK_UPS_PER_SECOND_MAX = 200
 NO_CONDITIONS: Mapping[str, str] = {}
 
 T = TypeVar("T")
-SendOutcomes = list[SentMessage | RefusalReason | InvalidMessageError]
+SendOutcome = SentMessage | RefusalReason | InvalidMessageError
+SendOutcomes = list[SendOutcome]
 
 
 class QueueService(ShardCalls):
@@ -115,6 +118,8 @@ class QueueService(ShardCalls):
         self.access = access
         self._core = driver.core
         self._task_checks = TaskChecks(driver, access, self.find_queue)
+        self._sends = Bundles(driver, self._send_checked)
+        self._deletes = Bundles(driver, self._delete_handles)
         self._look_ups = 0
         self._look_up_second = 0
 
@@ -405,15 +410,32 @@ class QueueService(ShardCalls):
         errors = errors_of(queue, messages)
         if any(errors) or may_ask(messages) or (queue.shards > 1 and queue.fifo):
             return Later.of(self._sort_and_send(queue, messages, errors, (principal, conditions)))
+        return self._send_checked(queue, queue.home, messages, principal)
+
+    def send_one(
+        self, queue: QueueMetadata, message: Content, principal: Principal, conditions: Mapping[str, str]
+    ) -> Later[SendOutcome]:
+        """As ``send``, but it may also raise the message's InvalidMessageError. See bundles.py."""
+        size_bytes = content_bytes(message)
+        has_own_shard = message.group_id and queue.shards > 1
+        if size_bytes > BUNDLED_BYTES_MAX or has_own_shard or has_size(queue) or (message.attributes and may_ask([message])):
+            return self.send(queue, [message], principal, conditions).then(itemgetter(0))
+        check_message(queue, message, size_bytes)
+        return self._sends.add(queue, queue.home, message, principal)
+
+    def _send_checked(
+        self, queue: QueueMetadata, home: ShardKey, messages: list[Content], principal: Principal
+    ) -> Later[SendOutcomes]:
+        """The messages are valid, and have no task options."""
 
         def sent(answer: Answer) -> OrCoroutine[SendOutcomes]:
             try:
                 result = self._result(answer, queue)
             except NoSuchQueueError:
-                return self._at_successor(queue, lambda other: self.send(other, messages, principal, conditions))
+                return self._at_successor(queue, lambda other: self.send(other, messages, principal))
             return sent_messages(answer.session, answer.counter, len(messages), result, queue)
 
-        return self._driver.submit(queue.home, Send(messages), principal.access_key_id).then(sent)
+        return self._driver.submit(home, Send(messages), principal.access_key_id).then(sent)
 
     async def _sort_and_send(
         self, queue: QueueMetadata, messages: list[Content], errors: list[InvalidMessageError | None], asker: Asker
@@ -506,6 +528,23 @@ class QueueService(ShardCalls):
             return Delete(handles, self._texts_at(places, results) if results else ())
 
         return self._use_receipts(queue, receipts, command, principal)
+
+    def delete_one(self, queue: QueueMetadata, receipt: str, principal: Principal) -> Later[RefusalReason | None]:
+        """As ``delete``. See bundles.py."""
+        found = decode_handle(receipt)
+        if found is None or not (found[0] == queue.home or found[0] in queue.shard_keys):
+            return self.delete(queue, [receipt], principal).then(itemgetter(0))
+        return self._deletes.add(queue, found[0], found[1:], principal)
+
+    def _delete_handles(
+        self, queue: QueueMetadata, shard: ShardKey, handles: list[tuple[int, int]], principal: Principal
+    ) -> Later[list[RefusalReason | None]]:
+        def deleted(answer: Answer) -> list[RefusalReason | None]:
+            outcomes: list[RefusalReason | None] = [None] * len(handles)
+            set_outcomes(outcomes, range(len(handles)), self._result(answer, queue))
+            return outcomes
+
+        return self._driver.submit(shard, Delete(handles), principal.access_key_id).then(deleted)
 
     def change_visibility(
         self,
@@ -723,9 +762,7 @@ class QueueService(ShardCalls):
 def sent_messages(session: int, counter: int, count: int, result: Result | None, queue: QueueMetadata) -> SendOutcomes:
     """What became of each message of a send. A result may refuse some, or take them for duplicates."""
     if result is None:
-        if count == 1:
-            return [SentMessage(message_id(session, counter, 0))]
-        return [SentMessage(message_id(session, counter, index)) for index in range(count)]
+        return list(map(SentMessage, message_ids(session, counter, count)))
     assert isinstance(result, Sent), "a send is answered by Sent or nothing"
     fifo = queue.fifo
     return [

@@ -456,6 +456,8 @@ class Operation(Value, frozen=True):
     it."""
     request: int = 0
     """The number in the id of the client's request; 0: not known. It is for people, too."""
+    bundled: tuple[int, ...] = ()
+    """If each message or handle has come with a request of its own: the numbers of the requests after the first."""
 
 
 def plain_messages(operations: list[Operation]) -> int:

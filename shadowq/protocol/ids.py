@@ -21,6 +21,7 @@ INDEX_BITS = 7
 NOTICE_COUNTER = 1 << (COUNTER_BITS - 1)
 """No session counts so far. A notice has the id of its task, with this added to the counter."""
 
+_BYTES = [f"{byte:02x}" for byte in range(256)]
 _HANDLE = struct.Struct(">QHQI")
 _CHECKSUM = struct.Struct(">I")
 HANDLE_LENGTH = 36
@@ -31,6 +32,13 @@ def message_id(session: int, counter: int, index: int) -> str:
     """The message's UUID (RFC 9562, version 8: custom), from its send's operation id and its index in that send."""
     low = ((0b10 << 62) | (counter << INDEX_BITS) | index).to_bytes(8)
     return f"{_session_part(session)}-{low.hex('-', 6)}"
+
+
+def message_ids(session: int, counter: int, count: int) -> list[str]:
+    """Of the first messages of a send. They differ only in their last byte."""
+    first = message_id(session, counter, 0)
+    start, last = first[:-2], int(first[-2:], 16)
+    return [start + end for end in _BYTES[last : last + count]]
 
 
 def derived_id(unique: bytes) -> tuple[int, int, int]:

@@ -37,16 +37,18 @@ class ManagerPong(Value, frozen=True, tag=3):
 
 
 class Origin(Value, frozen=True):
-    """The client's request from which an operation comes. It is for logs and traces, and decides nothing.
+    """The client's request from which an operation comes. It is for logs, traces and counts of requests.
 
     ``client``: an IP address. ``prefix`` is random for each manager process, which counts its requests by ``number``.
     ``trace``: see shadowq/tracing.py; "" if the request is not traced.
+    ``bundled``: the numbers of further requests that share the operation: see queues/bundles.py.
     """
 
     client: str = ""
     prefix: str = ""
     number: int = 0
     trace: str = ""
+    bundled: tuple[int, ...] = ()
 
     @property
     def request_id(self) -> str:

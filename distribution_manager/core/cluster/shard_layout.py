@@ -55,6 +55,10 @@ def is_asynchronous(queue: QueueMetadata) -> bool:
     return queue.attributes.get(ACKNOWLEDGE) == "first"
 
 
+def has_size(queue: QueueMetadata) -> bool:
+    return SHARD_SIZE in queue.attributes
+
+
 def evicts(queue: QueueMetadata) -> bool:
     return queue.attributes.get(ON_FULL) == "dead-letter"
 

@@ -235,7 +235,7 @@ class Sequencer:
             if origin.trace:
                 self._env.on_traced(replication.shard, replication.token, seq, origin.trace)
             caller = self._callers.number(request.key, request.region, seq, origin)
-            operations.append(Operation(index, request.counter, request.command, caller, origin.number))
+            operations.append(Operation(index, request.counter, request.command, caller, origin.number, origin.bundled))
         internal, self._internal = self._internal, []
         for command in internal:
             index = sessions.setdefault(replication.token.attempt, len(sessions))

@@ -77,11 +77,11 @@ class Traffic:
         self._ended: deque[tuple[int, int]] = deque(maxlen=RATE_SLOTS_MAX)
         """(operations, messages) of each slot that has ended, the newest last."""
 
-    def count(self, region: str, messages: int, now_ms: int) -> None:
-        """Counts an operation of a client in ``region``. ``messages``: how many it sends."""
+    def count(self, region: str, messages: int, now_ms: int, operations: int = 1) -> None:
+        """Counts operations of a client in ``region``. ``messages``: how many they send."""
         if now_ms >= self._until_ms:
             self._roll(now_ms)
-        self._counts[region] = self._counts.get(region, 0) + 1
+        self._counts[region] = self._counts.get(region, 0) + operations
         self._messages += messages
         self.used_ms = now_ms
 

@@ -47,7 +47,7 @@ from distribution_manager.queues.message_rules import (
     unpack_attributes,
 )
 from distribution_manager.queues.results import Message, RefusalReason, SentMessage
-from distribution_manager.queues.service import SendOutcomes
+from distribution_manager.queues.service import SendOutcome, SendOutcomes
 from distribution_manager.queues.texts import utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
@@ -66,15 +66,14 @@ def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) 
         raise missing_parameter("MessageGroupId")
     content, attributes, system_attributes = _prepare(call, queue, request)
 
-    def answer(outcomes: SendOutcomes) -> SendMessageResult:
-        (sent,) = outcomes
+    def answer(sent: SendOutcome) -> SendMessageResult:
         if not isinstance(sent, SentMessage):
             raise refusal_error(sent) if isinstance(sent, RefusalReason) else sent
         call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
         number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
         return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
 
-    return call.queues.send(queue, [content], call.principal, call.conditions).then(answer)
+    return call.queues.send_one(queue, content, call.principal, call.conditions).then(answer)
 
 
 def send_message_batch(

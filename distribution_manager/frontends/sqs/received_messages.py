@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import errors
@@ -19,7 +20,7 @@ from distribution_manager.frontends.sqs.models import (
     IdEntry,
     QueueRequest,
 )
-from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, split_texts
+from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, is_plain, split_texts
 from distribution_manager.frontends.sqs.validation import check_batch, check_visibility
 from distribution_manager.later import Later
 from distribution_manager.queues.results import RefusalReason
@@ -33,13 +34,14 @@ def delete_message(call: Call, queue: QueueMetadata, request: DeleteMessageReque
     if receipt is None:
         raise missing_parameter("ReceiptHandle")
 
-    def answer(refusals: list[RefusalReason | None]) -> None:
-        (refusal,) = refusals
+    def answer(refusal: RefusalReason | None) -> None:
         if refusal is not None:
             raise refusal_error(refusal, receipt)
         call.used.deleted = 1
 
-    return delete_or_cancel(call, queue, [receipt]).then(answer)
+    if is_plain(receipt):
+        return call.queues.delete_one(queue, receipt, call.principal).then(answer)
+    return delete_or_cancel(call, queue, [receipt]).then(itemgetter(0)).then(answer)
 
 
 def delete_message_batch(call: Call, queue: QueueMetadata, request: DeleteMessageBatchRequest) -> Later[BatchResult]:
