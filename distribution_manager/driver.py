@@ -1,7 +1,8 @@
 """Runs a manager's core on the event loop: passes in what happens, and carries out the core's work.
 
 Model: callbacks from links, etcd and clients call the core. At the end of the loop's turn, the core is flushed. So
-everything that arrives in one turn shares log entries, frames and read-index rounds.
+everything that arrives in one turn shares log entries, frames and read-index rounds. While clients' calls keep coming,
+a turn goes on over several rounds of the loop: a busy manager makes few, large entries. An idle one never waits.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Greeti
 from distribution_manager.core.cluster.transactions import Change, Outcome, Snapshot, Transaction
 from distribution_manager.core.environment import Work
 from distribution_manager.core.events import Event
+from distribution_manager.core.limits import ENTRY_FULL_OPERATIONS
 from distribution_manager.core.manager import CoreConfig, ManagerCore
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.sharding.queue_poll import QueuePoll
@@ -35,6 +37,10 @@ from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Hello, Inspected, ToManager, Welcome
 from shadowq.protocol.versions import NEWEST, OLDEST
+
+TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
+TURN_MS_MAX = 10
+"""A turn is not made longer once it has so many calls of clients, or has lasted so long."""
 
 log = logging.getLogger(__name__)
 
@@ -86,9 +92,11 @@ class ManagerDriver:
         self._loop = asyncio.get_running_loop()
         self._clock = clock or Clock(self._loop.time)
         self._flushing = False
+        self.calls = 0
+        """Of clients, in this turn. Who keeps one back for ``at_end_of_turn`` counts it."""
         self._last_steps: list[Callable[[], None]] = []
         self._answers: list[tuple[Later[Answer], Answer]] = []
-        """They are given out when the turn has ended: whoever gets one may call the core."""
+        """They are given out while the core does not run: whoever gets one may call the core."""
         self._alarm: asyncio.TimerHandle | None = None
         self._tasks = BackgroundTasks(log, "a task of the driver failed")
         self.stopping = False
@@ -171,33 +179,39 @@ class ManagerDriver:
 
     def enter(self) -> None:
         """To be called before each call of the core: sets its time, and schedules the flush that ends the turn."""
+        now = self.now()
         if not self._flushing:
             self._flushing = True
-            self._loop.call_soon(self._flush)
-        self.core.turn(self.now())
+            self._loop.call_soon(self._end_turn, 1, now.monotonic_ms + TURN_MS_MAX)
+        self.core.turn(now)
 
     def at_end_of_turn(self, step: Callable[[], None]) -> None:
         """What the step submits still belongs to this turn."""
         self.enter()
         self._last_steps.append(step)
 
-    def _flush(self) -> None:
+    def _end_turn(self, calls_before: int, until_ms: int) -> None:
+        now = self.now()
+        if calls_before < self.calls < TURN_CALLS_MAX and now.monotonic_ms < until_ms:
+            self._loop.call_soon(self._end_turn, self.calls, until_ms)
+        else:
+            self._flush(now)
+        answers, self._answers = self._answers, []
+        for later, answer in answers:
+            later.settle(answer)
+
+    def _flush(self, now: Now) -> None:
         try:
-            self.core.turn(self.now())
-            try:
-                while self._last_steps:
-                    self._last_steps.pop(0)()
-            finally:
-                self._flushing = False
+            self.core.turn(now)
+            while self._last_steps:
+                self._last_steps.pop(0)()
+            self._flushing, self.calls = False, 0
             self.core.flush()
             self._carry_out(self.core.take_work())
             self._set_alarm()
         except Exception:
             log.exception("a turn of the core failed, and what it had to do is lost")
             self.on_fatal()
-        answers, self._answers = self._answers, []
-        for later, answer in answers:
-            later.settle(answer)
 
     def _carry_out(self, work: Work) -> None:
         """Each peer gets one frame with all its messages."""
@@ -241,6 +255,7 @@ class ManagerDriver:
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
         later: Later[Answer] = Later()
+        self.calls += 1
         if not self._flushing:  # the requests of one turn share its time
             self.enter()
         self.core.submit(shard, command, partial(self._answered, later), key=key, origin=ORIGIN.get())
@@ -249,6 +264,7 @@ class ManagerDriver:
     def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
         """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up."""
         later: Later[Answer] = Later()
+        self.calls += 1
         self.enter()
         answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping
         poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=ORIGIN.get())

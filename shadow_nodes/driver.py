@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -31,10 +32,10 @@ from shadowq.protocol.errors import NoRoomError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import FormerStore, Hello, ToManager, ToNode
 
-INLINE_WRITE_SECONDS_MAX = 0.003
+INLINE_WRITE_SECONDS_MAX = 0.008
 """Writes run on the event loop while their smoothed duration is below this, which saves two thread switches. Slower
 writes would block the loop, and with it the heartbeats by which others judge this node."""
-INLINE_AGAIN_SECONDS = 0.0015
+INLINE_AGAIN_SECONDS = 0.004
 INLINE_WRITE_BYTES_MAX = 256 * 1024
 """Larger batches, and batches with a checkpoint, a snapshot or an erased shard, run in the thread. They are
 not measured."""
@@ -44,7 +45,7 @@ SMOOTHING = 0.1
 IDLE_SECONDS = 0.5
 """After so long without a write, the node is idle."""
 RECLAIM_INTERVAL_SECONDS = 1.0
-"""Between the steps in which a node that is in use reclaims space."""
+"""Between the steps in which a node that is in use reclaims space, on average. Nodes should not pause together."""
 ROOM_RETRY_SECONDS = 0.25
 """If the disk had no room for a batch, it is tried again after this time."""
 
@@ -206,7 +207,7 @@ class NodeDriver:
             now_s = self._loop.time()
             due = not self.core.room.load.disk_has_room or now_s >= min(self._idle_from_s, self._next_reclaim_s)
             if due and self.core.store.has_space_to_reclaim:
-                self._next_reclaim_s = now_s + RECLAIM_INTERVAL_SECONDS
+                self._next_reclaim_s = now_s + RECLAIM_INTERVAL_SECONDS * random.uniform(0.5, 1.5)
                 self._begin_write(self.core.store.reclaim_space).add_done_callback(self._space_reclaimed)
             return
         self._write_is_long = bool(self.snapshots_copying) or self._is_long(batch.writes)

@@ -36,7 +36,7 @@ class Metrics(Collector):
         self._pages: dict[bool, asyncio.Task[bytes]] = {}
         """The pages that are being made, by their format."""
         self._counters: list[tuple[str, str, Callable[[], float]]] = []
-        self._requests: dict[tuple[str, str], int] = {}
+        self._requests: dict[tuple[str, str], int] = defaultdict(int)
         """Counts by operation and code."""
         self._seconds: dict[str, Histogram] = defaultdict(lambda: Histogram(_SECONDS))
         """By operation."""
@@ -61,8 +61,7 @@ class Metrics(Collector):
         """``code`` is "" for success, ``queue`` "" if the request was for none that exists."""
         if queue:
             self._queues.observe_request(queue, operation, code, seconds)
-        key = operation, code
-        self._requests[key] = self._requests.get(key, 0) + 1
+        self._requests[operation, code] += 1
         self._seconds[operation].observe(seconds)
 
     def request_totals(self) -> tuple[int, int]:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
-from collections import Counter
+from collections import Counter, defaultdict
 from heapq import heappush, heappushpop
 from itertools import accumulate
 from typing import Generic, TypeVar
@@ -65,7 +65,7 @@ class QueueRequests:
     __slots__ = ("buckets", "codes", "send_seconds")
 
     def __init__(self) -> None:
-        self.codes: dict[str, int] = {}
+        self.codes: dict[str, int] = defaultdict(int)
         self.buckets = [0] * (len(SEND_SECONDS) + 1)
         self.send_seconds = 0.0
 
@@ -119,7 +119,7 @@ class QueueMetrics:
             if len(self._requests) >= QUEUES_COUNTED_MAX:
                 self._forget_half()
             requests = self._requests[queue] = QueueRequests()
-        requests.codes[code] = requests.codes.get(code, 0) + 1
+        requests.codes[code] += 1
         if operation in _SENDS:
             requests.buckets[bisect_left(SEND_SECONDS, seconds)] += 1
             requests.send_seconds += seconds

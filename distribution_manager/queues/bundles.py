@@ -48,6 +48,7 @@ class Bundles(Generic[Item, Outcome]):
 
     def add(self, queue: QueueMetadata, shard: ShardKey, item: Item, principal: Principal) -> Later[Outcome]:
         later: Later[Outcome] = Later()
+        self._driver.calls += 1
         origin = ORIGIN.get()
         name = shard, principal, origin.client, origin.prefix, origin.trace
         if name in self._open:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
+from zlib import crc32
 
 import msgspec
 
@@ -125,7 +126,7 @@ class Replica:
             raise UnreadableError(f"shard {self.shard}: checkpoint, commit and log end are out of order: {record}")
         firsts = self._store.log_epochs(self.shard) if record.last != LOG_START else []
         self.log = LogIndex(record.log_start, record.last, firsts)
-        self.checkpoint = record.checkpoint
+        self._note_checkpoint(record.checkpoint)
         self.installing = False
         self._unapplied: dict[int, UnappliedEntry] = {}
         self._log_segments: deque[tuple[Position, int]] = deque()
@@ -525,7 +526,7 @@ class Replica:
         """
         return self._may_checkpoint and (
             self.machine.upgraded
-            or self.machine.changed_rows() >= CHECKPOINT_ROWS_MAX
+            or self.machine.changed_rows() >= CHECKPOINT_ROWS_MAX * self._checkpoint_share
             or self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
             or self._outcomes.size_bytes >= OUTCOME_BYTES_MAX
         )
@@ -564,7 +565,7 @@ class Replica:
         began at older rules.
         """
         write, upgraded = self._pending(), self.machine.upgraded
-        self.checkpoint = self.machine.applied
+        self._note_checkpoint(self.machine.applied)
         write.checkpoint = Checkpoint(self.checkpoint, self.machine.take_changes(), self._outcomes.take())
         self._log_segments.append((self.checkpoint, self._log_bytes))
         self._log_bytes = 0
@@ -575,6 +576,15 @@ class Replica:
             retained -= size
             self._pending().trim = position
             self.log.trim(position)
+
+    def _note_checkpoint(self, position: Position) -> None:
+        """The next one comes after half to all of CHECKPOINT_ROWS_MAX, by chance.
+
+        A node answers nobody while it writes rows. Replicas that do so at different times still have a quorum.
+        """
+        self.checkpoint = position
+        chance = crc32(f"{self._store.identity.incarnation} {position.seq}".encode())
+        self._checkpoint_share = 0.5 + chance % 101 / 200
 
     def _may_trim(self, retained_bytes: int) -> bool:
         """Whether the log is too long, and no copy needs its oldest piece."""

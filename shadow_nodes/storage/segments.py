@@ -29,7 +29,7 @@ from zlib import crc32
 from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, sync_directory
 from shadow_nodes.storage.log_part import LogPart, Place, offset_of, place_at, segment_of
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import KIB, MIB
 
 SEGMENT_BYTES = 16 * MIB
 """On a small disk segments are smaller. A larger commit gets a segment of its own size."""
@@ -42,6 +42,10 @@ THRIFTY_BYTES = 1024 * MIB
 OPEN_FILES_MAX = 64
 """Segments that stay open, besides the newest. A deep queue has thousands."""
 BLOCK_BYTES = 4096
+SMALL_COMMIT_BYTES_MAX = 64 * KIB
+ZEROS_AHEAD_BYTES = 512 * KIB
+"""A small commit that reaches blocks which were never written fills so many with zeros. The next syncs then need not
+change the file system's own records, which halves their time. Large commits would only be written twice."""
 _CREATING = "creating-segment"
 _SPARE = "spare"
 _SEGMENT_HEAD = struct.Struct("<8sQ8sI")
@@ -93,7 +97,10 @@ class _File:
 
 
 class _Segment:
-    """``end``: the offset of the next commit. ``file``: None while it is not open."""
+    """``end``: the offset of the next commit. ``file``: None while it is not open.
+
+    ``zeroed``: blocks before this offset need no zeros: see ZEROS_AHEAD_BYTES.
+    """
 
     def __init__(self, path: Path) -> None:
         """Raises CorruptError, UnreadableError, OSError."""
@@ -110,7 +117,7 @@ class _Segment:
         if path.name != _name(self.number):
             raise UnreadableError(f"{path.name} was {_name(self.number)}")
         self.seed = crc32(self.salt)
-        self.end = self.last_began = BLOCK_BYTES
+        self.end = self.last_began = self.zeroed = BLOCK_BYTES
 
     @property
     def descriptor(self) -> int:
@@ -285,12 +292,16 @@ class SegmentLog:
             parts += (_ENTRY_HEAD.pack(len(data), crc32(data, segment.seed)), data)
         packed = _COMMIT_HEAD.pack(segment.salt, number, len(head), data_bytes, 0)[:-4]
         parts[0] = packed + crc32(head, crc32(packed)).to_bytes(4, "little")
+        end = segment.end + commit_bytes
+        if commit_bytes <= SMALL_COMMIT_BYTES_MAX and end > segment.zeroed:
+            segment.zeroed = min(_next_block(end) + ZEROS_AHEAD_BYTES, segment.size_bytes)
+            parts.append(bytes(segment.zeroed - end))
         _write_all(segment.descriptor, b"".join(parts), segment.end)
         os.fdatasync(segment.descriptor)
         os.pwrite(self._mark, _packed_mark(number), 0)
         place = place_at(segment.number, segment.end + _COMMIT_HEAD.size + len(head))
         segment.last_began = segment.end
-        segment.end = _next_block(segment.end + commit_bytes)
+        segment.end = _next_block(end)
         self.last_commit = number
         return place
 
@@ -416,7 +427,10 @@ class SegmentLog:
         number = self.newest_segment + 1
         packed = _SEGMENT_HEAD.pack(_MAGIC, number, secrets.token_bytes(8), 0)[:-4]
         head = packed + crc32(packed).to_bytes(4, "little")
-        self._segments[number] = self._create(number, head, max(self._segment_bytes, _next_block(bytes_min)))
+        was_spare = bool(self._spares())
+        segment = self._segments[number] = self._create(number, head, max(self._segment_bytes, _next_block(bytes_min)))
+        if was_spare:
+            segment.zeroed = segment.size_bytes
         self.newest_segment = number
         self._close_later(number - 1)
 
