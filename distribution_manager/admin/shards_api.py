@@ -64,5 +64,6 @@ class ShardsApi:
             "owner": record.owner and record.owner.manager,
             "primary": record.primary or None,
             "messages": summary and summary.held + summary.outbox,
+            "bytes": summary and summary.held_bytes,
             "in_flight": summary and summary.in_flight,
         }

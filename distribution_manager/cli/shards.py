@@ -13,6 +13,7 @@ from distribution_manager.core.cluster.shard_layout import (
     MAX_SHARDS,
     ON_FULL,
     SHARD_ATTRIBUTES,
+    SHARD_BYTES,
     SHARD_RATE,
     SHARD_SIZE,
     SHARDS,
@@ -23,7 +24,7 @@ from shadowq.client.admin import Record
 WAIT_S_MAX: Final = 30.0
 POLL_S: Final = 0.2
 GOES_ON: Final = "the cluster goes on with the change"
-_COLUMNS: Final = ("shard", "state", "region", "owner", "primary", "messages", "in_flight")
+_COLUMNS: Final = ("shard", "state", "region", "owner", "primary", "messages", "in_flight", "bytes")
 
 
 def add_commands(commands: Any) -> None:
@@ -35,6 +36,7 @@ def add_commands(commands: Any) -> None:
     )
     shards.add_argument("--rate", dest=SHARD_RATE, metavar="N", help="how many messages a second make a shard busy")
     shards.add_argument("--size", dest=SHARD_SIZE, metavar="N", help="how many messages make a shard full")
+    shards.add_argument("--bytes", dest=SHARD_BYTES, metavar="N", help="how many bytes of messages make a shard full")
     shards.add_argument("--on-full", dest=ON_FULL, metavar="ACTION", help="refuse sends, or dead-letter the oldest")
     shards.add_argument(
         "--acknowledge", dest=ACKNOWLEDGE, metavar="REPLICAS", help="majority; or first: faster, but may lose sends"

@@ -27,11 +27,12 @@ from distribution_manager.core.cluster.queue_attributes import (
     PROMOTION_MESSAGE_RATE,
     SHADOW_FACTOR,
     SHADOW_FACTOR_MAX,
+    is_number,
     region_names,
 )
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX
-from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE, ON_FULL, SHARD_ATTRIBUTES, SHARD_NUMBERS
+from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE, ON_FULL, SHARD_ATTRIBUTES, SHARD_NUMBERS, SIZES
 from distribution_manager.core.cluster.task_attributes import is_task_attribute
 from distribution_manager.queues import task_attribute_validation
 from distribution_manager.queues.errors import (
@@ -172,8 +173,9 @@ def _not_fifo(name: str) -> UnsupportedAttributeError:
 
 def _number(name: str, text: str) -> str:
     low, high = NUMBERS[name]
-    if not (text.isascii() and text.isdigit() and len(text) <= 9 and low <= int(text) <= high):
-        raise InvalidAttributeError(name, f"Must be an integer from {low} to {high}.")
+    if not (is_number(name, text) and low <= int(text) <= high):
+        why = " A shard must have room for the largest batch." if name in SIZES else ""
+        raise InvalidAttributeError(name, f"Must be an integer from {low} to {high}.{why}")
     return str(int(text))
 
 

@@ -17,7 +17,7 @@ class RefusalReason(enum.Enum):
         "The queue cannot grow now: the disk or the memory of too many of its nodes is nearly full. "
         "Receive and delete messages, or give the nodes more room; then send again."
     )
-    FULL = "The queue is full. Receive and delete messages, or raise MaxMessagesPerShard; then send again."
+    FULL = "The queue is full. Receive and delete messages, or raise MaxMessagesPerShard or MaxBytesPerShard."
     GROUP_ID_MISSING = "A message of a FIFO queue needs a group id."
     DEDUPLICATION_ID_MISSING = (
         "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly"

@@ -69,11 +69,13 @@ class Settings(Value, frozen=True):
     schedules: tuple[str, ...] = ()
     """The ids of the schedules that are not paused: see Recur."""
     messages_max: int = 0
-    """The shard's size; 0: it has none."""
+    """The shard's size in messages; 0: it has none."""
     evicts: bool = False
     """When it is full, its oldest messages become dead letters. Otherwise it refuses sends."""
     acknowledges_first: bool = False
     """The queue is asynchronous: see ``Entry.first_node``."""
+    bytes_max: int = 0
+    """The shard's size in bytes; 0: it has none."""
 
 
 class Content(Value, frozen=True):
@@ -685,6 +687,8 @@ class Summary(Value, frozen=True):
     """The queue is asynchronous, and the shard refuses no PLAIN_SENDS before the next Configure or Seal."""
     states: tuple[ShardState, ...] = ()
     """As in the log's QueueRecord. By these a manager finds the queue's other shards without etcd."""
+    held_bytes: int = 0
+    """What the ``held`` messages count against a size in bytes."""
 
     @property
     def blocked(self) -> int:

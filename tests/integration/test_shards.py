@@ -214,6 +214,19 @@ def test_a_point_in_time_before_one_shard_was_drained_and_another_was_added(site
     assert site.drain("then2") == BODIES
 
 
+def test_a_size_in_bytes_holds_in_a_restored_queue(site: Site, tmp_path: Path) -> None:
+    place, name, body = Place(tmp_path, "--data", site.cluster.data_dir), site.create("heavy", 1), "é" * 300_000
+    site.near.send_message(QueueUrl=site.url(name), MessageBody=body)
+    assert site.run("shards", name, "--bytes", 1 << 20)["shards"][0]["bytes"] == 600_000
+    place.backup("create")
+    place.restore("--queue", name, "--suffix", "2")
+    for full in (name, "heavy2"):
+        with pytest.raises(ClientError, match="The queue is full"):
+            site.near.send_message(QueueUrl=site.url(full), MessageBody=body)
+    assert site.drain("heavy2") == [body]
+    site.near.send_message(QueueUrl=site.url("heavy2"), MessageBody=body)
+
+
 def test_a_full_queue_grows_then_refuses_or_evicts(site: Site) -> None:
     dead = site.create("evicted", 1)
     name = site.create("small", 1, RedrivePolicy=json.dumps({"deadLetterTargetArn": ARN + dead, "maxReceiveCount": 5}))

@@ -15,6 +15,7 @@ from shadowq.protocol.commands import (
     Purge,
     Receive,
     Refusal,
+    Refused,
     Send,
     Sent,
 )
@@ -128,6 +129,7 @@ class Client:
                 self._sent(op)
             elif op.status == "unknown" and self.random.random() < 0.7:
                 self._again.append((name, messages))
+            op.full = value == Refused(Refusal.FULL)
             self._think()
 
         self.ask(op, lambda backend, op, answer: backend.execute(name, op, command, 0, answer), ended)

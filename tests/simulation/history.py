@@ -57,6 +57,8 @@ class Op(msgspec.Struct):
     """(session, counter) of an answered send. The ids of the messages that it created begin with this."""
     manager: str = ""
     """The manager that the client called."""
+    full: bool = False
+    """The send was refused because of the queue's size."""
 
 
 class QueueFacts(msgspec.Struct, frozen=True):
@@ -92,6 +94,8 @@ class History(msgspec.Struct):
     may_fall_short: bool = False
     cut: bool = False
     """Whether connections of owners were cut. Then periods may last longer: see checkers/common.py."""
+    evicted: set[str] = set()
+    """The bodies of the messages that a full shard has made dead letters."""
 
     def facts(self, queue: str) -> QueueFacts:
         return next(item for item in self.queues if item.queue == queue)

@@ -68,6 +68,8 @@ RESTART_US = 500 * MS
 """How long their nodes are down. What has run with some memory must be able to start with it again."""
 SHARD_PROFILES = {"shards": ("all", "all", "restored"), "calm-shards": ("moves",)}
 """Each has the faults of one of these other profiles."""
+SIZES = {"MaxMessagesPerShard": ("5", "10", "25"), "MaxBytesPerShard": ("40", "120", "300")}
+"""Smaller than clients could set them."""
 TASKS_LOAD_US = 15 * SECOND
 SINGLE_EVERY_US = 20 * SECOND
 ASYNC_PROFILES = {"async": ("all", "healing", "tails", "shards"), "calm-async": ("moves", "calm-shards")}
@@ -268,6 +270,7 @@ def _asynchronous(plan: Plan, random: Random) -> Plan:
     queues = [queue for queue in plan.queues if not queue["name"].endswith(".fifo")]
     queues = queues or [{"name": "s0", "factor": 2, "attributes": {}}]
     for queue in queues:
+        queue["attributes"] = {name: value for name, value in queue["attributes"].items() if name not in SIZES}
         queue["attributes"]["Acknowledge"] = "first"
         queue["factor"] = max(2, queue["factor"])
     share = random.choice((0.05, 0.2, 0.6))
@@ -318,6 +321,8 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
     for queue in queues:
         queue["factor"] = min(2, queue["factor"])
         queue["attributes"] |= {"Shards": random.choice("1223")} | (mode if queue["name"].endswith(".fifo") else {})
+        queue["attributes"] |= _size(random, queue) if random.random() < 0.4 else {}
+    deep = {"window_messages": 4, "refill_messages": 2, "page_messages": 2} if random.random() < 0.3 else {}
     share = random.choice((0.15, 0.4, 1))
     faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and random.random() < share]
     if random.random() < 0.6:  # managers then go by different layouts; a long cut outlasts the calls that wait
@@ -330,6 +335,7 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
         version=NEWEST,
         queues=queues,
         bounds=plan.bounds
+        | deep
         | {"layout_step_ms": 0, "shards_at_once": 50}
         | ({"expire_per_entry": 1_000} if plan.promises_success else {}),
         weights=plan.weights | {"recreate": 0, "reshard": 2, "delete": 10},
@@ -337,6 +343,12 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
         think_us=150 * MS,
         latency_us=_near(plan),
     )
+
+
+def _size(random: Random, queue: dict[str, Any]) -> dict[str, str]:
+    size = {name: random.choice(SIZES[name]) for name in random.sample(sorted(SIZES), random.choice((1, 1, 2)))}
+    evicts = "RedrivePolicy" in queue["attributes"] and not queue["name"].endswith(".fifo") and random.random() < 0.7
+    return size | ({"OnFull": "dead-letter"} if evicts else {})
 
 
 def _deepen(plan: Plan, random: Random) -> Plan:

@@ -9,6 +9,7 @@ Invariants checked here:
 - A node that joins a set holds all committed entries. No member retires.
 - No receive is answered empty while messages are there.
 - State machines with the same log have the same digest.
+- Shards keep to their sizes (shards/sizes.py).
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import (
     Accept,
+    Command,
     Configure,
     Entry,
     Note,
@@ -45,6 +47,8 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import NO_TOKEN, Appended, Fenced, Retired, Token, ToManager
+from shadowq.protocol.versions import OLDEST
+from tests.simulation.shards import sizes
 from tests.simulation.tasks.verdict import Applied
 
 if TYPE_CHECKING:
@@ -130,6 +134,8 @@ class Watch:
         if replica.machine.messages() > DIGEST_MESSAGES_MAX and replica.committed.seq % DIGEST_EVERY:
             return
         self.digests_checked += 1
+        if self.world.plan.version > OLDEST:
+            sizes.check_bytes(self, replica.machine._state)
         key = (replica.shard, replica.committed.seq)
         digest = replica.machine.digest()
         if self.digests.setdefault(key, digest) != digest:
@@ -323,6 +329,16 @@ class WatchedMachine(Machine):
         if Watch.current is not None and Watch.current.world.plan.tasks is not None:
             Watch.current.on_results(entry, results)
         return results
+
+    def _execute(self, session: int, counter: int, command: Command) -> Result | None:
+        state = self._state
+        has_size = state.settings.messages_max or state.settings.bytes_max
+        if Watch.current is None or not (has_size and isinstance(command, Send)):
+            return super()._execute(session, counter, command)
+        before = sizes.held_by(state)
+        result = super()._execute(session, counter, command)
+        sizes.check_send(Watch.current, state, command, before, result)
+        return result
 
 
 class WatchedReplication(Replication):

@@ -311,7 +311,7 @@ class World(Chance):
 
     def _wrongly_refused(self, op: Op) -> bool:
         """Only a queue that is created now or anew may be missing, and only sends may lack room."""
-        if op.status != "refused" or op.kind == "create" or self.plan.weights["recreate"]:
+        if op.status != "refused" or op.full or op.kind == "create" or self.plan.weights["recreate"]:
             return False
         return op.kind != "send" or "memory_limit" not in self.faults.happened
 

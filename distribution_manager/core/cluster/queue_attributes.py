@@ -18,6 +18,7 @@ from distribution_manager.core.cluster.records import QueueMetadata, decode_reco
 from distribution_manager.core.cluster.schedules import running_schedules, schedules_of
 from distribution_manager.core.cluster.shard_layout import (
     ACKNOWLEDGE,
+    SHARD_BYTES,
     SHARD_NUMBERS,
     SHARD_SIZE,
     SHARD_TAGS,
@@ -118,8 +119,8 @@ def decode_queue(key: str, value: bytes) -> QueueMetadata:
     if metadata.shards != (len(metadata.layout) or 1) or metadata.home not in metadata.shards_in("open"):
         raise unreadable(key, "QueueMetadata", f"its layout must have {metadata.shards} shards, the first one open")
     for name, text in metadata.attributes.items():
-        if name in _NUMBERS and not _is_number(text):
-            raise unreadable(key, "QueueMetadata", f"{name} is not a number of at most {_DIGITS_MAX} digits")
+        if name in _NUMBERS and not is_number(name, text):
+            raise unreadable(key, "QueueMetadata", f"{name} is not a number of at most {_digits_max(name)} digits")
         if name in _POLICIES and not _is_policy(name, text):
             raise unreadable(key, "QueueMetadata", f"{name} is not a valid policy")
         if is_task_attribute(name) and not _is_task_setting(name, text):
@@ -127,8 +128,13 @@ def decode_queue(key: str, value: bytes) -> QueueMetadata:
     return metadata
 
 
-def _is_number(text: str) -> bool:
-    return text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX
+def is_number(name: str, text: str) -> bool:
+    """Whether the text is a number, and not too long for this attribute."""
+    return text.isascii() and text.isdigit() and len(text) <= _digits_max(name)
+
+
+def _digits_max(name: str) -> int:
+    return len(str(SHARD_NUMBERS[name][1])) if name == SHARD_BYTES else _DIGITS_MAX
 
 
 def _is_task_setting(name: str, text: str) -> bool:
@@ -149,7 +155,7 @@ def _is_policy(name: str, text: str) -> bool:
         redrive = redrive_policy(text)
     except (ValueError, TypeError, msgspec.MsgspecError):
         return False
-    return redrive is None or _is_number(str(redrive[1]))
+    return redrive is None or is_number(name, str(redrive[1]))
 
 
 def effective(metadata: QueueMetadata) -> dict[str, str]:
@@ -195,6 +201,7 @@ def settings_of(metadata: QueueMetadata, shard: ShardKey = "") -> Settings:
         content_based_deduplication=attributes.get("ContentBasedDeduplication") == "true",
         deduplication_scope_group=attributes.get("DeduplicationScope") == "messageGroup",
         messages_max=int(attributes.get(SHARD_SIZE, 0)),
+        bytes_max=int(attributes.get(SHARD_BYTES, 0)),
         evicts=evicts(metadata),
         acknowledges_first=is_asynchronous(metadata),
     )

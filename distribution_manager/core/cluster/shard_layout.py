@@ -12,13 +12,15 @@ from hashlib import blake2b
 from distribution_manager.core.cluster.records import QueueMetadata, encode_record, number_of
 from distribution_manager.core.cluster.task_attributes import RATE_MAX, STATUS_RETENTION, tags_of
 from shadowq.protocol.commands import QueueRecord, ShardKey, Summary
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MIB
 
 SHARDS = "Shards"
 """How many shards take sends, at least. docs/shards.md describes this attribute and the next ones."""
 MAX_SHARDS = "MaxShards"
 SHARD_RATE = "ShardMessageRate"
 SHARD_SIZE = "MaxMessagesPerShard"
+SHARD_BYTES = "MaxBytesPerShard"
+SIZES = (SHARD_SIZE, SHARD_BYTES)
 ON_FULL = "OnFull"
 ACKNOWLEDGE = "Acknowledge"
 """Which replicas of a shard a send waits for: docs/asynchronous-queues.md."""
@@ -30,8 +32,9 @@ SHARD_NUMBERS = {
     MAX_SHARDS: (1, QUEUE_SHARDS_MAX),
     SHARD_RATE: (1, RATE_MAX),
     SHARD_SIZE: (BATCH_MESSAGES_MAX, 999_999_999),
+    SHARD_BYTES: (MIB, 999_999_999_999_999),
 }
-"""The smallest and the greatest value of each attribute."""
+"""The smallest and the greatest value of each attribute. The smallest size is that of the largest send."""
 SHARD_ATTRIBUTES = (*SHARD_NUMBERS, ON_FULL, ACKNOWLEDGE)
 SHARD_TAGS = tags_of(SHARD_ATTRIBUTES)
 
@@ -53,6 +56,10 @@ def most_shards(queue: QueueMetadata) -> int:
 
 def is_asynchronous(queue: QueueMetadata) -> bool:
     return queue.attributes.get(ACKNOWLEDGE) == "first"
+
+
+def has_size(queue: QueueMetadata) -> bool:
+    return SHARD_SIZE in queue.attributes or SHARD_BYTES in queue.attributes
 
 
 def evicts(queue: QueueMetadata) -> bool:
@@ -108,8 +115,9 @@ def conflict(queue: QueueMetadata) -> str:
         return f"{ON_FULL}=dead-letter needs a standard queue with a RedrivePolicy; others can refuse sends."
     if is_asynchronous(queue) and queue.fifo:
         return f"{ACKNOWLEDGE}=first needs a standard queue. A FIFO queue's order and deduplication need the majority."
-    if is_asynchronous(queue) and SHARD_SIZE in queue.attributes:
-        return f"{ACKNOWLEDGE}=first needs a queue without {SHARD_SIZE}. Only the majority can say whether a send fits."
+    if is_asynchronous(queue) and has_size(queue):
+        sizes = " and ".join(name for name in SIZES if name in queue.attributes)
+        return f"{ACKNOWLEDGE}=first needs a queue without {sizes}. Only the majority can say whether a send fits."
     return _conflict_with_several(queue) if most_shards(queue) > 1 or queue.is_spread else ""
 
 

@@ -104,9 +104,8 @@ class Keeper:
         elif all(shard in ended.summaries for shard in queue.shards_in("open")):
             if queue.home not in self._demands:
                 self._demands[queue.home] = Demand(self._wanted(queue), self._config, now_ms)
-            held = sum(summary.held for summary in ended.summaries.values())
             managers = sum(map(len, self._planner.managers(queue).values()))
-            self._demands[queue.home].observe(queue, ended.rate, held, managers, now_ms)
+            self._demands[queue.home].observe(queue, ended.rate, ended.summaries.values(), managers, now_ms)
 
     def _pause_ms(self, queue: QueueMetadata, last: _Round) -> int:
         settled = len(queue.shards_in("open")) == len(queue.live_shards) == self._wanted(queue)

@@ -12,7 +12,7 @@ from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.shard_layout import SHARD_SIZE, evicts, is_closed, most_shards
+from distribution_manager.core.cluster.shard_layout import evicts, has_size, is_closed, most_shards
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
@@ -38,7 +38,7 @@ def distance(env: Environment, shard: ShardKey) -> float:
 
 def may_refuse(queue: QueueMetadata) -> bool:
     """Whether a shard of this standard queue may be closed or full."""
-    return (queue.shards > 1 or SHARD_SIZE in queue.attributes) and not queue.fifo
+    return (queue.shards > 1 or has_size(queue)) and not queue.fifo
 
 
 def _unknown_open_shards(queue: QueueMetadata, home: Summary) -> list[ShardKey]:
@@ -102,6 +102,6 @@ class NearShards:
             else:
                 answered(request, verdict, result, summary)
 
-        is_certain = shards[0] == queue.home and SHARD_SIZE not in queue.attributes
+        is_certain = shards[0] == queue.home and not has_size(queue)
         offer = command if is_certain else Offer(command.messages, may_evict=len(shards) == 1)
         self._router.send(shards[0], offer, ended, key=caller[0], origin=caller[1])

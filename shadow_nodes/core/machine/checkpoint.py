@@ -100,6 +100,7 @@ def _header(state: State) -> HeaderRow:
         state.index.row() if state.has_index else None,
         state.schedules,
         state.skipped_runs,
+        state.table.held_bytes,
     )
 
 
@@ -259,6 +260,7 @@ def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
     table = state.table
     table.next_key = table.checkpoint_key = row.next_key
     table.purged_below = table.purged_checkpoint = row.purged_below
+    table.held_bytes, table.counts_bytes = row.held_bytes, row.version > 1
     state.tail = Tail(reader, row.tail)
     state.task_mode, state.schedules, state.skipped_runs = row.task_mode, row.schedules, row.skipped_runs
     if row.index is not None:

@@ -43,7 +43,7 @@ def digest(state: State, applied: Position) -> str:
     add((outbox.id, outbox.first, outbox.next))
     newer = state.version > 1
     if newer:
-        add((state.version, state.unix_offset_ms, state.queue))
+        add((state.version, state.unix_offset_ms, state.queue, table.held_bytes))
         add(list(state.turns.groups.items()))
     add(state.replica_set)
     add(len(table.messages))

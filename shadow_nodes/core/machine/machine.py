@@ -211,7 +211,7 @@ class Machine:
                     return Refused(Refusal.NOT_UPGRADED)
                 if state.queue.closed and type(command) is Offer:
                     return Refused(Refusal.CLOSED)
-                if state.settings.messages_max:
+                if state.settings.messages_max or state.settings.bytes_max:
                     return size.send(state, command, session, counter)
                 return sending.send(state, command, session, counter)
             case Receive():
@@ -225,7 +225,7 @@ class Machine:
             case Export():
                 return _SEALED if state.sealed else bridging.export(state, command)
             case Accept(after=int(after)):
-                if command.messages and 0 < state.settings.messages_max <= state.message_count:
+                if command.messages and size.is_reached(state):
                     return Refused(Refusal.FULL)
                 reached = bridging.accept_after(state, command, after, session, counter)
                 if reached.taken < len(command.messages):
@@ -308,6 +308,7 @@ class Machine:
             state.tail.count,
             bool(settings.subscribers) or settings.evicts,
             tuple(state.schedules.items()) if state.schedules else (),
+            held_bytes=state.table.held_bytes,
         )
         if state.task_mode:
             summary = timers.with_tasks(state, summary, now_ms)
@@ -315,7 +316,8 @@ class Machine:
             queue, head = state.queue, head_ms(state, summary)
             summary = replace(summary, layout=queue.layout, closed=queue.closed, states=queue.states, head_ms=head)
         if settings.acknowledges_first and state.version > 1:
-            may_refuse = settings.fifo or settings.messages_max or state.queue.closed or state.sealed
+            has_size = settings.messages_max or settings.bytes_max
+            may_refuse = settings.fifo or has_size or state.queue.closed or state.sealed
             summary = replace(summary, acknowledges_first=not may_refuse)
         return replace(summary, ready=0) if settings.fifo and summary.in_flight >= IN_FLIGHT_MAX_FIFO else summary
 

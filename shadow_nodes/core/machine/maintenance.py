@@ -76,6 +76,7 @@ def upgrade(state: State, command: Upgrade) -> None:
     _follow_settings(state)
     _forget_purged(state)
     if state.version > 1:
+        state.table.counts_bytes = True
         state.table.next_key = max(state.table.next_key, state.unused_number)
         state.outbox.skip_to(state.unused_number)
 

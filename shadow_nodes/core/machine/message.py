@@ -47,7 +47,7 @@ class Message(msgspec.Struct, array_like=True, eq=False, gc=False):
     ``session``, ``counter``, ``index``: the parts of the message id. ``content`` None: it was released from memory, and
     is in its row. ``source`` None: a client sent the message to this queue. Otherwise it came from another queue's
     outbox, and ``source`` is the queue that it was dead-lettered from, or "". ``past`` None: it has none, or came here
-    while the shard worked at version 1.
+    while the shard worked at version 1. ``size_bytes``: see ``counted_bytes``; 0 if it came at version 1.
     """
 
     key: int
@@ -60,6 +60,13 @@ class Message(msgspec.Struct, array_like=True, eq=False, gc=False):
     source: str | None
     delivery: Delivery
     past: Past | None = None
+    size_bytes: int = 0
+
+
+def counted_bytes(content: Content) -> int:
+    """What a message counts against its shard's size: its body in UTF-8, and its attributes as they are stored."""
+    body = content.body
+    return len(body if body.isascii() else body.encode("utf-8", "surrogatepass")) + len(content.attributes)
 
 
 def content_bytes(content: Content) -> int:

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from shadow_nodes.core.machine.message import Delivery, Message, Past, content_bytes
+from shadow_nodes.core.machine.message import Delivery, Message, Past, content_bytes, counted_bytes
 from shadow_nodes.core.machine.order import Container
 from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import Kind
@@ -55,9 +55,11 @@ class MessageTable:
         "changed",
         "checkpoint_key",
         "contents_bytes",
+        "counts_bytes",
         "dead_letters",
         "dead_letters_count",
         "deleted",
+        "held_bytes",
         "messages",
         "next_key",
         "purged_below",
@@ -78,6 +80,10 @@ class MessageTable:
         """How many messages purges have deleted since the last checkpoint."""
         self.contents_bytes = 0
         """Of the contents in ``_new``, and of those that older messages of the window hold."""
+        self.held_bytes = 0
+        """The sum of ``size_bytes`` over all messages: in the window, in the tail, or tasks."""
+        self.counts_bytes = False
+        """Since version 2. A replica that release 0.1 has saved would not know the sizes of earlier messages."""
         self._read_ahead_below = READ_AHEAD_BELOW_BYTES
         self.checkpoint_key = 1
         self._new: dict[int, Content] = {}
@@ -138,7 +144,9 @@ class MessageTable:
             self._share_sender(content)
         self._new[key] = content
         self.contents_bytes += len(content.body) + len(content.attributes)
-        return Message(key, content, session, counter, index, sent_ms, content.group_id, source, delivery, past)
+        size = counted_bytes(content) if self.counts_bytes else 0
+        self.held_bytes += size
+        return Message(key, content, session, counter, index, sent_ms, content.group_id, source, delivery, past, size)
 
     def enter(self, message: Message) -> None:
         """Adds a message to the window. Dead letters must come in the order of their keys."""
@@ -170,6 +178,7 @@ class MessageTable:
     def drop(self, message: Message) -> None:
         """Deletes a message of the window, or one that was taken out of the tail."""
         key = message.key
+        self.held_bytes -= message.size_bytes
         if self.messages.pop(key, None) is not None and message.source:
             self.dead_letters_count -= 1
         if key < self.checkpoint_key:
@@ -233,7 +242,7 @@ class MessageTable:
         self.deleted.clear()
         self.without_row.clear()
         self._new = {}
-        self.contents_bytes = 0
+        self.contents_bytes = self.held_bytes = 0
         self.purged_below = self.next_key
 
     def free_garbage(self) -> None:

@@ -121,6 +121,7 @@ class HeaderRow(Value, frozen=True):
     index: IndexRow | None = None
     schedules: dict[str, int] = {}
     skipped_runs: dict[str, tuple[int, int]] = {}
+    held_bytes: int = 0
 
 
 class AcceptedRow(Value, frozen=True):
@@ -147,6 +148,7 @@ class MessageRow(Value, frozen=True):
     last_ms: int
     until_ms: int
     past: Past | None = None
+    size_bytes: int = 0
 
 
 Page = list[tuple[int, MessageRow]]
@@ -218,6 +220,7 @@ def message_row(message: Message) -> MessageRow:
         delivery.last_ms,
         delivery.until_ms,
         message.past,
+        message.size_bytes,
     )
 
 
@@ -226,5 +229,15 @@ def message_from(key: int, row: MessageRow) -> Message:
     if row.number or row.until_ms:
         delivery = Delivery(row.number, row.first_ms, row.last_ms, row.until_ms)
     return Message(
-        key, None, row.session, row.counter, row.index, row.sent_ms, row.group_id, row.source, delivery, row.past
+        key,
+        None,
+        row.session,
+        row.counter,
+        row.index,
+        row.sent_ms,
+        row.group_id,
+        row.source,
+        delivery,
+        row.past,
+        row.size_bytes,
     )

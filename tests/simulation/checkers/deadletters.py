@@ -1,4 +1,7 @@
-"""A message moves to the dead-letter queue once, and only after it was received as often as its queue allows."""
+"""A message moves to the dead-letter queue once, and only after it was received as often as its queue allows.
+
+Only a full shard may move it earlier.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +35,7 @@ def check_dead_letters(history: History) -> list[tuple[str, str]]:
         assert op.completed_us is not None
         if max(asked_us for asked_us, _, _ in seen) > op.completed_us:
             found.append(("dead letters", f"{got.body}: in its queue again after it was dead-lettered"))
-        if not unknown.intersection(origins) and all(count < limits[source] for _, count, source in seen):
+        is_known = not unknown.intersection(origins) and got.body not in history.evicted
+        if is_known and all(count < limits[source] for _, count, source in seen):
             found.append(("dead letters", f"{got.body}: dead-lettered after {seen} of {limits}"))
     return found

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.records import QueueMetadata, number_of
-from distribution_manager.core.cluster.shard_layout import further_shards, live_shards_with, shard_of_group
+from distribution_manager.core.cluster.records import QueueMetadata, number_of, queue_id_of
+from distribution_manager.core.cluster.shard_layout import evicts, further_shards, live_shards_with, shard_of_group
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import (
     Batch,
@@ -21,6 +21,7 @@ from shadowq.protocol.commands import (
     Command,
     Delete,
     Purge,
+    Receive,
     Refusal,
     Refused,
     Result,
@@ -42,6 +43,8 @@ class ShardsBackend(Backend):
             case Purge():
                 self._summarize(queue, answer, lambda home: self._purge(queue, home, answer))
                 return
+            case Receive():
+                answer = self._checking_empty(queue, answer)
             case Send(messages):
                 shard = shard_of_group(queue, messages[0].group_id)
             case Delete(handles):
@@ -51,6 +54,21 @@ class ShardsBackend(Backend):
                 shard = queue.shard(changes[0][0] // KEYS_PER_SHARD)
                 command = ChangeVisibility([(key % KEYS_PER_SHARD, delivery, ms) for key, delivery, ms in changes])
         self._call(shard, command, wait_ms, answer)
+
+    def _checking_empty(self, queue: QueueMetadata, answer: Answer) -> Answer:
+        """Against the replicas of all shards, whichever the manager knows. Expiry and eviction need no receive."""
+        watch = self.world.watch
+        if "MessageRetentionPeriod" in queue.attributes or evicts(queue):
+            return answer
+        ready = {shard: watch.ready(shard) for shard in watch.applied if queue_id_of(shard) == queue.queue_id}
+
+        def checked(status: str, value: Any) -> None:
+            if status == "ok" and value[2] == Batch([]):
+                for shard, since in ready.items():
+                    watch.empty_answer(shard, since)
+            answer(status, value)
+
+        return checked
 
     def _call(self, shard: ShardKey, command: Command | None, wait_ms: int, answer: Answer) -> None:
         def answered(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:

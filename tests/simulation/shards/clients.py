@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from tests.simulation.clients import Client
 from tests.simulation.drain import Drainer
 from tests.simulation.history import SentMessage
+from tests.simulation.plan import SIZES
 from tests.simulation.shards.backend import KEYS_PER_SHARD, ShardsBackend
 
 
@@ -17,9 +18,10 @@ class ShardsClient(Client):
     groups = 5
 
     def _messages(self, fifo: bool) -> list[SentMessage]:
-        """Deduplication holds within a group, so each group has ids of its own."""
+        """Deduplication holds within a group, so each group has ids of its own. Bodies differ in size."""
         messages = super()._messages(fifo)
         group = messages[0].group
+        messages = [replace(one, body=one.body + "é" * self.random.choice((0, 0, 2, 10))) for one in messages]
         return [replace(one, group=group, dedup=one.dedup.replace("shared", f"shared.{group}.")) for one in messages]
 
     def _handles(self) -> tuple[str, str, list[tuple[int, int]]] | None:
@@ -36,6 +38,8 @@ class ShardsClient(Client):
         changes: dict[str, str | None] = {"Shards": self.random.choice("11234"), "MaxShards": None}
         if self.random.random() < 0.2:
             changes |= {"MaxShards": "4", "ShardMessageRate": "3"}
+        first = next(queue["attributes"] for queue in self.world.plan.queues if queue["name"] == name)
+        changes |= {size: self.random.choice(values) for size, values in SIZES.items() if size in first}
         self.ask(
             self._op("configure"), lambda backend, op, answer: backend.change(name, op, changes, answer), self._done
         )

@@ -121,6 +121,7 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
     options = _options_of(state, message)
     identity = (message.session, message.counter, message.index)
     task = Task(message.key, None, *identity, message.sent_ms, message.group_id, message.source, delivery, message.past)
+    task.size_bytes = message.size_bytes
     task.since_ms = message.sent_ms
     if options is not NO_OPTIONS or rules.status_ms:
         task.id = message_id(*identity)

@@ -121,6 +121,9 @@ FAST = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessage
         ("q", {"Acknowledge": "all"}, "one of majority, first"),
         ("q.fifo", {"Acknowledge": "first"}, "needs a standard queue"),
         ("q", {"Acknowledge": "first", "MaxMessagesPerShard": "10"}, "without MaxMessagesPerShard"),
+        ("q", {"Acknowledge": "first", "MaxBytesPerShard": "2000000"}, "without MaxBytesPerShard"),
+        ("q", {"MaxBytesPerShard": "1048575"}, "from 1048576 to 999999999999999. A shard must have room"),
+        ("q", {"MaxBytesPerShard": "1GB"}, "Must be an integer"),
         ("q", {"Shards": "0"}, "from 1 to 32"),
         ("q.fifo", {"Shards": "2"}, "FifoThroughputLimit=perMessageGroupId"),
         ("q.fifo", {"Shards": "2", "MaxRate": "5", **FAST}, "MaxRatePerGroup works"),
@@ -153,6 +156,11 @@ async def test_changes_that_cannot_hold_are_refused(manager: MemoryManager, queu
         await manager.queues.create_queue("early", {}, {"shadowq:shards": "2"})
     with pytest.raises(InvalidAttributeError, match="upgrade"):
         await manager.queues.change_queue(queue, INTERNAL, {}, {"shadowq:acknowledge": "first"})
+
+
+async def test_a_tag_sets_a_size_of_terabytes(manager: MemoryManager) -> None:
+    await manager.queues.create_queue("q", {}, {"shadowq:max-bytes-per-shard": str(5 << 40)})
+    assert manager.machine(manager.find("q").home).settings.bytes_max == 5 << 40
 
 
 def test_no_release_may_move_a_group_to_another_shard() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.sharding.demand import Demand
@@ -75,8 +77,9 @@ def test_shards_follow_the_load_to_its_region_and_go_with_it() -> None:
     world.wait(lambda: world.states == ("open", "idle"), within_ms=120_000, step_ms=500)
 
 
-def test_a_queue_grows_at_four_fifths_of_its_size_and_refuses_only_when_all_shards_are_full() -> None:
-    world = ShardedWorld(1, MaxShards="2", MaxMessagesPerShard="10")
+@pytest.mark.parametrize("size", ["MaxMessagesPerShard", "MaxBytesPerShard"])
+def test_a_queue_grows_at_four_fifths_of_its_size_and_refuses_only_when_all_shards_are_full(size: str) -> None:
+    world = ShardedWorld(1, MaxShards="2", **{size: "10"})
     world.give("m1", *"1234567")
     world.run(5_000)
     assert world.states == ("open",)
@@ -93,7 +96,7 @@ def shards_for(rates: list[int], managers: int = 8) -> list[int]:
     queue = QueueMetadata(queue_id="0", name="q", attributes={"ShardMessageRate": "100"})
     demand = Demand(1, PromotionConfig(), 0)
     return [
-        demand.observe(queue, rate, 0, managers, 60_000 * minute) or demand.shards for minute, rate in enumerate(rates)
+        demand.observe(queue, rate, [], managers, 60_000 * minute) or demand.shards for minute, rate in enumerate(rates)
     ]
 
 

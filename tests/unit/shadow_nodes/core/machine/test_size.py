@@ -7,23 +7,29 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine import size, window
 from shadowq.protocol.commands import (
     Accept,
     Configure,
     Content,
+    Delete,
     Offer,
     OutboxMessage,
+    Purge,
     QueueRecord,
     Receive,
     Refusal,
     Refused,
+    Restore,
     Submit,
     Upgrade,
 )
 from shadowq.protocol.tasks import TaskOptions
-from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies
+from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies, handles
 
 FULL = Refused(Refusal.FULL)
+both_sizes = pytest.mark.parametrize("limit", ["messages_max", "bytes_max"])
+"""Each message of ``offer`` has one byte."""
 
 
 def upgraded(**settings: Any) -> Shard:
@@ -46,8 +52,9 @@ def test_a_repeated_offer_has_its_first_result_whether_the_shard_was_closed_or_o
     assert shard.summary().held == 1
 
 
-def test_a_full_shard_refuses_clients_and_bridges_but_nothing_that_is_acknowledged() -> None:
-    shard, moved = upgraded(messages_max=3), [OutboxMessage(1, (1, 1, 1), Content("x"), 0, "", redriven=True)]
+@both_sizes
+def test_a_full_shard_refuses_clients_and_bridges_but_nothing_that_is_acknowledged(limit: str) -> None:
+    shard, moved = upgraded(**{limit: 3}), [OutboxMessage(1, (1, 1, 1), Content("x"), 0, "", redriven=True)]
     assert [shard.do(offer(texts)) for texts in ("ab", "cd", "c")] == [None, FULL, None]
     assert shard.do(Accept("kafka/t", moved, after=0)) == FULL
     assert (shard.send("by its commit"), shard.do(Accept("outbox", moved))) == (None, None)
@@ -57,22 +64,24 @@ def test_a_full_shard_refuses_clients_and_bridges_but_nothing_that_is_acknowledg
 
 
 @pytest.mark.parametrize("group_id", ["", "makes them tasks"])
-def test_the_oldest_that_no_consumer_has_are_evicted(group_id: str) -> None:
-    shard = upgraded(messages_max=4, evicts=True, dead_letter_queue="dead")
+@both_sizes
+def test_the_oldest_that_no_consumer_has_are_evicted(group_id: str, limit: str) -> None:
+    shard = upgraded(**{limit: 4}, evicts=True, dead_letter_queue="dead")
     shard.do(offer("abcd", group_id))
     assert bodies(shard.do(Receive())) == ["a"]
     assert shard.do(offer("e", may_evict=False)) == shard.do(offer("efgh")) == FULL
     assert shard.do(offer("ef", group_id)) is None
-    shard.do(Configure(replace(shard.machine.settings, version=2, messages_max=1)))
+    shard.do(Configure(replace(shard.machine.settings, version=2, **{limit: 1})))
     assert shard.do(offer("g", group_id)) is None
     shard.restart()
     assert [one.content.body for one in shard.machine.outbox(0, 10)] == ["b", "c", "d"]
     assert bodies(shard.do(Receive(10))) == ["e", "f", "g"]
 
 
-def test_a_full_fifo_shard_acknowledges_the_repeat_of_a_send_that_it_has_stored() -> None:
+@both_sizes
+def test_a_full_fifo_shard_acknowledges_the_repeat_of_a_send_that_it_has_stored(limit: str) -> None:
     """Or the client repeats it until the deduplication id is forgotten, and it is stored twice."""
-    shard = upgraded(messages_max=2, fifo=True, content_based_deduplication=True)
+    shard = upgraded(**{limit: 2}, fifo=True, content_based_deduplication=True)
     first = shard.send("a", "b", group_id="g")
     assert shard.send("a", "b", group_id="g") == first
     assert shard.send("b", "c", group_id="g") == FULL
@@ -85,3 +94,48 @@ def test_a_full_shard_acknowledges_the_repeat_of_a_task_with_a_unique_key() -> N
     first = shard.do(submit)
     assert shard.do(submit) == first != FULL
     assert shard.do(Submit([Content("a", task=TaskOptions(unique_key="other"))])) == FULL
+
+
+@pytest.mark.parametrize("group_id", ["", "makes them tasks"])
+def test_bytes_are_counted_in_window_tail_and_tasks(group_id: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 2)
+    shard = upgraded()
+    shard.send("a", "é", "€€", "dddd", attributes=b"12", group_id=group_id)
+    shard.restart()
+    shard.do(Restore("0123456789abcdef/0", "a backup's cut"))
+    assert (shard.summary().held_bytes, shard.summary().tail > 0) == (3 + 4 + 8 + 6, True)
+    shard.do(Delete(handles(shard.do(Receive(3)))))
+    shard.restart()
+    assert shard.summary().held_bytes == 6
+    shard.do(Purge())
+    assert shard.summary().held_bytes == 0
+
+
+def test_messages_from_before_the_upgrade_count_no_bytes() -> None:
+    """Release 0.1 has saved no sizes, and replicas must agree wherever their last checkpoint was."""
+    shard = Shard()
+    shard.send("old")
+    shard.do(Upgrade(2))
+    shard.send("newer")
+    shard.restart()
+    shard.do(Delete(handles(shard.do(Receive()))))
+    assert shard.summary().held_bytes == len("newer")
+
+
+def test_a_large_send_evicts_small_messages_from_the_tail_too_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 2)
+    monkeypatch.setattr(window, "REFILL_MESSAGES", 1)
+    monkeypatch.setattr(size, "EVICTED_PER_SEND_MAX", 4)
+    shard = upgraded(bytes_max=6, evicts=True, dead_letter_queue="dead")
+    shard.do(offer("abcdef"))
+    shard.restart()
+    assert shard.do(Offer([Content("12345")], may_evict=True)) == FULL
+    shard.restart()
+    assert shard.do(Offer([Content("1234")], may_evict=True)) is None
+    assert [one.content.body for one in shard.machine.outbox(0, 10)] == [*"abcd"]
+    assert bodies(shard.do(Receive(10))) == ["e", "f", "1234"]
+
+
+def test_an_empty_shard_has_the_bytes_for_any_send() -> None:
+    shard, large = upgraded(bytes_max=4), Offer([Content("abcd", b"packed")])
+    assert (shard.do(large), shard.do(offer("e"))) == (None, FULL)
