@@ -156,6 +156,17 @@ class Faults(RareFaults):
 
         return undo
 
+    def _all_slow_disks(self, random: Random, fault: Fault) -> Callable[[], None]:
+        """Commits take a second or so. Read indexes and etcd stay fast."""
+        for node in self.world.node_list:
+            node.fsync_factor = SECOND / self.world.plan.fsync_us
+
+        def undo() -> None:
+            for node in self.world.node_list:
+                node.fsync_factor = 1.0
+
+        return undo
+
     def _node_full(self, random: Random, fault: Fault) -> Callable[[], None]:
         """A node's disk becomes nearly full. Half the time it then becomes full, with its reserve used up."""
         node = self._node(random)

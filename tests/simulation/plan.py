@@ -329,6 +329,9 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
         lasts_us = random.choice((3, 15, 30)) * SECOND
         times_us = range(random.randrange(2 * SECOND), plan.load_us, lasts_us + SECOND)
         faults += [Fault(at_us, "etcd_cut", lasts_us, random.getrandbits(32)) for at_us in times_us]
+    if not plan.promises_success and random.random() < 0.3:  # logs then fall behind the layouts in etcd
+        times_us = range(2 * SECOND, plan.load_us, 6 * SECOND)
+        faults += [Fault(at_us, "all_slow_disks", 3 * SECOND, 0) for at_us in times_us]
     return msgspec.structs.replace(
         plan,
         shards=True,

@@ -25,9 +25,11 @@ import shadow_nodes.core.node as node_module
 import shadow_nodes.core.replica as replica_module
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ReplicaId as ReplicaName
-from distribution_manager.core.cluster.records import ShardRecord, decode_record, shard_record_key
+from distribution_manager.core.cluster.records import ShardRecord, decode_record, queue_id_of, shard_record_key
 from distribution_manager.core.cluster.transactions import Transaction
+from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.membership import Membership, RecordChange
+from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.replica import EntryResults, Replica
@@ -39,6 +41,7 @@ from shadowq.protocol.commands import (
     Entry,
     Note,
     Open,
+    Receive,
     Result,
     Send,
     Settle,
@@ -89,6 +92,8 @@ class Watch:
         """The next entry that is committed, in any shard, will be one of ``failing_entries``."""
         self.failing_entries: set[tuple[int, int]] = set()
         """(attempt, seq) of each entry on which the state machine fails."""
+        self.confirmed_us: dict[tuple[int, str], int] = {}
+        """By session and queue id: when a quorum last stood behind one of its receives or questions."""
         self.entries = 0
         self.digests_checked = 0
 
@@ -107,12 +112,18 @@ class Watch:
         if known is None:
             entries[seq] = entry
             self.entries += 1
+            for operation in entry.operations:
+                if type(operation.command) is Receive:
+                    self.on_confirmed(entry.sessions[operation.session].id, shard)
             if seq > self.commits.get(shard, 0):
                 self.violation("uncommitted", f"{shard}: entry {seq} applied, commits end at {self.commits.get(shard)}")
         elif known != entry:
             self.violation("agreement", f"{shard}: two entries {seq} applied: epochs {known.epoch} and {entry.epoch}")
         if seq % DIGEST_EVERY == 0 and replica.committed.seq == seq:
             self.check_digest(replica)
+
+    def on_confirmed(self, session: int, shard: ShardKey) -> None:
+        self.confirmed_us[session, queue_id_of(shard)] = self.world.loop.now_us
 
     def on_results(self, entry: Entry, results: list[Result | None]) -> None:
         """Clients may get their results from any replica."""
@@ -341,6 +352,15 @@ class WatchedMachine(Machine):
         return result
 
 
+class WatchedReadIndex(ReadIndex):
+    def vote(self, number: int, node: str, replication: Replication) -> list[Request]:
+        confirmed = super().vote(number, node, replication)
+        if Watch.current is not None:
+            for request in confirmed:
+                Watch.current.on_confirmed(request.session, request.shard)
+        return confirmed
+
+
 class WatchedReplication(Replication):
     def append(self, data: bytes) -> int:
         if Watch.current is not None and Watch.current.world.losses:
@@ -372,6 +392,7 @@ def watching(watch: Watch) -> Iterator[None]:
         (node_module, "Replica", WatchedReplica),
         (replica_module, "Machine", WatchedMachine),
         (leader_module, "Replication", WatchedReplication),
+        (leader_module, "ReadIndex", WatchedReadIndex),
         (leader_module, "Membership", WatchedMembership),
     ]
     before = [(module, name, getattr(module, name)) for module, name, _ in places]

@@ -56,14 +56,17 @@ class ShardsBackend(Backend):
         self._call(shard, command, wait_ms, answer)
 
     def _checking_empty(self, queue: QueueMetadata, answer: Answer) -> Answer:
-        """Against the replicas of all shards, whichever the manager knows. Expiry and eviction need no receive."""
-        watch = self.world.watch
-        if "MessageRetentionPeriod" in queue.attributes or evicts(queue):
-            return answer
-        ready = {shard: watch.ready(shard) for shard in watch.applied if queue_id_of(shard) == queue.queue_id}
+        """S5, against the replicas of all shards, whichever the manager knows. Expiry and eviction need no receive."""
+        watch, began_us = self.world.watch, self.world.loop.now_us
+        asker = self.process.core.env.me.process_id, queue.queue_id
+        is_steady = "MessageRetentionPeriod" not in queue.attributes and not evicts(queue)
+        shards = [shard for shard in watch.applied if is_steady and queue_id_of(shard) == queue.queue_id]
+        ready = {shard: watch.ready(shard) for shard in shards}
 
         def checked(status: str, value: Any) -> None:
             if status == "ok" and value[2] == Batch([]):
+                if watch.confirmed_us.get(asker, 0) < began_us:
+                    watch.violation("empty", f"{queue.name}: empty, though no shard's quorum has confirmed it")
                 for shard, since in ready.items():
                     watch.empty_answer(shard, since)
             answer(status, value)

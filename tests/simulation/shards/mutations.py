@@ -9,15 +9,19 @@ def _fault(name: str, path: str, before: str, after: str, profile: str = "shards
     return Mutation(f"shards: {name}", f"{MANAGER}/{path}.py", before, after, profile)
 
 
+def _size_fault(name: str, path: str, before: str, after: str, profile: str = "shards") -> Mutation:
+    return Mutation(f"shards: size, {name}", f"shadow_nodes/core/machine/{path}.py", before, after, profile)
+
+
 SHARD_MUTATIONS = (
     _fault(
-        "the commit answers an Offer",
+        "S1, the commit answers an Offer",
         "shard/leader",
         "if type(request.command) in without_result:",
         "if isinstance(request.command, tuple(without_result)):",
     ),
     _fault(
-        "a send goes elsewhere after silence",
+        "S1, a send goes elsewhere after silence",
         "sharding/near_shards",
         "refused = type(result)",
         "refused = verdict is Verdict.EXPIRED or type(result)",
@@ -29,7 +33,24 @@ SHARD_MUTATIONS = (
         "            return answered(request, verdict, result, summary)\n            refused = ",
         "calm-shards",
     ),
-    _fault("idle while messages are in flight", "sharding/steps", "not (summary.held or", "not (summary.ready or"),
+    _fault("S2, idle while messages are in flight", "sharding/steps", "not (summary.held or", "not (summary.ready or"),
+    _fault(
+        "S2, idle before its log has the layout",
+        "sharding/steps",
+        "if not has_layout(queue, queue.shard(number), summary):",
+        "if False:",
+    ),
+    _fault("S3, a step before the last one is logged", "sharding/keeper", "elif queue.home not in behind:", "else:"),
+    _fault(
+        "S4, a receive visits two shards at once",
+        "sharding/dispatcher",
+        "                self._send(consumer, chosen)\n",
+        "                self._send(consumer, chosen)\n"
+        "                if (second := self._choose()) not in (None, chosen):\n"
+        "                    self._send(consumer, second)\n",
+        "calm-shards",
+    ),
+    _fault("S5, empty though all shards are silent", "sharding/dispatcher", "default=0)", "default=self._tickets)"),
     _fault(
         "an idle shard opens at once", "sharding/steps", 'return "closed" if wanted or', 'return "open" if wanted or'
     ),
@@ -40,14 +61,14 @@ SHARD_MUTATIONS = (
         'live = queue.shards_in("open")',
     ),
     _fault(
-        "one empty shard makes the queue empty",
+        "S5, one empty shard makes the queue empty",
         "sharding/dispatcher",
         "confirmed = min((",
         "confirmed = max((",
         "calm-shards",
     ),
     _fault(
-        "an earlier question confirms a later receive",
+        "S5, an earlier question confirms a later receive",
         "sharding/dispatcher",
         "inf, max(shard.confirmed, tickets), request",
         "inf, self._tickets + 1, request",
@@ -84,5 +105,14 @@ SHARD_MUTATIONS = (
         "self._cause == change_reasons.HANDOFF or ",
         "",
         "calm-shards",
+    ),
+    _size_fault("bytes limit nothing", "size", " and size_bytes <= self.size_bytes", ""),
+    _size_fault("characters count as bytes", "message", "body if body.isascii() else", "body if body else"),
+    _size_fault("rows lack the sizes", "rows", "        message.size_bytes,\n", ""),
+    _size_fault("a restart forgets the sum", "checkpoint", "= row.held_bytes,", "= 0,"),
+    _size_fault("a task has none", "tasks/arriving", "    task.size_bytes = message.size_bytes\n", "", "tasks"),
+    _size_fault("the first shard evicts", "size", "not Offer or command.may_evict", "not Offer or True"),
+    _size_fault(
+        "an evicted message is lost", "size", "        state.outbox.put(dead_letter, state.settings.fifo)\n", ""
     ),
 )
