@@ -16,6 +16,8 @@ class FaultBase:
         self.world = world
         self.happened: dict[str, int] = {}
         """The number of faults that happened, by kind."""
+        self.cut_from_etcd: set[str] = set()
+        """Managers that were cut off from etcd alone. They could change no attributes."""
         self._undo_by_number: dict[int, Callable[[], None]] = {}
         """How to undo each fault that has begun, by the fault's number."""
 
@@ -39,6 +41,10 @@ class FaultBase:
     def _cut(self, ways: list[tuple[str, str]]) -> Callable[[], None]:
         self.world.network.cut_ways(ways)
         return lambda: self.world.network.restore_ways(ways)
+
+    def _cut_from_etcd(self, manager: str) -> Callable[[], None]:
+        self.cut_from_etcd.add(manager)
+        return self._cut([(manager, ETCD), (ETCD, manager)])
 
     def _cut_apart(self, some: Iterable[str]) -> Callable[[], None]:
         """Cuts these processes off from all others, in both directions. Clients still reach every manager."""

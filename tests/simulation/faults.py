@@ -23,11 +23,11 @@ from distribution_manager.core.cluster.transactions import Put, Remove, Transact
 from distribution_manager.core.shard import change_reasons
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from tests.cluster.loop import MS, SECOND
-from tests.simulation.etcd_front import ETCD
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.plan import Fault
 from tests.simulation.rare_faults import RareFaults
+from tests.simulation.shards.faults import ShardFaults
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -36,15 +36,13 @@ BEYOND_MS = 60_000
 """A clock that jumps this far is wrong by more than CLOCK_SKEW_MAX_MS."""
 
 
-class Faults(RareFaults):
+class Faults(RareFaults, ShardFaults):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self.beyond: str = ""
         """The only process whose clock may be wrong by more than CLOCK_SKEW_MAX_MS. "": none."""
         self.victims: list[str] = []
         """Processes that were crashed, paused or cut off."""
-        self.cut_from_etcd: set[str] = set()
-        """Managers that were cut off from etcd alone. They could change no attributes."""
         for fault in world.plan.faults:
             world.loop.later(fault.at_us, self._begin, fault)
 
@@ -153,17 +151,6 @@ class Faults(RareFaults):
 
         def undo() -> None:
             node.fsync_factor = 1.0
-
-        return undo
-
-    def _all_slow_disks(self, random: Random, fault: Fault) -> Callable[[], None]:
-        """Commits take a second or so. Read indexes and etcd stay fast."""
-        for node in self.world.node_list:
-            node.fsync_factor = SECOND / self.world.plan.fsync_us
-
-        def undo() -> None:
-            for node in self.world.node_list:
-                node.fsync_factor = 1.0
 
         return undo
 
@@ -422,9 +409,7 @@ class Faults(RareFaults):
         return records + [(queue.queue_id, queue.shadow_factor) for queue in self.world.metadata().values()]
 
     def _etcd_cut(self, random: Random, fault: Fault) -> Callable[[], None]:
-        one = self._manager(random).name
-        self.cut_from_etcd.add(one)
-        return self._cut([(one, ETCD), (ETCD, one)])
+        return self._cut_from_etcd(self._manager(random).name)
 
     def _lease_end(self, random: Random, fault: Fault) -> Callable[[], None] | bool | None:
         if random.random() < 0.5:

@@ -320,18 +320,13 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
         queues = [*queues, {"name": "s0", "factor": 2, "attributes": {}}]
     for queue in queues:
         queue["factor"] = min(2, queue["factor"])
-        queue["attributes"] |= {"Shards": random.choice("1223")} | (mode if queue["name"].endswith(".fifo") else {})
+        queue["attributes"] |= {"Shards": random.choice("11223")} | (mode if queue["name"].endswith(".fifo") else {})
         queue["attributes"] |= _size(random, queue) if random.random() < 0.4 else {}
     deep = {"window_messages": 4, "refill_messages": 2, "page_messages": 2} if random.random() < 0.3 else {}
     share = random.choice((0.15, 0.4, 1))
     faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and random.random() < share]
-    if random.random() < 0.6:  # managers then go by different layouts; a long cut outlasts the calls that wait
-        lasts_us = random.choice((3, 15, 30)) * SECOND
-        times_us = range(random.randrange(2 * SECOND), plan.load_us, lasts_us + SECOND)
-        faults += [Fault(at_us, "etcd_cut", lasts_us, random.getrandbits(32)) for at_us in times_us]
-    if not plan.promises_success and random.random() < 0.3:  # logs then fall behind the layouts in etcd
-        times_us = range(2 * SECOND, plan.load_us, 6 * SECOND)
-        faults += [Fault(at_us, "all_slow_disks", 3 * SECOND, 0) for at_us in times_us]
+    faults += _lagging_faults(random, plan)
+    mostly_empty = {"send": 3, "receive": 10} if random.random() < 0.5 else {}
     return msgspec.structs.replace(
         plan,
         shards=True,
@@ -341,11 +336,24 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
         | deep
         | {"layout_step_ms": 0, "shards_at_once": 50}
         | ({"expire_per_entry": 1_000} if plan.promises_success else {}),
-        weights=plan.weights | {"recreate": 0, "reshard": 2, "delete": 10},
+        weights=plan.weights | {"recreate": 0, "reshard": 2, "delete": 10} | mostly_empty,
         faults=sorted(faults, key=_order),
         think_us=150 * MS,
         latency_us=_near(plan),
     )
+
+
+def _lagging_faults(random: Random, plan: Plan) -> list[Fault]:
+    """Managers and logs fall behind the layouts in etcd. A long cut outlasts the calls that wait."""
+    faults = []
+    if random.random() < 0.7:
+        kind = random.choice(("etcd_cut", "bystander_cut", "bystander_cut"))
+        lasts_us = random.choice((3, 15, 30)) * SECOND
+        times_us = range(random.randrange(SECOND), plan.load_us, lasts_us + SECOND)
+        faults += [Fault(at_us, kind, lasts_us, random.getrandbits(32)) for at_us in times_us]
+    if not plan.promises_success and random.random() < 0.3:
+        faults += [Fault(at_us, "hasty_changes", 3 * SECOND, 0) for at_us in range(SECOND, plan.load_us, 6 * SECOND)]
+    return faults
 
 
 def _size(random: Random, queue: dict[str, Any]) -> dict[str, str]:

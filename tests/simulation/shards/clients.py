@@ -34,14 +34,19 @@ class ShardsClient(Client):
     def _reshard(self, name: str) -> None:
         if name.endswith(".fifo") or self.random.random() < 0.5:
             self._think()
-            return
+        else:
+            self.reshard(name, self._think)
+
+    def reshard(self, name: str, then: Callable[[], None]) -> None:
         changes: dict[str, str | None] = {"Shards": self.random.choice("11234"), "MaxShards": None}
         if self.random.random() < 0.2:
             changes |= {"MaxShards": "4", "ShardMessageRate": "3"}
         first = next(queue["attributes"] for queue in self.world.plan.queues if queue["name"] == name)
         changes |= {size: self.random.choice(values) for size, values in SIZES.items() if size in first}
         self.ask(
-            self._op("configure"), lambda backend, op, answer: backend.change(name, op, changes, answer), self._done
+            self._op("configure"),
+            lambda backend, op, answer: backend.change(name, op, changes, answer),
+            lambda *_: then(),
         )
 
 
