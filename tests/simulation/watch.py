@@ -9,6 +9,7 @@ Invariants checked here:
 - A node that joins a set holds all committed entries. No member retires.
 - No receive is answered empty while messages are there.
 - State machines with the same log have the same digest.
+- Shards keep to their sizes (shards/sizes.py).
 """
 
 from __future__ import annotations
@@ -24,19 +25,23 @@ import shadow_nodes.core.node as node_module
 import shadow_nodes.core.replica as replica_module
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ReplicaId as ReplicaName
-from distribution_manager.core.cluster.records import ShardRecord, decode_record, shard_record_key
+from distribution_manager.core.cluster.records import ShardRecord, decode_record, queue_id_of, shard_record_key
 from distribution_manager.core.cluster.transactions import Transaction
+from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.membership import Membership, RecordChange
+from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import (
     Accept,
+    Command,
     Configure,
     Entry,
     Note,
     Open,
+    Receive,
     Result,
     Send,
     Settle,
@@ -45,6 +50,8 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import NO_TOKEN, Appended, Fenced, Retired, Token, ToManager
+from shadowq.protocol.versions import OLDEST
+from tests.simulation.shards import sizes
 from tests.simulation.tasks.verdict import Applied
 
 if TYPE_CHECKING:
@@ -85,6 +92,8 @@ class Watch:
         """The next entry that is committed, in any shard, will be one of ``failing_entries``."""
         self.failing_entries: set[tuple[int, int]] = set()
         """(attempt, seq) of each entry on which the state machine fails."""
+        self.confirmed_us: dict[tuple[int, str], int] = {}
+        """By session and queue id: when a quorum last stood behind one of its receives or questions."""
         self.entries = 0
         self.digests_checked = 0
 
@@ -103,12 +112,18 @@ class Watch:
         if known is None:
             entries[seq] = entry
             self.entries += 1
+            for operation in entry.operations:
+                if type(operation.command) is Receive:
+                    self.on_confirmed(entry.sessions[operation.session].id, shard)
             if seq > self.commits.get(shard, 0):
                 self.violation("uncommitted", f"{shard}: entry {seq} applied, commits end at {self.commits.get(shard)}")
         elif known != entry:
             self.violation("agreement", f"{shard}: two entries {seq} applied: epochs {known.epoch} and {entry.epoch}")
         if seq % DIGEST_EVERY == 0 and replica.committed.seq == seq:
             self.check_digest(replica)
+
+    def on_confirmed(self, session: int, shard: ShardKey) -> None:
+        self.confirmed_us[session, queue_id_of(shard)] = self.world.loop.now_us
 
     def on_results(self, entry: Entry, results: list[Result | None]) -> None:
         """Clients may get their results from any replica."""
@@ -130,6 +145,8 @@ class Watch:
         if replica.machine.messages() > DIGEST_MESSAGES_MAX and replica.committed.seq % DIGEST_EVERY:
             return
         self.digests_checked += 1
+        if self.world.plan.version > OLDEST:
+            sizes.check_bytes(self, replica.machine._state)
         key = (replica.shard, replica.committed.seq)
         digest = replica.machine.digest()
         if self.digests.setdefault(key, digest) != digest:
@@ -324,6 +341,25 @@ class WatchedMachine(Machine):
             Watch.current.on_results(entry, results)
         return results
 
+    def _execute(self, session: int, counter: int, command: Command) -> Result | None:
+        state = self._state
+        has_size = state.settings.messages_max or state.settings.bytes_max
+        if Watch.current is None or not (has_size and isinstance(command, Send)):
+            return super()._execute(session, counter, command)
+        before = sizes.held_by(state)
+        result = super()._execute(session, counter, command)
+        sizes.check_send(Watch.current, state, command, before, result)
+        return result
+
+
+class WatchedReadIndex(ReadIndex):
+    def vote(self, number: int, node: str, replication: Replication) -> list[Request]:
+        confirmed = super().vote(number, node, replication)
+        if Watch.current is not None:
+            for request in confirmed:
+                Watch.current.on_confirmed(request.session, request.shard)
+        return confirmed
+
 
 class WatchedReplication(Replication):
     def append(self, data: bytes) -> int:
@@ -356,6 +392,7 @@ def watching(watch: Watch) -> Iterator[None]:
         (node_module, "Replica", WatchedReplica),
         (replica_module, "Machine", WatchedMachine),
         (leader_module, "Replication", WatchedReplication),
+        (leader_module, "ReadIndex", WatchedReadIndex),
         (leader_module, "Membership", WatchedMembership),
     ]
     before = [(module, name, getattr(module, name)) for module, name, _ in places]
