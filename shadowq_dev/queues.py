@@ -14,8 +14,9 @@ from distribution_manager.core.placement.placement import Placement
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidRedriveError
+from distribution_manager.queues.message_calls import message_from
 from distribution_manager.queues.results import Message
-from distribution_manager.queues.service import QueueService, message_from
+from distribution_manager.queues.service import QueueService
 from shadow_nodes.core.node import NodeCore
 from shadowq_dev.home import Home, home_in_arn
 

@@ -73,7 +73,7 @@ class Metrics(Collector):
         self._quorum.observe(wait_ms / 1000)
 
     def collect(self) -> Iterator[Metric]:
-        """The metrics of requests and entries. They are counted here, because counters of prometheus_client are slow."""
+        """The metrics of requests and entries. They are counted here: counters of prometheus_client are slow."""
         requests = CounterMetricFamily("shadowq_requests", "Client requests", labels=["operation", "code"])
         for (operation, code), count in list(self._requests.items()):
             requests.add_metric([operation or "unknown", code or "ok"], count)

@@ -1,7 +1,7 @@
 """Makes batches of a client's single sends, and of its single deletes, as the client itself could have done.
 
-Model: calls that come in the same turn of the event loop, from one address and key, for one shard, are a *bundle*. At the
-end of the turn it becomes one operation. So no call waits for another. A busy manager has long turns, and saves the most.
+Model: calls that come in one turn (driver.py), from one address and key, for one shard, are a *bundle*. At the end of
+the turn it becomes one operation. No call waits for that. A busy manager has long turns, and saves the most.
 Invariants: a bundle is no larger than a batch of SQS. None of its calls was answered before another began, so any order
 among them is right. The operation log knows the request of each call.
 """

@@ -35,14 +35,12 @@ class HeadShape:
     def read(self, data: bytes) -> HttpRequest | None:
         """None unless the data is exactly one request of this shape."""
         found = self._match(data[:SHAPE_HEAD_BYTES_MAX].decode("latin-1"))
-        if found is None:
+        if found is None or data[: found.end()].translate(None, _PRINTABLE) != self._line_ends:
             return None
-        end = found.end()
         path, *values = found.groups()
         headers = Headers(zip(self._names, values))  # noqa: B905 - as many groups as names, and ``strict`` is slow
-        if len(data) - end != int(headers["content-length"]) or data[:end].translate(None, _PRINTABLE) != self._line_ends:
-            return None
-        return HttpRequest("POST", path, headers, data[end:])
+        body = data[found.end() :]
+        return HttpRequest("POST", path, headers, body) if len(body) == int(headers["content-length"]) else None
 
 
 _shapes: dict[tuple[bytes, ...], HeadShape] = {}

@@ -39,6 +39,7 @@ from distribution_manager.frontends.sqs.validation import (
 from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
 from distribution_manager.queues.message_rules import (
     Attribute,
     check_id,
@@ -47,7 +48,6 @@ from distribution_manager.queues.message_rules import (
     unpack_attributes,
 )
 from distribution_manager.queues.results import Message, RefusalReason, SentMessage
-from distribution_manager.queues.service import SendOutcome, SendOutcomes
 from distribution_manager.queues.texts import utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX

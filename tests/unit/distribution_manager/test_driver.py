@@ -12,10 +12,11 @@ import pytest
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.manager import CoreConfig
-from distribution_manager.driver import ManagerDriver
+from distribution_manager.driver import TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from shadowq.net.name_resolution import Resolver
+from shadowq.now import Now
 from shadowq.protocol.commands import Batch, Receive
 from shadowq.protocol.node_messages import Ping, Welcome
 from shadowq.protocol.versions import OLDEST
@@ -91,3 +92,28 @@ async def test_long_polls_end_when_the_manager_stops(driver: ManagerDriver, monk
     assert not wanted()
     answered(Mock(), Verdict.DONE, Batch([]), None)
     assert (await future).result == Batch([])
+
+
+@pytest.mark.parametrize(
+    ("calls", "round_ms", "flushed_after"),
+    [
+        ([1, 1, 1], 0, 1),
+        ([2, 1, 1, 0, 1], 0, 4),
+        ([TURN_CALLS_MAX - 2, 1, 1, 1], 0, 3),
+        ([2, 1, 1, 1], TURN_MS_MAX // 2, 2),
+    ],
+    ids=["a lone call", "until none comes", "until it is full", "until it is late"],
+)
+async def test_a_turn_goes_on_while_calls_keep_coming(
+    driver: ManagerDriver, monkeypatch: pytest.MonkeyPatch, calls: list[int], round_ms: int, flushed_after: int
+) -> None:
+    """``calls``: how many come in each round of the event loop."""
+    rounds, flushes = [0], []
+    monkeypatch.setattr(driver, "now", lambda: Now(rounds[0] * round_ms, 0))
+    monkeypatch.setattr(driver.core, "flush", lambda: flushes.append(rounds[0]))
+    for count in calls:
+        for _ in range(count):
+            driver.submit("00/0", None)
+        rounds[0] += 1
+        await asyncio.sleep(0)
+    assert flushes[0] == flushed_after

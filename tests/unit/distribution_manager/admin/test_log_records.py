@@ -210,3 +210,19 @@ def test_a_redriven_message_has_its_new_id() -> None:
     new = (LIFE, 100, 1)
     assert [message["id"] for message in record_of(accepted)["messages"]] == [message_id(9, 1, 0), message_id(*new)]
     assert [identity for _, identity, _ in arrivals(logged(accepted), ReplayCounts())] == [(9, 1, 0), new]
+
+
+def test_each_request_of_a_bundle_has_a_record() -> None:
+    operations = [
+        Operation(0, 100, Send([Content("a"), Content("bb")]), 1, 0x11, (0x13,)),
+        Operation(0, 101, Delete([(1, 1), (2, 1)]), 1, 0x12, (0x14,)),
+    ]
+    entry = Entry(4, 12, 1, [Session(LIFE, 0)], operations)
+    outcomes: dict[int, OperationOutcome] = {1: Items([None, Refusal.HANDLE_EXPIRED])}
+    found = list(records(LoggedEntry(entry, outcomes, {1: Caller(1, "", "", "c", "p")}), fifo=False, bodies=False))
+    assert [(one["index"], one["request_id"][-2:], one["result"], one["messages"]) for one in found] == [
+        (0, "11", "ok", [{"id": message_id(LIFE, 100, 0), "bytes": 1}]),
+        (1, "13", "ok", [{"id": message_id(LIFE, 100, 1), "bytes": 2}]),
+        (2, "12", "ok", [{"number": 1, "delivery": 1}]),
+        (3, "14", "refused", [{"number": 2, "delivery": 1, "refused": "HANDLE_EXPIRED"}]),
+    ]

@@ -84,7 +84,7 @@ def test_attributes_are_packed(attributes: list[Attribute]) -> None:
     ],
 )
 def test_messages(queue: QueueMetadata, content: Content, valid: bool) -> None:
-    assert accepts(check_message, queue, content) == valid
+    assert accepts(check_message, queue, content, len(content.body)) == valid
 
 
 @pytest.mark.parametrize(

@@ -172,3 +172,15 @@ def test_a_page_can_begin_at_a_time(shard: Shard) -> None:
     assert shard.page(since_ms=1).after_seq == 0
     late = shard.page(since_ms=10**9)
     assert (late.after_seq, late.entries) == (shard.seq, [])
+
+
+def test_replicas_of_one_log_make_their_checkpoints_at_different_entries() -> None:
+    """Otherwise all of them would pause together, and the queue with them."""
+    shards = [Shard(MemoryStore(incarnation)) for incarnation in "ab"]
+    seqs: list[set[int]] = [set(), set()]
+    for _ in range(1_000):
+        for shard, found in zip(shards, seqs, strict=True):
+            shard.do(Send([Content("x")] * 10))
+            found.add(shard.replica.checkpoint.seq)
+    assert min(map(len, seqs)) > 10
+    assert len(seqs[0] & seqs[1]) <= 2
