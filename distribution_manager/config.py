@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from distribution_manager.console_settings import ConsoleSettings
-from distribution_manager.core.limits import HEAL_AFTER_MS_DEFAULT
+from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT
 from distribution_manager.request_log import WRITTEN
 from shadowq.net.optional_tls import MODES_HELP, REQUIRE, check_mode
 from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers, parse_peer, parse_peers
@@ -160,6 +160,14 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     heal_after_s: int = field(
         default=HEAL_AFTER_MS_DEFAULT // 1000,
         metadata=about("seconds until a replica on an unreachable node is replaced by one on another; 0: never", int),
+    )
+    balance_after_s: int = field(
+        default=BALANCE_AFTER_MS_DEFAULT // 1000,
+        metadata=about(
+            "seconds for which a region's nodes may be unevenly loaded before replicas move between them; "
+            "0: neither replicas nor owners move for balance",
+            int,
+        ),
     )
 
     # clients
@@ -383,7 +391,14 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
                 f"link-listen: {self.link_listen} is not loopback, and would be open to strangers: "
                 "set secret-file or link-tls-cert, or allow-anonymous if the network has no strangers"
             )
-        for name in ("key_requests_per_second", "key_connections_max", "name_reuse_s", "heal_after_s", "stop_delay_s"):
+        for name in (
+            "key_requests_per_second",
+            "key_connections_max",
+            "name_reuse_s",
+            "heal_after_s",
+            "balance_after_s",
+            "stop_delay_s",
+        ):
             if getattr(self, name) < 0:
                 raise ConfigError(f"{option_name(name)}: must not be negative")
         for name in ("connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s"):

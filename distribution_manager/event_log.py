@@ -1,4 +1,4 @@
-"""Writes to the manager's log what happens to its shards, moves of primaries, and unreadable values in etcd."""
+"""Writes to the manager's log what happens to its shards, what moves, and unreadable values in etcd."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from distribution_manager.core.events import (
     ReadabilityChanged,
     RecordChanged,
     RecordRestored,
+    ReplicaMove,
     ReplicasMissing,
     Serving,
     ShardLost,
@@ -54,7 +55,7 @@ def log_event(event: Event, key_prefix: str) -> None:
             log.warning(text, extra={"shard": shard, "epoch": record.epoch})
         case ShardLost(shard, record):
             log.info("no longer owns a shard", extra={"shard": shard, "epoch": record.epoch})
-        case PrimaryMove():
+        case PrimaryMove() | ReplicaMove():
             _log_move(event)
         case StoreSetBack(node, newest_ms, until_ms):
             text = (
@@ -81,11 +82,14 @@ def log_event(event: Event, key_prefix: str) -> None:
             _log_readability(key_prefix + key, found)
 
 
-def _log_move(move: PrimaryMove) -> None:
-    text = "the move of a primary to %s, for %s, has %s: %s"
+def _log_move(move: PrimaryMove | ReplicaMove) -> None:
+    if isinstance(move, PrimaryMove):
+        text, way = "the move of a primary to %s, for %s, has %s: %s", move.node
+    else:
+        text, way = "the move of a replica from %s, for %s, has %s: %s", f"{move.source} to {move.target}"
     level = logging.WARNING if move.stage is MoveStage.GIVEN_UP else logging.INFO
     extra = {"shard": move.shard, "cause": move.cause}
-    log.log(level, text, move.node, move.cause, _MOVE_TEXTS[move.stage], move.why, extra=extra)
+    log.log(level, text, way, move.cause, _MOVE_TEXTS[move.stage], move.why, extra=extra)
 
 
 def _log_readability(name: str, found: Unreadable | None) -> None:

@@ -129,6 +129,7 @@ class Manager:
                 _promotion(config),
                 config.heal_after_s * 1000,
                 config.share_port,
+                config.balance_after_s * 1000,
             ),
             config.cluster,
             self.coordination,

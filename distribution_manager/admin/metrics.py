@@ -197,3 +197,8 @@ class _CoreCollector(Collector):
                 moves.add_metric([cause, result], count)
         yield moves
         yield GaugeMetricFamily("shadowq_promotions_under_way", "Such moves under way", shard_moves.under_way)
+        text = "Moves of a replica to another node of its region that this manager began"
+        replicas = CounterMetricFamily("shadowq_replica_moves", text, labels=["cause", "result"])
+        for (cause, stage), count in self._core.node_balance.moves.ended.items():
+            replicas.add_metric([cause, stage.value], count)
+        yield replicas

@@ -87,6 +87,17 @@ class PrimaryMove(msgspec.Struct, frozen=True):
     stage: MoveStage
 
 
+class ReplicaMove(msgspec.Struct, frozen=True):
+    """A manager moves a replica of one of its shards to another node of the same region."""
+
+    shard: ShardKey
+    source: str
+    target: str
+    cause: str
+    why: str
+    stage: MoveStage
+
+
 class ReadabilityChanged(msgspec.Struct, frozen=True):
     """``found``: why the key's value in etcd cannot be read. None: it can be read again, or the key is gone."""
 
@@ -135,6 +146,7 @@ Event = (
     OwnerEvent
     | ReplicasMissing
     | PrimaryMove
+    | ReplicaMove
     | ReadabilityChanged
     | StoreSetBack
     | QueueRecordRestored

@@ -138,6 +138,8 @@ SET_LOGGED_TIMEOUT_MS = 3_000
 """How long an owner waits for the commit of the entry that logs a changed replica set. Operations may wait as well."""
 HEAL_AFTER_MS_DEFAULT = 300_000
 """If a replica's node has been out of reach for this long, a replica on another node takes its place."""
+BALANCE_AFTER_MS_DEFAULT = 300_000
+"""If two nodes of a region have been unevenly loaded for this long, replicas move from one to the other."""
 LEARNER_TIMEOUT_MS = 10_000
 """If a learner has been out of reach for this long, another node is chosen."""
 LEARNERS_MAX = 4

@@ -20,6 +20,7 @@ from distribution_manager.core.cluster.manager_messages import (
     Forward,
     Greeting,
     Handoff,
+    ManagerLoad,
     ManagerMessage,
     ManagerPing,
     ManagerPong,
@@ -42,13 +43,14 @@ from distribution_manager.core.events import (
     Serving,
     ShardLost,
 )
-from distribution_manager.core.limits import HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
+from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.outbox_delivery import deliver
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.growth import Growth
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.latency_report import LatencyReport
 from distribution_manager.core.placement.neighbours import Neighbours
+from distribution_manager.core.placement.node_balance import NodeBalance
 from distribution_manager.core.placement.promoter import Promoter, PromotionConfig
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
@@ -57,7 +59,7 @@ from distribution_manager.core.restored.gone_sources import GoneSources
 from distribution_manager.core.restored.queue_records import INSPECT_REQUEST, QueueRecords
 from distribution_manager.core.restored.shard_lists import ShardLists
 from distribution_manager.core.restored.store_ages import StoreAges
-from distribution_manager.core.restored.strays import Strays
+from distribution_manager.core.restored.strays import STRAYS_REQUEST, Strays
 from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
@@ -94,6 +96,8 @@ class CoreConfig(msgspec.Struct, frozen=True):
     heal_after_ms: int = HEAL_AFTER_MS_DEFAULT
     """How long a replica's node may be out of reach before another node takes its place; 0: for ever."""
     shares_port: bool = False
+    balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
+    """How long a region's nodes may be unevenly loaded before replicas move. 0: they never do, nor do owners."""
 
 
 class ManagerCore:
@@ -110,7 +114,17 @@ class ManagerCore:
         self.promoter = Promoter(env, self.ownership, self.handoffs, self.topology, config.promotion)
         self.repair = Repair(env, self.ownership, self.topology, config.heal_after_ms)
         self.growth = Growth(env, self.ownership, self.topology)
-        self._neighbours = Neighbours(env, self.ownership, self.handoffs, shares_port=config.shares_port)
+        self.node_balance = NodeBalance(
+            env,
+            self.ownership,
+            self.topology,
+            self.repair,
+            after_ms=config.balance_after_ms,
+            rest_ms=config.promotion.cooldown_ms,
+        )
+        self._neighbours = Neighbours(
+            env, self.ownership, self.handoffs, shares_port=config.shares_port, moves=config.balance_after_ms > 0
+        )
         self.planner = Planner(env, self.topology, self.handoffs)
         self._keeper = Keeper(env, self.router, self.ownership, self.planner, config.promotion)
         self._near_shards = NearShards(env, self.router)
@@ -205,6 +219,7 @@ class ManagerCore:
         self.promoter.tick()
         self.repair.tick()
         self.growth.tick()
+        self.node_balance.tick()
         self._neighbours.tick()
         self._keeper.tick()
         self._near_shards.forget()
@@ -215,6 +230,7 @@ class ManagerCore:
         self._queue_records.tick()
         self._deleted_queues.tick()
         self._gone_sources.tick()
+        self._strays.tick()
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
             self.router.sweep()
@@ -301,6 +317,8 @@ class ManagerCore:
         """The node says what it holds."""
         if isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
             self._queue_records.hear(message)
+        elif isinstance(message, Inspected) and message.request == STRAYS_REQUEST:
+            self._strays.inspected(message)
         elif isinstance(message, Shards):
             self._listed(node, message)
         elif isinstance(message, Sources):
@@ -361,7 +379,8 @@ class ManagerCore:
             elif isinstance(message, Withdraw):
                 self.router.withdrawn(connection, message.request)
             elif isinstance(message, ManagerPing):
-                self.env.reply(connection, ManagerPong(message.sent_at, self._neighbours.load))
+                load = ManagerLoad(self._neighbours.load, dict(self.node_balance.rates.own))
+                self.env.reply(connection, ManagerPong(message.sent_at, load))
 
     def manager_hung_up(self, connection: ConnectionId) -> None:
         """A connection has ended over which another manager asked."""
@@ -420,7 +439,8 @@ class ManagerCore:
                 failed = leader.failed_primary
                 if failed is not None:
                     self.promoter.replace_primary(leader, *failed)
-                self.repair.advance(leader)
+                if not self.node_balance.moves.advance(leader):
+                    self.repair.advance(leader)
             case OutboxRead() if leader is not None:
                 deliver(self.env, self.router, self.unlisted, leader, event)
             case Serving():

@@ -26,7 +26,7 @@ from distribution_manager.core.cluster.records import (
     shard_record_key,
 )
 from distribution_manager.core.cluster.transactions import Outcome, Put, Remove, Transaction
-from distribution_manager.core.limits import HEAL_AFTER_MS_DEFAULT
+from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.core.placement.promoter import PromotionConfig
 from shadow_nodes.core.copies import Pull
@@ -102,7 +102,16 @@ class ClusterManager(Manager):
 
     def config(self) -> CoreConfig:
         life = 100 * self.number + self.life_number
-        return CoreConfig(self.name, life, self.region, self._cluster.promotion, self._cluster.heal_after_ms)
+        cluster = self._cluster
+        return CoreConfig(
+            self.name,
+            life,
+            self.region,
+            cluster.promotion,
+            cluster.heal_after_ms,
+            cluster.shares_port,
+            cluster.balance_after_ms,
+        )
 
     def etcd_client(self) -> ClusterEtcd:
         return ClusterEtcd(self, self._cluster)
@@ -121,6 +130,8 @@ class Cluster:
     """
 
     heartbeat_ms = HEARTBEAT_INTERVAL_MS
+    balance_after_ms = BALANCE_AFTER_MS_DEFAULT
+    shares_port = False
 
     def __init__(
         self,
@@ -253,13 +264,18 @@ class Cluster:
         process = self.processes[name]
         process.start()
         if isinstance(process, Node):
-            record = NodeRecord(node=name, region=name, address=name, incarnation=process.incarnation)
+            record = NodeRecord(node=name, region=process.region, address=name, incarnation=process.incarnation)
             self.write_key(node_key(name), encode_record(record))
         else:
             self.etcd.transact(process.registration(), process.etcd.lease)
         for manager in self.managers.values():
             if manager.alive and manager is not process:
                 manager.dial(name)
+
+    def add_node(self, name: str, region: str) -> None:
+        config = NodeConfig(name, region, "test", LOG_RETAINED_BYTES_DEFAULT)
+        self.processes[name] = self.nodes[name] = Node(self, config)
+        self.start(name)
 
     def crash(self, name: str, survived: int = 0) -> None:
         """``survived``: of a node's writes under way."""

@@ -8,7 +8,7 @@ from typing import Any
 
 from distribution_manager.core import ownership, timers
 from distribution_manager.core.cluster import failure_detector
-from distribution_manager.core.placement import repair
+from distribution_manager.core.placement import node_balance, node_gaps, node_rates, repair
 from distribution_manager.core.shard import early_acks, leader, replication, sequencer, takeover
 from distribution_manager.core.sharding import keeper
 from shadow_nodes.core import node, replica
@@ -45,6 +45,10 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     ],
     "layout_step_ms": [(keeper, "LAYOUT_STEP_MS")],
     "learners": [(repair, "LEARNERS_MAX")],
+    "rate_gap_min": [(node_gaps, "RATE_GAP_MIN")],
+    "rate_slots": [(node_rates, "RATE_SLOTS_MAX")],
+    "rate_round_ms": [(node_rates, "ROUND_MS")],
+    "look_interval_ms": [(node_balance, "LOOK_INTERVAL_MS")],
 }
 
 

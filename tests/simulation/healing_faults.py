@@ -86,9 +86,12 @@ class HealingFaults(FaultBase):
 
     def _spare(self) -> bool:
         """Whether every queue can still have all its replicas with one node less."""
-        left = sum(not node.dead for node in self.world.node_list) - 1
+        left = self._regions_left() - 1
         wanted = [queue["factor"] for queue in self.world.plan.queues]
         return left > max([*wanted, *(queue.shadow_factor for queue in self.world.metadata().values())])
+
+    def _regions_left(self) -> int:
+        return len({node.region for node in self.world.node_list if not node.dead})
 
     def can_lose(self, node: NodeProcess, unnoticed: bool = False) -> bool:
         """Whether every shard can bear the loss of this node's store. False while a queue is being created or changed.
@@ -153,7 +156,7 @@ class HealingFaults(FaultBase):
         if not managers or not queues or not world.working:
             return False
         queue = random.choice(queues)
-        left = sum(not node.dead for node in world.node_list)
+        left = self._regions_left()
         wanted = FACTORS_AVAILABLE if world.plan.promises_success else FACTORS
         factor = random.choice([factor for factor in wanted if factor < left])
         if factor < queue.shadow_factor and not self._whole(queue):

@@ -62,8 +62,10 @@ class ManagerProcess(Manager):
                 failback_after_ms=1_500,
                 move_slots=1,
             )
+        elif len(plan.nodes) > len(plan.regions):
+            promotion = PromotionConfig(cooldown_ms=1_000)
         life = self.world.random.getrandbits(SESSION_BITS)
-        return CoreConfig(self.name, life, self.region, promotion, plan.heal_after_ms)
+        return CoreConfig(self.name, life, self.region, promotion, plan.heal_after_ms, False, plan.balance_after_ms)
 
     def crash(self) -> None:
         super().crash()

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT
 from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
@@ -72,6 +73,11 @@ TASKS_LOAD_US = 15 * SECOND
 SINGLE_EVERY_US = 20 * SECOND
 ASYNC_PROFILES = {"async": ("all", "healing", "tails", "shards"), "calm-async": ("moves", "calm-shards")}
 """Each has the faults of one of these other profiles, and its standard queues are asynchronous."""
+BALANCE_PROFILES = {
+    "balance": ("all", "all", "healing", "restores", "shards", "async", "deep"),
+    "calm-balance": ("moves", "single", "calm-shards", "calm-async"),
+}
+"""Each is one of these other profiles, with several nodes in its regions."""
 ALL_KINDS = (
     "node_full",
     "all_full",
@@ -138,12 +144,15 @@ class Plan(msgspec.Struct):
     asynchronous: bool = False
     tasks: TaskPlan | None = None
     shards: bool = False
+    balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
 
 
 def make_plan(seed: int, profile: str = "all") -> Plan:
     random = Random(f"plan {seed} {profile}")
     if profile in ASYNC_PROFILES:
         return _asynchronous(make_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
+    if profile in BALANCE_PROFILES:
+        return _with_more_nodes(make_plan(seed, random.choice(BALANCE_PROFILES[profile])), random)
     if profile == "tasks":
         return _with_tasks(make_plan(seed), random)
     if profile in SHARD_PROFILES:
@@ -285,6 +294,24 @@ def _asynchronous(plan: Plan, random: Random) -> Plan:
         faults=sorted(faults, key=_order),
         clients=7,
         think_us=100 * MS,
+    )
+
+
+def _with_more_nodes(plan: Plan, random: Random) -> Plan:
+    """The least difference in the load makes replicas move, again and again. Many seeds keep only some faults."""
+    more = {
+        f"{node}{twin}": region for node, region in plan.nodes.items() for twin in "xy"[: random.choice((0, 1, 1, 2))]
+    }
+    share = random.choice((0.1, 0.3, 1))
+    faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and random.random() < share]
+    return msgspec.structs.replace(
+        plan,
+        nodes=plan.nodes | more,
+        version=NEWEST,
+        queues=[*plan.queues, *({"name": f"b{number}", "factor": 2, "attributes": {}} for number in range(3))],
+        bounds=plan.bounds | {"rate_gap_min": 0, "rate_slots": 2, "rate_round_ms": 500, "look_interval_ms": 0},
+        balance_after_ms=random.choice((1, 500)),
+        faults=faults,
     )
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.cli import run_seed
-from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, SHARD_PROFILES
+from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES, SHARD_PROFILES
 
 SEEDS = 200
 SHORT_SEEDS = 100
@@ -65,6 +65,13 @@ def test_shards(profile: str, seed: int) -> None:
 @pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 16))])
 @pytest.mark.parametrize("profile", ASYNC_PROFILES)
 def test_asynchronous_queues(profile: str, seed: int) -> None:
+    report = run_seed(seed, profile)
+    assert (report.verdict, report.violations) == ("valid", [])
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 16))])
+@pytest.mark.parametrize("profile", BALANCE_PROFILES)
+def test_regions_with_several_nodes(profile: str, seed: int) -> None:
     report = run_seed(seed, profile)
     assert (report.verdict, report.violations) == ("valid", [])
 

@@ -13,6 +13,7 @@ Invariants checked here:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -26,6 +27,7 @@ from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ReplicaId as ReplicaName
 from distribution_manager.core.cluster.records import ShardRecord, decode_record, shard_record_key
 from distribution_manager.core.cluster.transactions import Transaction
+from distribution_manager.core.shard.change_reasons import BUSIER_NODE, FULLER_NODE
 from distribution_manager.core.shard.membership import Membership, RecordChange
 from distribution_manager.core.shard.replication import Replication
 from shadow_nodes.core.machine import Machine
@@ -86,6 +88,7 @@ class Watch:
         self.failing_entries: set[tuple[int, int]] = set()
         """(attempt, seq) of each entry on which the state machine fails."""
         self.entries = 0
+        self.replica_moves = Counter[str]()
         self.digests_checked = 0
 
     def violation(self, check: str, text: str) -> None:
@@ -347,6 +350,8 @@ class WatchedMembership(Membership):
     def _begin(self, wanted: RecordChange) -> Transaction:
         if not self.busy and Watch.current is not None:
             Watch.current.on_change(self._replication, self.record, wanted.record)
+            if wanted.cause in {BUSIER_NODE, FULLER_NODE}:
+                Watch.current.replica_moves[wanted.cause] += 1
         return super()._begin(wanted)
 
 

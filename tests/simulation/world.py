@@ -259,6 +259,8 @@ class World(Chance):
         if len(record.replicas) != 1 + queue.shadow_factor or record.learner:
             return f"{shard}: {len(record.replicas)} replicas for a factor of {queue.shadow_factor}: {record}"
         members = {replica.node for replica in record.replicas}
+        if len({self.nodes[node].region for node in members}) < len(members) or record.primary not in members:
+            return f"{shard}: replicas share a region, or none is the primary: {record}"
         for node in self.node_list:
             held = node.core.replicas.get(shard) if node.alive else None
             if held is not None and not held.blank and node.name not in members:
@@ -285,6 +287,7 @@ class World(Chance):
             ][:5]
         faults = self.faults.happened if hasattr(self, "faults") else {}
         faults |= self._layouts.steps if self._layouts else {}
+        faults |= self.watch.replica_moves
         faults |= self.losses.happened if self.losses else {}
         return Report(
             self.plan.seed,

@@ -10,6 +10,7 @@ never safety. A queue whose record cannot be read is reported as unreadable, nev
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
@@ -110,6 +111,8 @@ class Directory:
         """By the name of the queue."""
         self.shards: dict[ShardKey, tuple[ShardRecord, int]] = {}
         """With the record's mod_revision."""
+        self.replica_counts = Counter[str]()
+        """By node: how many of these records have it in their replica set."""
         self.access_keys: dict[str, AccessKeyRecord] = {}
         self.operators: dict[str, OperatorRecord] = {}
         """By name."""
@@ -211,6 +214,10 @@ class Directory:
             self._mark_unreadable(prefix, name, item, str(error))
             return
         value = (record, item.mod_revision) if kind.with_revision else record
+        if prefix == "shards":
+            self._uncount(name)
+            for replica in record.replicas:
+                self.replica_counts[replica.node] += 1
         self._tables[prefix][item.key if kind.whole_key else name] = value
         self._mark_readable(item.key)
         if kind.notice:
@@ -263,8 +270,15 @@ class Directory:
 
     def _drop(self, prefix: str, name: str, key: str) -> None:
         kind = _KINDS.get(prefix)
+        if prefix == "shards":
+            self._uncount(name)
         if kind is not None:
             self._tables[prefix].pop(key if kind.whole_key else name, None)
+
+    def _uncount(self, shard: ShardKey) -> None:
+        if (known := self.shards.get(shard)) is not None:
+            for replica in known[0].replicas:
+                self.replica_counts[replica.node] -= 1
 
     def hint(self, shard: ShardKey, epoch: int, owner: ManagerProcess | None) -> None:
         """Another manager has told us a shard's owner. It is used if its epoch is newer than the one we know."""
@@ -279,6 +293,7 @@ class Directory:
         for prefix, table in self._tables.items():
             other._tables[prefix].update(table)
         other.names, other.unreadable = list(self.names), dict(self.unreadable)
+        other.replica_counts = self.replica_counts.copy()
         return other
 
     def check(self, key: str) -> None:

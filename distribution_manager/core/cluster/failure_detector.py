@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from distribution_manager.core.cluster.manager_messages import Greeting
+from distribution_manager.core.cluster.manager_messages import Greeting, ManagerLoad
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.limits import FIRST_LINKS_MS, UNSEEN_GRACE_MS
@@ -97,7 +97,7 @@ class ManagerLink:
         self.region = greeting.region
         self.newest = greeting.newest
         """The newest version that the manager knows."""
-        self.load: float | None = None
+        self.load: ManagerLoad | None = None
         self.heard_ms = now_ms
         self.round_trip = round_trip
 

@@ -30,10 +30,26 @@ class ManagerPing(Value, frozen=True, tag=2):
     sent_at: int
 
 
+class OwnerLoad(Value, frozen=True):
+    """``operations``: a second, on the shards that a manager owns. ``gives``: it has some for a less busy one."""
+
+    shares_port: bool
+    operations: float = 0.0
+    gives: bool = False
+
+
+class ManagerLoad(Value, frozen=True):
+    """See placement/neighbours.py and placement/node_rates.py."""
+
+    owner: OwnerLoad
+    node_rates: dict[str, int]
+
+
 class ManagerPong(Value, frozen=True, tag=3):
+    """``load``: None from release 0.1."""
+
     sent_at: int
-    load: float | None = None
-    """See placement/neighbours.py."""
+    load: ManagerLoad | None = None
 
 
 class Origin(Value, frozen=True):

@@ -12,6 +12,7 @@
     moves/<queue id>       -> RedriveTasks (redrive_tasks.py)
     drains/node/<id>, drains/region/<name> -> Drain
     promotions/<n>         -> MoveSlot, under a lease (placement/move_slots.py)
+    promotions/balance     -> the same, for replicas that move (placement/node_balance.py)
     cluster/version        -> ClusterVersion
     ages/<node>            -> StoreAgeRecord
 
@@ -85,8 +86,8 @@ class ShardRecord(StoredRecord, frozen=True, gc=False):
     ``epoch``: rises by one each time a manager takes the lock; it never goes back.
     ``replicas``: the replica set. ``primary`` is the node of one of them; the others are the shadows.
     ``version``: rises with every change of the replica set.
-    ``promoted_ms``, ``promoted_for``: when (Unix time) and why (shard/change_reasons.py) the primary last changed; 0
-    and "" if it never did.
+    ``promoted_ms``, ``promoted_for``: when (Unix time) and why (shard/change_reasons.py) a shadow last became
+    primary; 0 and "" if none ever did.
     ``learner``: the node that copies the shard in order to join the set; "" if there is none.
     ``outside``: the nodes outside the set that may still store data of the shard: the learner, and former replicas and
     learners, even if only a tombstone is left there.
@@ -377,6 +378,7 @@ def store_age_key(node: str) -> str:
 
 
 CLUSTER_VERSION_KEY = "cluster/version"
+BALANCE_SLOT_KEY = "promotions/balance"
 
 
 def access_key_key(access_key_id: str) -> str:

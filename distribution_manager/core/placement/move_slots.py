@@ -1,16 +1,16 @@
 """Move slots: they bound how many shards move at the same time in the whole cluster.
 
-Model: a slot is a key in etcd, promotions/<n>. A manager takes a free slot by creating the key under its lease, and
-removes it when the move has ended. If the manager dies, its lease removes the key.
+Model: a slot is a key in etcd, below promotions/. A manager takes a free slot by creating the key under its lease,
+and removes it when the move has ended. If the manager dies, its lease removes the key.
 Invariant: a manager uses a slot only once the directory shows the slot under this process's name. So it does not matter
 if the outcome of a transaction is unknown: ``sweep`` removes slots of this process that no move needs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
 
-from distribution_manager.core.cluster.records import ManagerProcess, MoveSlot, encode_record, move_slot_key
+from distribution_manager.core.cluster.records import ManagerProcess, MoveSlot, encode_record
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Put, Remove, Transaction
 from distribution_manager.core.environment import Environment
 from shadowq.protocol.commands import ShardKey
@@ -20,11 +20,11 @@ RETRY_MS = 1_000
 
 
 class MoveSlots:
-    """``count``: the number of slots in the cluster."""
+    """``keys``: those of all slots of this kind in the cluster."""
 
-    def __init__(self, env: Environment, count: int) -> None:
+    def __init__(self, env: Environment, keys: Sequence[str]) -> None:
         self._env = env
-        self._count = count
+        self._keys = keys
         self._asked_ms = -RETRY_MS
         self._asking = False
 
@@ -38,7 +38,7 @@ class MoveSlots:
         """
         now_ms = self._env.now.monotonic_ms
         taken = self._env.directory.move_slots
-        free = next((key for key in map(move_slot_key, range(self._count)) if key not in taken), None)
+        free = next((key for key in self._keys if key not in taken), None)
         if free is None or self._asking or now_ms - self._asked_ms < RETRY_MS:
             return
         self._asking, self._asked_ms = True, now_ms
@@ -75,5 +75,5 @@ class MoveSlots:
         return [
             (key, slot, revision)
             for key, (slot, revision) in slots.items()
-            if ManagerProcess(slot.manager, slot.process_id) == me
+            if key in self._keys and ManagerProcess(slot.manager, slot.process_id) == me
         ]

@@ -1,8 +1,8 @@
 """Spreads owners over the managers of one region. No replica moves for that.
 
 Model: in each round, a manager looks at its shards that were used. If it owns two more shards of a queue than a
-neighbour does, it hands one over. Among managers that share a port, the busiest also hands whole queues to the least
-busy. Other managers do not: their queues stay near the clients that chose them.
+neighbour does, it hands one over. Otherwise the busiest manager that can hands shards to a less busy one. A queue
+with one shard moves only among managers that share a port. Elsewhere it stays near the clients that chose its manager.
 Invariants: nothing moves unless two rounds in a row were uneven. Each move narrows the gap, so none is taken back.
 """
 
@@ -10,6 +10,9 @@ from __future__ import annotations
 
 from collections import Counter
 
+from msgspec.structs import replace
+
+from distribution_manager.core.cluster.manager_messages import OwnerLoad
 from distribution_manager.core.cluster.records import ManagerRecord, QueueMetadata, queue_id_of
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
@@ -22,15 +25,20 @@ GAP_SHARE = 0.25
 GAP_OPERATIONS_MIN = 20.0
 """Two loads count as equal unless they differ by this share of the greater, and by so many operations a second."""
 
+_Move = tuple[ShardKey, ManagerRecord]
+
 
 class Neighbours:
-    """``load``: operations a second on the shards that this manager owns; None unless it shares its port."""
+    """``load``: what this manager tells the others. ``moves`` False: it hands nothing over."""
 
-    def __init__(self, env: Environment, ownership: Ownership, handoffs: Handoffs, *, shares_port: bool) -> None:
-        self.load = 0.0 if shares_port else None
+    def __init__(
+        self, env: Environment, ownership: Ownership, handoffs: Handoffs, *, shares_port: bool, moves: bool
+    ) -> None:
+        self.load = OwnerLoad(shares_port)
         self._env = env
         self._ownership = ownership
         self._handoffs = handoffs
+        self._moves = moves
         self._round_ms = 0
         self._was_uneven = False
 
@@ -46,37 +54,59 @@ class Neighbours:
                 self._handoffs.give(shard, [manager])
         self._was_uneven = bool(moves) and not self._was_uneven
 
-    def _plan(self, neighbours: list[ManagerRecord], since_ms: int) -> list[tuple[ShardKey, ManagerRecord]]:
+    def _plan(self, neighbours: list[ManagerRecord], since_ms: int) -> list[_Move]:
         used = {shard: owner for shard, owner in self._ownership.owners.items() if owner.traffic.used_ms > since_ms}
+        rates = {shard: owner.traffic.rates(self._round_ms).operations for shard, owner in used.items()}
+        self.load = OwnerLoad(self.load.shares_port, sum(rates.values()))
+        if not self._moves:
+            return []
         queues = filter(None, map(self._env.directory.metadata, used))
         spread = {queue.queue_id: queue for queue in queues if queue.is_spread}
         moves = [move for queue in spread.values() for move in self._by_count(queue, neighbours)]
-        if self.load is None:
-            return moves
-        rates = {shard: owner.traffic.rates(self._round_ms).operations for shard, owner in used.items()}
-        self.load = sum(rates.values())
-        whole = {shard: rate for shard, rate in rates.items() if queue_id_of(shard) not in spread}
-        return moves or self._by_load(self.load, whole, neighbours)
+        return moves or self._by_load(rates, spread, neighbours)
 
-    def _by_count(self, queue: QueueMetadata, neighbours: list[ManagerRecord]) -> list[tuple[ShardKey, ManagerRecord]]:
-        shards = queue.shards_in("open")
-        owners = (self._env.directory.epoch_and_owner(shard)[1] for shard in shards)
-        counts = Counter(owner.manager for owner in owners if owner is not None)
-        mine = [shard for shard in shards if shard in self._ownership.owners]
+    def _owners_of(self, queue: QueueMetadata) -> Counter[str]:
+        """How many of its open shards each manager owns."""
+        owners = (self._env.directory.epoch_and_owner(shard)[1] for shard in queue.shards_in("open"))
+        return Counter(owner.manager for owner in owners if owner is not None)
+
+    def _by_count(self, queue: QueueMetadata, neighbours: list[ManagerRecord]) -> list[_Move]:
+        counts = self._owners_of(queue)
+        mine = [shard for shard in queue.shards_in("open") if shard in self._ownership.owners]
         other = min(neighbours, key=lambda manager: counts[manager.manager])
         return [(mine[-1], other)] if len(mine) > counts[other.manager] + 1 else []
 
     def _by_load(
-        self, load: float, rates: dict[ShardKey, float], neighbours: list[ManagerRecord]
-    ) -> list[tuple[ShardKey, ManagerRecord]]:
-        links = self._env.links.managers
-        loads = {one: theirs for one in neighbours if (theirs := links[one.manager].load) is not None}
-        if not loads or max(loads.values()) > load:
-            return []
-        other = min(loads, key=loads.__getitem__)
-        gap, moves = load - loads[other], []
-        for shard in sorted(rates, key=rates.__getitem__, reverse=True):
-            if gap > max(GAP_OPERATIONS_MIN, GAP_SHARE * load) and 0 < rates[shard] <= (1 - GAP_SHARE) * gap:
+        self, rates: dict[ShardKey, float], spread: dict[str, QueueMetadata], neighbours: list[ManagerRecord]
+    ) -> list[_Move]:
+        links, load = self._env.links.managers, self.load.operations
+        loads = {one: theirs.owner for one in neighbours if (theirs := links[one.manager].load) is not None}
+        for other in sorted(loads, key=lambda one: loads[one].operations):
+            shards = self._shards_for(other, loads[other], rates, spread)
+            if shards:
+                self.load = replace(self.load, gives=True)
+                waits = any(theirs.gives and theirs.operations > load for theirs in loads.values())
+                return [] if waits else [(shard, other) for shard in shards]
+        return []
+
+    def _shards_for(
+        self, other: ManagerRecord, theirs: OwnerLoad, rates: dict[ShardKey, float], spread: dict[str, QueueMetadata]
+    ) -> list[ShardKey]:
+        """Those that would narrow the gap to this neighbour: the busiest first, and one of a queue at most."""
+        gap, chosen = self.load.operations - theirs.operations, dict[str, ShardKey]()
+        tolerated = max(GAP_OPERATIONS_MIN, GAP_SHARE * self.load.operations)
+        for shard in sorted(rates, key=rates.__getitem__, reverse=True) if gap > tolerated else ():
+            if gap <= tolerated or len(chosen) >= MOVES_PER_ROUND_MAX:
+                break
+            queue_id = queue_id_of(shard)
+            if queue_id in chosen or not 0 < rates[shard] <= (1 - GAP_SHARE) * gap:
+                continue
+            if queue_id in spread:
+                counts = self._owners_of(spread[queue_id])
+                may_move = counts[other.manager] < counts[self._env.me.manager]
+            else:
+                may_move = self.load.shares_port and theirs.shares_port
+            if may_move:
                 gap -= 2 * rates[shard]
-                moves.append((shard, other))
-        return moves
+                chosen[queue_id] = shard
+        return list(chosen.values())

@@ -26,6 +26,8 @@ UNKNOWN_ROUND_TRIP_MS = 1_000.0
 """The round trip between two regions that nobody has measured."""
 DISK_ROOM_MIN = 0.1
 """A node with a smaller share of its disk free gets a new replica only if there is no other node."""
+BUSY_CPU = 0.7
+"""A node that uses more of its core gets a new replica only if the others of its region do so, too."""
 FAILOVER_SHARE = 0.02
 """The weight of the time without the primary's region in the score. It is small: it only decides between equals."""
 APART_MS_MIN = 1.0
@@ -44,6 +46,7 @@ class Site(msgspec.Struct, frozen=True):
     """A node that can hold a replica. ``disk_free`` and ``cpu`` (load) are shares, 0 to 1.
 
     ``short_of``: what the node itself says that it has nearly none of: "disk", "memory", or both.
+    ``shards``: how many replicas etcd has placed there.
     """
 
     node: str
@@ -65,6 +68,11 @@ class Site(msgspec.Struct, frozen=True):
             return "draining"
         short_of = self.short_of or ("disk" if self.disk_free < DISK_ROOM_MIN else "")
         return short_of and f"{short_of} nearly full"
+
+    @property
+    def has_room_to_spare(self) -> bool:
+        """Whether the node may take a replica that could as well stay where it is."""
+        return not self.unfit and self.cpu <= BUSY_CPU and self.disk_free >= 2 * DISK_ROOM_MIN
 
 
 class Preferences(msgspec.Struct, frozen=True):
@@ -200,7 +208,9 @@ def _choosable(
     sites: Iterable[Site], preferences: Preferences, keep: frozenset[str]
 ) -> tuple[dict[str, Site], dict[str, Site]]:
     """The sites to keep, and the best site of each other allowed region, both by region."""
-    ranked = sorted(sites, key=lambda site: (site.unfit != "", site.shards, site.cpu, site.node))
+    ranked = sorted(
+        sites, key=lambda site: (site.unfit != "", not site.has_room_to_spare, site.shards, site.cpu, site.node)
+    )
     kept = {site.region: site for site in ranked if site.node in keep}
     others: dict[str, Site] = {}
     for site in ranked:

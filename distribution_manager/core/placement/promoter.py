@@ -96,6 +96,8 @@ class _WatchedShard:
         self.well: tuple[str, int] | None = None
         """The node in the preferred region that could be primary, and since when."""
         self.checked_ms = -CHECK_INTERVAL_MS
+        self.earlier_seq = self.checked_seq = leader.replication.commit_seq
+        """What was committed at the check before the last one, and at the last one."""
         self.compared_ms = -FOLLOW_INTERVAL_MS
         """When the distances from the clients were last compared."""
         leader.ack_latencies = AckLatencies(timing.window_ms)
@@ -189,6 +191,7 @@ class Promoter:
         if now_ms - watched.checked_ms < CHECK_INTERVAL_MS:
             return
         watched.checked_ms = now_ms
+        watched.earlier_seq, watched.checked_seq = watched.checked_seq, leader.replication.commit_seq
         self._read_signals(watched, metadata)
         move = self._leave_drained(leader, metadata)
         if move is None and not self._is_cooling_down(leader.record):
@@ -220,9 +223,11 @@ class Promoter:
         return rank_primaries(self._topology.sites(), nodes, self._topology, weights, preferences_of(metadata))
 
     def _may_be_primary(self, leader: Leader, placement: Placement) -> bool:
-        site = placement.sites[0]
+        """Under a steady load, a far replica always lacks the last commits. That is no lag."""
+        site, watched = placement.sites[0], self._watched.get(leader.shard)
+        through_seq = watched.earlier_seq if watched is not None and watched.leader is leader else None
         has_manager = site.region == self._env.region or bool(self._handoffs.managers_in(site.region))
-        return not site.unfit and has_manager and leader.keeps_up(site.node)
+        return not site.unfit and has_manager and leader.keeps_up(site.node, through_seq)
 
     def _has_clients(self, leader: Leader) -> bool:
         """Whether there is enough traffic to tell where the clients are."""

@@ -88,7 +88,7 @@ class Repair:
             self._unusable[shard] = node, self._env.now.monotonic_ms
             self._env.wake(shard, self._env.now.monotonic_ms)
 
-    def _barred(self, shard: ShardKey) -> str:
+    def barred(self, shard: ShardKey) -> str:
         """The node that must not become the shard's learner for now, or ""."""
         node, since_ms = self._unusable.get(shard, ("", 0))
         return node if self._env.now.monotonic_ms - since_ms < LEARNER_SLOT_MS else ""
@@ -102,16 +102,29 @@ class Repair:
         self._note_links()
         for shard in self._scan.take(self._ownership.owners):
             leader = self._ownership.leader(shard)
-            if leader is not None and (self.is_needed(shard, leader.record) or leader.unix_time_was_set):
+            if leader is not None and (self._has_work(leader) or leader.unix_time_was_set):
                 env.wake(shard, env.now.monotonic_ms)
+
+    def _has_work(self, leader: Leader) -> bool:
+        """A shard whose former replicas have all retired is idle again."""
+        record, retirement = leader.record, leader.membership.retirement
+        return self.is_wrong(leader.shard, record) or bool(
+            record.outside and (record.learner or retirement.to_retire(record))
+        )
 
     def is_needed(self, shard: ShardKey, record: ShardRecord) -> bool:
         """Whether the shard's owner has to change the replica set, or to clean up former replicas."""
+        return self.is_wrong(shard, record) or (
+            bool(record.outside) and self._env.directory.metadata(shard) is not None
+        )
+
+    def is_wrong(self, shard: ShardKey, record: ShardRecord) -> bool:
+        """Whether the replica set has to change."""
         metadata = self._env.directory.metadata(shard)
         if metadata is None:
             return False
         wrong_size = len(record.replicas) != 1 + metadata.shadow_factor
-        return wrong_size or bool(record.outside) or bool(self._gone(record)) or bool(self._evacuated(record))
+        return wrong_size or bool(self._gone(record)) or bool(self._evacuated(record))
 
     def _evacuated(self, record: ShardRecord) -> frozenset[str]:
         """The shard's replicas that an operator wants elsewhere."""
@@ -149,7 +162,7 @@ class Repair:
         count = 1 + metadata.shadow_factor
         if record.primary in evacuated:
             count = max(count, 2)  # there must be another replica that can become primary
-        barred = self._barred(shard)
+        barred = self.barred(shard)
         gone = self._gone(record)
         if record.learner and (barred == record.learner or self._env.directory.is_evacuated(record.learner)):
             gone |= {record.learner}

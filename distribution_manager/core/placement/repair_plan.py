@@ -26,6 +26,7 @@ from distribution_manager.core.placement.placement import (
     Site,
     placements,
 )
+from distribution_manager.core.shard.change_reasons import EVACUATED, REPLACED
 from distribution_manager.core.shard.membership_steps import (
     AddLearner,
     DropLearner,
@@ -86,7 +87,7 @@ def next_step(
         return RemoveMember(_superfluous(situation, latencies, clients, preferences)) if too_many else None
     leaver = _leaver_for(situation, learner)
     if learner in situation.well and leaver is not None:
-        return PromoteLearner(leaver, evacuated=leaver in situation.evacuated - situation.gone)
+        return PromoteLearner(leaver, EVACUATED if leaver in situation.evacuated - situation.gone else REPLACED)
     if learner and learner not in situation.gone and leaver is not None and _fit(situation, learner):
         return None
     for kept in _kept(situation):

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
+from distribution_manager.core.cluster.records import move_slot_key
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import MoveStage, PrimaryMove
 from distribution_manager.core.ownership import Ownership
@@ -61,7 +62,7 @@ class ShardMoves:
         self._env = env
         self._ownership = ownership
         self._handoffs = handoffs
-        self._slots = MoveSlots(env, slots)
+        self._slots = MoveSlots(env, [move_slot_key(number) for number in range(slots)])
         self._moves: dict[ShardKey, _BegunMove] = {}
         self._resting: dict[ShardKey, int] = {}
         """Until when shards must stay, because a move of them was given up."""

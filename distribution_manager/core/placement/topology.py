@@ -47,9 +47,10 @@ class Topology:
 
     def sites(self) -> list[Site]:
         """All known nodes, sorted by name."""
-        return [self._site(node) for node in sorted(self._directory.nodes)]
+        return [self.site(node) for node in sorted(self._directory.nodes)]
 
-    def _site(self, node: str) -> Site:
+    def site(self, node: str) -> Site:
+        """Raises KeyError."""
         record = self._directory.nodes[node]
         link = self._links.nodes.get(node)
         draining = self._directory.is_draining(node)
@@ -64,7 +65,7 @@ class Topology:
             disk_free=load.disk_free,
             short_of=link.short_of,
             cpu=load.cpu,
-            shards=load.shards,
+            shards=self._directory.replica_counts[node],
         )
 
     def refresh(self) -> None:

@@ -2,14 +2,21 @@
 
 The node's disk may have been set back to when it was a member, or etcd to when it was none. Only the shard's owner may
 ask the node to retire, so such nodes are remembered here until the shard has an owner that serves.
+If all replicas have moved since etcd's backup, the record names only tombstones. Then these nodes tell the takeover
+of the newer set.
 """
 
 from __future__ import annotations
 
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.shard.takeover import Takeover
+from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import Shards
+from shadowq.protocol.node_messages import Inspect, Inspected, Shards
+
+STRAYS_REQUEST = -1
+"""The number of our Inspects. See also INSPECT_REQUEST in queue_records.py."""
 
 
 class Strays:
@@ -17,6 +24,7 @@ class Strays:
         self._env = env
         self._ownership = ownership
         self._found: dict[ShardKey, set[str]] = {}
+        self._scan = ShardScan()
 
     def hear(self, node: str, message: Shards) -> None:
         """The node holds these shards."""
@@ -25,6 +33,23 @@ class Strays:
             if known is not None and node not in known[0].followers:
                 self._found.setdefault(shard, set()).add(node)
                 self.retire(shard)
+
+    def tick(self) -> None:
+        for shard in self._scan.take(self._found):
+            if self._misled_takeover(shard) is not None:
+                for node in sorted(self._found.get(shard, ())):
+                    self._env.send(node, Inspect(STRAYS_REQUEST, [shard], queue=True))
+
+    def inspected(self, message: Inspected) -> None:
+        for item in message.shards:
+            takeover = self._misled_takeover(item.shard)
+            if takeover is not None and item.queue is not None and not item.quarantined:
+                takeover.hear_of_set(item.queue.replica_set)
+
+    def _misled_takeover(self, shard: ShardKey) -> Takeover | None:
+        owner = self._ownership.owners.get(shard)
+        state = None if owner is None else owner.state
+        return state if isinstance(state, Takeover) and state.has_met_tombstone else None
 
     def retire(self, shard: ShardKey) -> None:
         """To be called when an owner begins to serve the shard."""

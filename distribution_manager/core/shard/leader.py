@@ -304,9 +304,9 @@ class Leader:
 
     # --- links -----------------------------------------------------------------------------------------------------
 
-    def keeps_up(self, node: str) -> bool:
-        """Whether the node's replica has a vote, and holds everything that is committed."""
-        return any(follower.node == node for follower in self.replication.current_voters())
+    def keeps_up(self, node: str, through_seq: int | None = None) -> bool:
+        """Whether the node's replica has a vote, and holds the log up to here, or else everything that is committed."""
+        return any(follower.node == node for follower in self.replication.current_voters(through_seq))
 
     def link_up(self, node: str) -> None:
         self.replication.link_up(node)
@@ -546,7 +546,7 @@ class Leader:
         if self.deposed:
             return
         replication.retry()
-        if self.membership.go_on():
+        if self.membership.end_pacing() | self.membership.go_on():
             self._set_changed()
         if now_ms - self._committed_ms >= COMMIT_NOTICE_MS:
             replication.send_commit_to_all()

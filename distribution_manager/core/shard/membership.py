@@ -34,6 +34,7 @@ from distribution_manager.core.events import RecordRestored
 from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, SET_LOGGED_TIMEOUT_MS
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.membership_steps import MembershipStep, after, cause_of
+from distribution_manager.core.shard.pacer import Pacer
 from distribution_manager.core.shard.replication import Replication
 from distribution_manager.core.shard.retirement import Retirement
 from distribution_manager.core.shard.sequencer import Sequencer
@@ -87,6 +88,7 @@ class Membership:
         """When this entry is committed, the owner is woken; 0: no entry is awaited."""
         self._former: tuple[ReplicaId, ...] = ()
         """The former set, while commits need its quorum as well."""
+        self._pacer = Pacer(env, replication)
         self.retirement = Retirement(replication.shard, env)
 
     @property
@@ -110,12 +112,16 @@ class Membership:
 
     def awaits(self, commit_seq: int) -> bool:
         """Whether something is to be done now that the log is committed up to here."""
-        return 0 < self._awaited_seq <= commit_seq
+        return 0 < self._awaited_seq <= commit_seq or self._replication.pace_of is not None
+
+    def end_pacing(self) -> bool:
+        """Returns True if commits have just stopped waiting for a far replica."""
+        return self._pacer.end(change_begun=self.busy)
 
     def go_on(self) -> bool:
         """Once the record is in the log, the new set alone decides. Returns True if that has just happened."""
         replication = self._replication
-        if self.awaits(replication.commit_seq):
+        if self._awaited_seq <= replication.commit_seq:
             self._awaited_seq = 0
         if not self._logging_seq:
             return False
@@ -172,6 +178,8 @@ class Membership:
             if now_ms - self._asked_ms >= MEMBERSHIP_RETRY_MS:
                 self.revision, self._value = older[1], encode_record(older[0])
             return self._propose(RecordChange(self.record, change_reasons.RESTORED))
+        if self.record.learner and self.record.learner not in self.well:
+            self._pacer.wait_for(self.record.learner)
         return self._propose(self._with_new_stores() or self._with_planned_primary())
 
     def _propose(self, change: RecordChange | None) -> Transaction | None:
@@ -207,6 +215,7 @@ class Membership:
                 replicas = tuple(newcomer if item == replica else item for item in self.record.replicas)
                 record = msgspec.structs.replace(self.record, replicas=replicas, version=self.record.version + 1)
                 return RecordChange(record, change_reasons.NEW_STORE)
+            self._pacer.wait_for(replica.node)
             self._env.wake(self._shard, self._env.now.monotonic_ms + MEMBERSHIP_RETRY_MS)
         return None
 
@@ -255,6 +264,7 @@ class Membership:
             return None
         if any(follower.node == node for follower in self._replication.current_voters()):
             return self._with_primary(node, cause)
+        self._pacer.wait_for(node)
         self._env.wake(self._shard, now_ms + MEMBERSHIP_RETRY_MS)
         return None
 
@@ -266,6 +276,8 @@ class Membership:
             self._replication.set_voters(self.record.replicas, wanted.record.replicas)
         self._asked_ms = self._env.now.monotonic_ms
         self._transacting = True
+        if self._replication.pace_of is not None:
+            self._env.wake(self._shard, self._asked_ms)
         key = shard_record_key(self._shard)
         return Transaction([Compare(key, self.revision, self._value)], [Put(key, encode_record(wanted.record))], [key])
 

@@ -17,11 +17,11 @@ class AddLearner(msgspec.Struct, frozen=True):
 class PromoteLearner(msgspec.Struct, frozen=True):
     """The learner joins the set and replaces ``leaver``. If that is "", the set grows.
 
-    ``evacuated``: the leaver still works, but an operator evacuates its node.
+    ``cause``: why the leaver has to go. If it is the primary, the learner becomes primary.
     """
 
     leaver: str
-    evacuated: bool = False
+    cause: str = change_reasons.REPLACED
 
 
 class RemoveMember(msgspec.Struct, frozen=True):
@@ -38,6 +38,7 @@ MembershipStep = AddLearner | PromoteLearner | RemoveMember | DropLearner
 def after(step: MembershipStep, record: ShardRecord, incarnation: str) -> ShardRecord:
     """The record after the step. ``incarnation`` is that of the learner's store."""
     replicas, learner, outside = list(record.replicas), record.learner, set(record.outside)
+    primary = record.primary
     match step:
         case AddLearner(node):
             learner = node
@@ -46,6 +47,7 @@ def after(step: MembershipStep, record: ShardRecord, incarnation: str) -> ShardR
             learner = ""
         case PromoteLearner(leaver):
             replicas.append(ReplicaId(node=learner, incarnation=incarnation))
+            primary = learner if leaver == primary else primary
             outside.discard(learner)
             learner = ""
     if isinstance(step, PromoteLearner | RemoveMember):
@@ -54,6 +56,7 @@ def after(step: MembershipStep, record: ShardRecord, incarnation: str) -> ShardR
         outside |= {leaver} - {""}
     return msgspec.structs.replace(
         record,
+        primary=primary,
         replicas=tuple(replicas),
         version=record.version + (tuple(replicas) != record.replicas),
         learner=learner,
@@ -65,9 +68,8 @@ def cause_of(step: MembershipStep) -> str:
     match step:
         case AddLearner():
             return change_reasons.LEARNING
-        case PromoteLearner(leaver, evacuated):
-            replaced = change_reasons.EVACUATED if evacuated else change_reasons.REPLACED
-            return replaced if leaver else change_reasons.GROWN
+        case PromoteLearner(leaver, cause):
+            return cause if leaver else change_reasons.GROWN
         case RemoveMember():
             return change_reasons.SHRUNK
         case DropLearner():

@@ -47,6 +47,8 @@ class Replication:
         self.commit_seq = 0
         self.followers: dict[str, Follower] = {}
         self.voters = JointQuorum()
+        self.pace_of: Follower | None = None
+        """Commits wait for this follower, too: see pacer.py."""
         self.acting = ""
         """The node that computes the results: the primary, unless it is out of reach or slow."""
         self.window: deque[WindowEntry] = deque(entries)
@@ -207,6 +209,8 @@ class Replication:
     def advance(self) -> bool:
         """Commits what the quorums hold. Returns whether more is committed now."""
         seq = self.voters.held(self._matched)
+        if self.pace_of is not None:
+            seq = min(seq, self.pace_of.matched)
         if seq <= self.commit_seq:
             return False
         position = self.position_at(seq)
@@ -334,14 +338,18 @@ class Replication:
         """How many committed entries each replica lacks."""
         return {node: max(0, self.commit_seq - follower.matched) for node, follower in self.followers.items()}
 
-    def current_voters(self) -> list[Follower]:
-        """Members of the newest set that keep up and hold everything that is committed, the nearest first."""
+    def current_voters(self, through_seq: int | None = None) -> list[Follower]:
+        """Members of the newest set that keep up and hold everything that is committed, the nearest first.
+
+        ``through_seq``: they need only hold the log up to here.
+        """
+        seq = self.commit_seq if through_seq is None else through_seq
         voters = {replica.node: replica.incarnation for replica in self.voters.newest}
         found = [
             follower
             for follower in self.followers.values()
             if follower.state is FollowerState.STREAMING
             and voters.get(follower.node) == follower.incarnation
-            and follower.matched >= self.commit_seq
+            and follower.matched >= seq
         ]
         return sorted(found, key=lambda follower: (self._env.distance_ms(follower.node), follower.node))

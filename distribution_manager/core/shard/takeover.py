@@ -206,6 +206,16 @@ class Takeover:
         if not self._answers_missing() or (self.time.clocks_agree() and not self._is_empty()):
             self._choose()
 
+    @property
+    def has_met_tombstone(self) -> bool:
+        """Whether it waits for a quorum of a set that a member has left."""
+        return self.step is Step.FENCE and any(answer.retired for answer in self.fenced.values())
+
+    def hear_of_set(self, known: ReplicaSet) -> None:
+        """A replica outside the record's set has applied this one: see restored/strays.py."""
+        if known.version > self.record.version:
+            self._correct_record(known)
+
     def _correct_record(self, known: ReplicaSet) -> bool:
         """If the record is older than the ``known`` set, etcd was restored: takes the lock again with the newer set."""
         record = corrected(self.record, known)

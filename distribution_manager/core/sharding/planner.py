@@ -85,5 +85,9 @@ class Planner:
 
     def first_record(self, place: ShardPlace, owners: Sequence[ManagerProcess | None]) -> ShardRecord:
         """``owners``: of the queue's other shards. The one that is named here has still to take the lock."""
-        owner = min(self._managers_in(place.region), key=owners.count, default=self._env.me)
+        managers = self._managers_in(place.region)
+        if len(managers) > 1 and self._env.me not in managers:  # or the first would get a shard of every queue
+            first = self._env.random_bits() % len(managers)
+            managers = managers[first:] + managers[:first]
+        owner = min(managers, key=owners.count, default=self._env.me)
         return ShardRecord(epoch=1, owner=owner, primary=place.replicas[0].node, replicas=place.replicas)

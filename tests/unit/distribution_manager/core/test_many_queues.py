@@ -31,6 +31,7 @@ from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Appended, Fence, Shards
 from tests.cluster.cluster import QUEUE_ID, SHARD
+from tests.cluster.sharded_world import ShardedWorld
 from tests.cluster.virtual_cluster import World
 from tests.counting import lines_run
 
@@ -206,9 +207,10 @@ def test_timers_that_are_due_together_take_several_turns() -> None:
     assert [len(timers.take_due(1)) for _ in range(3)] == [TIMERS_PER_TURN_MAX, 1, 0]
 
 
-def test_idle_consumers_of_one_queue_cost_linearly() -> None:
+@pytest.mark.parametrize("shards", [1, 3])
+def test_idle_consumers_of_one_queue_cost_linearly(shards: int) -> None:
     def cost(consumers: int) -> int:
-        world = World()
+        world = World() if shards == 1 else ShardedWorld(shards)
         world.ask(None)
         for _ in range(consumers):
             world.submit(Receive(1), wait_ms=20_000)

@@ -22,6 +22,7 @@ from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.draining import DrainProgress, drain_progress
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.repair_plan import Situation, next_step
+from distribution_manager.core.shard.change_reasons import EVACUATED
 from distribution_manager.core.shard.membership_steps import AddLearner, DropLearner, MembershipStep, PromoteLearner
 from shadowq.protocol.commands import Content, Send, shard_key
 from tests.cluster.cluster import QUEUE_ID, SHARD
@@ -227,7 +228,7 @@ def situation(
     [
         (situation("a1 b1 c1", evacuated="a1"), None),  # the primary is moved first
         (situation("a1 b1 c1", evacuated="b1"), AddLearner("b2")),  # in the same region, which is the nearest
-        (situation("a1 b1 c1", evacuated="b1", learner="b2", well="a1 b1 c1 b2"), PromoteLearner("b1", evacuated=True)),
+        (situation("a1 b1 c1", evacuated="b1", learner="b2", well="a1 b1 c1 b2"), PromoteLearner("b1", EVACUATED)),
         # a replica that is gone comes first: the queue has fewer than it asks for
         (situation("a1 b1 c1", evacuated="b1", gone="c1"), AddLearner("d1")),
         (situation("a1 b1 c1", evacuated="b1", gone="c1", learner="d1", well="d1"), PromoteLearner("c1")),
@@ -235,7 +236,7 @@ def situation(
         # never two replicas in one region
         (
             situation("a1 b1 c1", evacuated="b1", gone="c1", learner="b2", well="b2"),
-            PromoteLearner("b1", evacuated=True),
+            PromoteLearner("b1", EVACUATED),
         ),
         (situation("a1 b1 c1", evacuated="c1", learner="b2", well="b2"), AddLearner("d1")),
         (situation("a1 b1 c1", evacuated="c1", learner="b2", well="b2", nodes="a1 b1 c1 b2"), DropLearner()),
@@ -244,7 +245,7 @@ def situation(
         (situation("a1 b1 c1", evacuated="b1", count=4, nodes="a1 b1 c1 b2"), AddLearner("b2")),
         (
             situation("a1 b1 c1", evacuated="b1", count=4, learner="b2", well="b2"),
-            PromoteLearner("b1", evacuated=True),
+            PromoteLearner("b1", EVACUATED),
         ),
     ],
 )
