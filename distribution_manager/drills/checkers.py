@@ -204,14 +204,12 @@ def _deliveries(calls: Iterable[RecordedCall]) -> Iterator[tuple[RecordedCall, R
 
 
 def _groups(calls: Iterable[RecordedCall]) -> dict[str, list[RecordedCall]]:
-    """Group -> its acknowledged sends, sorted by begin."""
-    groups: dict[str, list[RecordedCall]] = defaultdict(list)
-    for send in _sends(calls, "ok"):
+    """Group -> its acknowledged sends, sorted by begin. One that repeats an earlier body has no place of its own."""
+    groups: dict[str, dict[str, RecordedCall]] = defaultdict(dict)
+    for send in sorted(_sends(calls, "ok"), key=lambda send: send.begin_s):
         if send.group:
-            groups[send.group].append(send)
-    for sends in groups.values():
-        sends.sort(key=lambda send: send.begin_s)
-    return groups
+            groups[send.group].setdefault(send.body, send)
+    return {group: list(sends.values()) for group, sends in groups.items()}
 
 
 def _earliest_delete(calls: Iterable[RecordedCall]) -> dict[str, float]:

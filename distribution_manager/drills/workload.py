@@ -11,6 +11,7 @@ from __future__ import annotations
 import random
 import threading
 import time
+from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -30,6 +31,8 @@ POLL_S: Final = 0.1
 DRAIN_MARGIN_S: Final = 1.0
 JOIN_TIMEOUT_S: Final = 150.0
 """A call to a frozen process takes the SDK's read timeout of 60 s, and then a retry."""
+REPEAT_WITHIN_S: Final = 60.0
+"""A send is repeated within this time. With its retries it must arrive within the five minutes of deduplication."""
 ANY_KEY: Final = ("drill", "drill")
 """For managers that check no signatures."""
 
@@ -42,6 +45,7 @@ class WorkloadConfig:
     ``forget_share``: the share of received messages that are not deleted.
     ``send_pause_s``: between two sends of one worker. ``key``: id and secret of an access key.
     ``receive_pause_s``: after a receive that was not full. ``client_settings``: for ``make_client``.
+    ``repeat_share``: the share of sends to a FIFO queue that repeat an acknowledged one, with its deduplication id.
     """
 
     endpoints: Mapping[str, str]
@@ -57,6 +61,7 @@ class WorkloadConfig:
     receive_pause_s: float = 0.0
     delete_batch_share: float = BATCH_SHARE
     client_settings: Mapping[str, Any] = field(default_factory=dict)
+    repeat_share: float = 0.0
 
 
 def make_client(
@@ -188,15 +193,27 @@ class _Sender(_Worker):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._count = 0
+        self._acknowledged: dict[str, deque[tuple[float, str]]] = {}
+        """By FIFO queue: when each send began that may be repeated, and its body."""
 
     def work(self, queue: str) -> bool:
         self.stop.wait(self.config.send_pause_s)
         if queue.endswith(".fifo"):
-            body = self._body(queue)
-            return self._send(queue, body, MessageGroupId=self.name, MessageDeduplicationId=body)
+            return self._send_in_order(queue)
         if self.random.random() < BATCH_SHARE:
             return self._send_batch(queue, [self._body(queue) for _ in range(BATCH_MESSAGES)])
         return self._send(queue, self._body(queue))
+
+    def _send_in_order(self, queue: str) -> bool:
+        earlier, now_s = self._acknowledged.setdefault(queue, deque()), time.monotonic()
+        while earlier and now_s - earlier[0][0] > REPEAT_WITHIN_S:
+            earlier.popleft()
+        repeats = bool(earlier) and self.random.random() < self.config.repeat_share
+        body = self.random.choice(earlier)[1] if repeats else self._body(queue)
+        sent = self._send(queue, body, MessageGroupId=self.name, MessageDeduplicationId=body)
+        if sent and not repeats and self.config.repeat_share:
+            earlier.append((now_s, body))
+        return sent
 
     def _body(self, queue: str) -> str:
         self._count += 1

@@ -99,7 +99,7 @@ class CrowdedWorld(World):
         for _ in range(duration_ms // step_ms):
             for shard, rate in rates.items():
                 self.send_to(shard, rate * step_ms // 1_000)
-            self.run(step_ms - 1)
+            self.run(step_ms)
 
     def wait(self, condition: Callable[[], object], within_ms: int = 30_000) -> None:
         until_ms = self.ms + within_ms

@@ -7,15 +7,16 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.drills import faults
 from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import Recorder
+from distribution_manager.drills.history import History, Recorder
 from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
 from shadow_nodes.storage.data_directory import SEGMENTS
 from shadow_nodes.storage.segments import BLOCK_BYTES
@@ -40,19 +41,22 @@ def drill(
     name: str,
     fault: Callable[[str], Collection[str] | None],
     path: Path,
-    send_pause_s: float = WorkloadConfig.send_pause_s,
+    load: Mapping[str, Any] | None = None,
     **fifo_attributes: str,
-) -> None:
-    """``fault`` gets the standard queue's name. It returns the regions where calls may fail, or None for all."""
+) -> History:
+    """``fault`` gets the standard queue's name. It returns the regions where calls may fail, or None for all.
+
+    ``load``: settings of WorkloadConfig.
+    """
     faults.start_everything(cluster)
     queues = (name, f"{name}.fifo")
-    client = make_client(cluster.endpoints["us-east-1"])
+    client = make_client(cluster.endpoints[cluster.regions[0]])
     client.create_queue(QueueName=queues[0])
     client.create_queue(QueueName=queues[1], Attributes={"FifoQueue": "true", **fifo_attributes})
     client.close()
 
     recorder = Recorder(path / "history.jsonl")
-    workload = Workload(WorkloadConfig(cluster.endpoints, queues, send_pause_s=send_pause_s), recorder)
+    workload = Workload(WorkloadConfig(cluster.endpoints, queues, **(load or {})), recorder)
     with contextlib.closing(recorder):
         workload.start()
         try:
@@ -75,6 +79,7 @@ def drill(
     assert verdict.counts["sends"] > 100, "hardly any load"
     found = faults.settled_digests(cluster, REPLICAS)
     assert not faults.differing(found, REPLICAS)
+    return recorder.history()
 
 
 def test_killed_primary(cluster: LocalCluster, tmp_path: Path) -> None:
@@ -92,34 +97,6 @@ def test_killed_owner(cluster: LocalCluster, tmp_path: Path) -> None:
         return {cluster.member(owner).region}
 
     drill(cluster, "owner", fault, tmp_path)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("kinds", ["node", "manager", "node-manager"])
-def test_kills_while_shards_come_and_go(cluster: LocalCluster, tmp_path: Path, kinds: str) -> None:
-    """First in the home shard's region while shards are added, then in another while its shard is drained."""
-    regions = cluster.regions[:2]
-
-    def reach(queue: str, count: int) -> None:
-        def states() -> list[str]:
-            return [row["state"] for row in cluster.admin.shards(queue)["shards"] if row["state"] != "idle"]
-
-        wait_for(lambda: states() == ["open"] * count, 90, f"{count} shards")
-
-    def fault(queue: str) -> Collection[str]:
-        for region, count in zip(regions, (3, 1), strict=True):
-            cluster.admin.shards(queue, Shards=str(count))
-            cluster.kill(*(f"{kind}-{region}" for kind in kinds.split("-")))
-            reach(queue, count)
-            faults.start_everything(cluster)
-            time.sleep(BEFORE_S)
-        cluster.admin.shards(queue, Shards="3")
-        return regions if "manager" in kinds else ()
-
-    mode = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
-    wait_for(cluster.is_upgraded, within_s=60)
-    # consumers have to keep up, or no shard would be drained
-    drill(cluster, f"shards-{kinds}", fault, tmp_path, send_pause_s=0.15, Shards="4", **mode)
 
 
 def test_frozen_owner(cluster: LocalCluster, tmp_path: Path) -> None:

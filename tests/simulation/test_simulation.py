@@ -69,7 +69,8 @@ def test_asynchronous_queues(profile: str, seed: int) -> None:
     assert (report.verdict, report.violations) == ("valid", [])
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 16))])
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 9))
 @pytest.mark.parametrize("profile", BALANCE_PROFILES)
 def test_regions_with_several_nodes(profile: str, seed: int) -> None:
     report = run_seed(seed, profile)

@@ -208,3 +208,11 @@ def test_a_history_is_read_as_it_was_written(tmp_path: Path) -> None:
         "failed": 0,
         "unknown": 0,
     }
+
+
+@pytest.mark.parametrize(("message_id", "problems"), [("id-m", []), ("id-again", ["duplicate"])])
+def test_a_repeated_deduplication_id_must_give_the_first_message(message_id: str, problems: list[str]) -> None:
+    sends = [fifo(1, "m", 1), fifo(2, "n", 2), fifo(3, "m", 1, message_id=message_id)]
+    deletes = [delete(5, name) for name in ("m", "n", "again")]
+    found = check([*sends, receive(4, "m", "n"), *deletes, drained()])
+    assert [problem.partition(":")[0] for problem in found.problems] == problems
