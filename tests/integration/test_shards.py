@@ -1,4 +1,4 @@
-"""Everything that concerns a whole queue covers all its shards, in a real cluster. Kills: tests/drills/test_shards.py."""
+"""Everything that concerns a whole queue covers all its shards, in a real cluster. Kills: tests/drills/."""
 
 from __future__ import annotations
 

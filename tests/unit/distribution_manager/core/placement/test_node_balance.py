@@ -78,7 +78,7 @@ def test_a_replica_moves_under_a_steady_load_and_both_logs_say_why(region: str) 
         == f"{region} has 2 replicas and 200 messages a second; {region}2 has 1 replicas and 0 messages a second"
     )
     entries = (data for _, _, message in world.sent if isinstance(message, Append) for data in message.entries)
-    commands = (command for data in entries for command in decode_entry(data).commands)
+    commands = (operation.command for data in entries for operation in decode_entry(data).operations)
     assert BUSIER_NODE in {command.cause for command in commands if isinstance(command, Note)}
     world.check_messages()
 

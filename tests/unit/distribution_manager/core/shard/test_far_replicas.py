@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from itertools import groupby
-
 from distribution_manager.core.cluster.records import Drain, encode_record, node_drain_key
 from distribution_manager.core.limits import RESULT_BOUND_MS, TIMEOUT_ROUND_TRIPS
-from shadowq.protocol.node_messages import Appended
 from tests.cluster.crowded_world import CrowdedWorld
 
 STEADY = {"duration_ms": 4_000, "step_ms": 20}
@@ -46,12 +43,13 @@ def test_commits_do_not_wait_long_for_a_learner_that_falls_silent() -> None:
     world.drive({shard: 50}, 500, 20)
     world.put(node_drain_key("b"), encode_record(Drain(evacuate=True)))
     replication = world.managers["m1"].core.ownership.leaders()[0].replication
-    world.loses = lambda source, target, message: (
-        replication.pace_of is not None and isinstance(message, Appended) and source == "c"
-    )
-    waits = []
-    for _ in range(100):
-        world.drive({shard: 50}, 20, 20)
-        waits.append(replication.pace_of is not None)
-    longest_ms = 20 * max(len(list(run)) for waiting, run in groupby(waits) if waiting)
-    assert RESULT_BOUND_MS < longest_ms <= RESULT_BOUND_MS + TIMEOUT_ROUND_TRIPS * 90
+    while replication.pace_of is None:
+        assert world.ms < 5_000
+        world.send_to(shard, 1)
+        world.run(10)
+    world.deaf.add("c")
+    acknowledged = world.sent_to[shard]
+    world.run(RESULT_BOUND_MS)
+    assert world.sent_to[shard] <= acknowledged + 2, "only answers that were on their way"
+    world.run(TIMEOUT_ROUND_TRIPS * 90)
+    assert replication.commit_seq == replication.last.seq
