@@ -111,6 +111,7 @@ FAST = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessage
     ("name", "attributes", "reason"),
     [
         ("q", {"Shards": "33"}, "from 1 to 32"),
+        ("q", {"MaxShards": "33"}, "from 1 to 32"),
         ("q", {"Shards": "3", "MaxShards": "2"}, "at least Shards"),
         ("q", {"MaxShards": "2", "MaxRate": "5"}, "one shard"),
         ("q", {"OnFull": "dead-letter"}, "RedrivePolicy"),
@@ -132,6 +133,13 @@ async def test_what_cannot_hold_is_refused(
     with pytest.raises(InvalidAttributeError, match=reason):
         await manager.queues.create_queue(name, attributes, {})
     assert not manager.queues.list_queues()
+
+
+async def test_a_small_cluster_holds_as_many_shards_as_the_error_names(manager: MemoryManager) -> None:
+    made = await manager.queues.create_queue("many", {"Shards": "32"}, {})
+    for shard in made.shard_keys:
+        await manager.queues.execute(made, shard, Send([Content("x")]), INTERNAL)
+    assert len(await receipts(manager, made)) == 32
 
 
 async def test_changes_that_cannot_hold_are_refused(manager: MemoryManager, queue: QueueMetadata) -> None:
