@@ -15,6 +15,8 @@ import subprocess
 import sys
 import time
 from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -23,11 +25,23 @@ import pytest
 from benchmarks.client import SqsClient
 from distribution_manager.devcluster.cluster import LocalCluster
 from tests.backups import Place, shadowq
+from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(3600)]
 
-CONNECTIONS = 128
+CONNECTIONS = 64
+GROUPS = 10
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
+FIFO = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
+SHARDED = {"Shards": "3"}
+KINDS = {
+    "plain": {},
+    "ordered.fifo": FIFO,
+    "sharded": SHARDED,
+    "sharded.fifo": FIFO | SHARDED | {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"},
+    "asynchronous": SHARDED | {"Acknowledge": "first"},
+}
+"""The attributes of a queue, by the end of its name."""
 
 
 def run(*arguments: object) -> Any:
@@ -47,10 +61,10 @@ def run(*arguments: object) -> Any:
 
 
 class Clients:
-    """Each body begins with its queue and a number. The sets have numbers."""
+    """Each body begins with its queue and a number. The sets have numbers. Each call goes to any region."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        self.sqs = SqsClient(cluster.endpoints[cluster.regions[0]], CONNECTIONS)
+    def __init__(self, regions: list[SqsClient]) -> None:
+        self.regions = regions
         self.sent: set[int] = set()
         self.deleting: set[int] = set()
         self.deleted: set[int] = set()
@@ -58,14 +72,15 @@ class Clients:
         self._numbers = itertools.count()
 
     async def call(self, action: str, queue: str, **more: Any) -> Any:
-        answer = await self.sqs.call(action, {"QueueUrl": f"http://sqs/000000000000/{queue}", **more})
+        answer = await secrets.choice(self.regions).call(action, {"QueueUrl": f"http://sqs/000000000000/{queue}", **more})
         assert not answer.get("Failed")
         return answer
 
     async def send(self, queue: str) -> None:
         numbers = list(itertools.islice(self._numbers, 10))
-        group = {"MessageGroupId": "g"} if queue.endswith(".fifo") else {}
-        entries = [{"Id": str(n), "MessageBody": f"{queue} {n} {secrets.token_hex(50)}", **group} for n in numbers]
+        entries = [{"Id": str(n), "MessageBody": f"{queue} {n} {secrets.token_hex(50)}"} for n in numbers]
+        if queue.endswith(".fifo"):
+            entries = [entry | {"MessageGroupId": str(int(entry["Id"]) % GROUPS)} for entry in entries]
         await self.call("SendMessageBatch", queue, Entries=entries)
         self.sent.update(numbers)
 
@@ -101,8 +116,22 @@ class Clients:
         found: list[int] = []
         while numbers := await self.take(queue, 3600):
             found += numbers
-        assert not queue.endswith(".fifo") or found == sorted(found)
+        if queue.endswith(".fifo"):
+            assert sorted(found, key=lambda n: n % GROUPS) == sorted(found, key=lambda n: (n % GROUPS, n))
         return found
+
+
+@asynccontextmanager
+async def clients_of(cluster: LocalCluster) -> AsyncIterator[Clients]:
+    async with AsyncExitStack() as stack:
+        regions = [SqsClient(endpoint, CONNECTIONS) for endpoint in cluster.endpoints.values()]
+        yield Clients([await stack.enter_async_context(sqs) for sqs in regions])
+
+
+def held_by_shards(cluster: LocalCluster) -> list[int]:
+    """By each replica of each shard. -1 if it does not say."""
+    shards = [shard for queue in cluster.admin.get("/admin/status")["queues"] for shard in queue["shards"]]
+    return [replica.get("messages", -1) for shard in shards for replica in shard["replicas"]]
 
 
 def workers_for(names: list[str]) -> list[str]:
@@ -112,13 +141,14 @@ def workers_for(names: list[str]) -> list[str]:
 
 async def back_up(cluster: LocalCluster, place: Place, names: list[str], count: int) -> tuple[set[int], set[int]]:
     """Returns the messages that must be in the last backup, and those that must not."""
-    clients = Clients(cluster)
-    async with clients.sqs as sqs:
-        for name in [*names, "deep", "dead"]:
-            fifo = {"FifoQueue": "true", "ContentBasedDeduplication": "true"} if name.endswith(".fifo") else {}
-            await sqs.create_queue(name, **fifo)
+    async with clients_of(cluster) as clients:
+        sqs = clients.regions[0]
+        for name in names:
+            await sqs.create_queue(name, **KINDS[name.partition("-")[2]])
+        for name in ("deep", "dead"):
+            await sqs.create_queue(name)
         policy = json.dumps({"deadLetterTargetArn": f"{ARN}dead", "maxReceiveCount": 1})
-        await sqs.create_queue("failing", RedrivePolicy=policy)
+        await sqs.create_queue("failing", RedrivePolicy=policy, **SHARDED)
         await asyncio.gather(*(clients.fill(name, count // len(names) // 2 + 1) for name in workers_for(names)))
         filled = len(clients.sent)
         load = asyncio.gather(clients.work(names), clients.work(["deep"]), clients.fail(), clients.fail())
@@ -135,27 +165,29 @@ async def back_up(cluster: LocalCluster, place: Place, names: list[str], count: 
 
 
 async def drain(cluster: LocalCluster, names: list[str]) -> Counter[int]:
-    clients, found = Clients(cluster), Counter[int]()
-    async with clients.sqs:
-        while any(
-            one.get("messages", 1) for q in cluster.admin.get("/admin/status")["queues"] for one in q["replicas"]
-        ):
+    found = Counter[int]()
+    async with clients_of(cluster) as clients:
+        while any(held_by_shards(cluster)):
             for numbers in await asyncio.gather(*map(clients.drain, [*workers_for(names), "failing", "dead"])):
                 found.update(numbers)
             await asyncio.sleep(1)
     return found
 
 
-@pytest.mark.parametrize(("queues", "count"), [(6, 24_000), (100, 1_000_000)], ids=["small", "million"])
+@pytest.mark.parametrize(("queues", "count"), [(8, 24_000), (100, 1_000_000)], ids=["small", "million"])
 def test_everything_that_was_acknowledged_before_the_backup_is_there_once(
     tmp_path: Path, queues: int, count: int
 ) -> None:
     place = Place(tmp_path)
-    names = [f"q{number}" if number % 10 else f"q{number}.fifo" for number in range(queues - 3)]
+    names = [f"{number}-{kind}" for number, kind in zip(range(queues - 3), itertools.cycle(KINDS))]
     with LocalCluster(tmp_path / "lost", regions=["a", "b", "c"], port=0) as lost:
+        wait_for(lost.is_upgraded, 60)
         shadowq("keys", "create", "shop", "--data", lost.data_dir)
         shadowq("operators", "add", "ann", "--data", lost.data_dir)
         needed, deleted = asyncio.run(back_up(lost, place, names, count))
+        held = [copy.messages for copy in place.repository.manifest(2).shards.values()]
+        print(f"{len(held)} shards")
+        assert held.count(0) <= int(SHARDED["Shards"]), "only the shards of the queue that fails may be empty"
         access = lost.admin.access_keys(), lost.admin.operators()
         lost.kill(*lost.names)
     shutil.rmtree(lost.data_dir)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import time
@@ -10,6 +11,7 @@ from random import Random
 
 import pytest
 
+from benchmarks.client import SqsClient
 from distribution_manager.bridge.records import Record
 from distribution_manager.cli import main
 from tests.kafka.brokers import WAIT_S, Broker
@@ -20,6 +22,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 MESSAGES = 100_000
 KEYS = 97
+SENDERS = 16
+BY_GROUP = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
 AT_FIRST_COMMIT = """
 import signal, confluent_kafka
 class Producer(confluent_kafka.Producer):
@@ -126,8 +130,12 @@ def kill_until_done(site: Site, broker: Broker, route: str, queue: str, held: in
 
 
 @pytest.mark.timeout(1800)
-def test_100000_messages_there_and_back_through_bridges_that_are_killed(broker: Broker, site: Site) -> None:
-    source, queue, target = broker.create(4), site.queue(fifo=True), broker.create(3)
+@pytest.mark.parametrize("shards", [1, 3])
+def test_100000_messages_there_and_back_through_bridges_that_are_killed(
+    broker: Broker, site: Site, shards: int
+) -> None:
+    wait_for(site.cluster.is_upgraded, WAIT_S)
+    source, queue, target = broker.create(4), site.queue(fifo=True, Shards=str(shards), **BY_GROUP), broker.create(3)
     broker.write(source, (Record(b"%d" % (number % KEYS), b"%d" % number, []) for number in range(MESSAGES)))
     inward = kill_until_done(site, broker, f"--in {source}:{queue} --depth-max {2 * MESSAGES}", queue, MESSAGES)
     outward = kill_until_done(site, broker, f"--out {queue}:{target}", queue, 0)
@@ -138,3 +146,32 @@ def test_100000_messages_there_and_back_through_bridges_that_are_killed(broker: 
     print(f"killed {inward} times inward and {outward} times outward; {aborted} records were aborted")
     assert [key for key in range(KEYS) if arrived[key] != list(range(key, MESSAGES, KEYS))] == []
     assert min(inward, outward) >= 5
+
+
+@pytest.mark.timeout(1800)
+def test_100000_messages_leave_the_shards_of_a_standard_queue_through_bridges_that_are_killed(
+    broker: Broker, site: Site
+) -> None:
+    """Clients of all regions fill it, since records from Kafka would reach only one shard."""
+    wait_for(site.cluster.is_upgraded, WAIT_S)
+    queue, target = site.queue(Shards="3"), broker.create(3)
+    bodies = [str(number) for number in range(MESSAGES)]
+
+    async def fill(endpoint: str, share: list[str]) -> None:
+        async with SqsClient(endpoint, SENDERS) as sqs:
+            url = site.url(queue)
+
+            async def send(mine: list[str]) -> None:
+                for start in range(0, len(mine), 10):
+                    entries = [{"Id": body, "MessageBody": body} for body in mine[start : start + 10]]
+                    assert not (await sqs.call("SendMessageBatch", {"QueueUrl": url, "Entries": entries})).get("Failed")
+
+            await asyncio.gather(*(send(share[first::SENDERS]) for first in range(SENDERS)))
+
+    for first, endpoint in enumerate(site.cluster.endpoints.values()):
+        asyncio.run(fill(endpoint, bodies[first :: len(site.cluster.endpoints)]))
+    assert site.state(queue)["ready_shards"] == [0, 1, 2]
+    kills = kill_until_done(site, broker, f"--out {queue}:{target}", queue, 0)
+    print(f"killed {kills} times")
+    assert sorted(map(int, broker.values(target))) == list(range(MESSAGES))
+    assert kills >= 5
