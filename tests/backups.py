@@ -36,14 +36,17 @@ class Place:
 
     def __init__(self, folder: Path, *cluster: object) -> None:
         self.path = folder / "backups"
-        self.url = ""
+        self._where = [str(self.path)]
         self.key_file = folder / "backup.key"
         self.key_file.write_bytes(KEY)
         self.cluster = cluster
 
+    def in_bucket(self, url: str, endpoint: str) -> None:
+        self._where = [url, "--s3-endpoint", endpoint]
+
     @property
     def options(self) -> list[str]:
-        return [self.url or str(self.path), "--key-file", str(self.key_file)]
+        return [*self._where, "--key-file", str(self.key_file)]
 
     @property
     def repository(self) -> Repository:
@@ -62,16 +65,16 @@ class Place:
 
 @contextmanager
 def s3_server() -> Iterator[Any]:
-    """A client of moto's server. The environment names the server, for all other clients."""
+    """A client of moto's server. The environment has credentials for all other clients."""
     from moto.server import ThreadedMotoServer
 
     server = ThreadedMotoServer("127.0.0.1", 0, verbose=False)
     server.start()
     try:
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("AWS_ENDPOINT_URL_S3", f"http://127.0.0.1:{server.get_host_and_port()[1]}")
             patch.setenv("AWS_ACCESS_KEY_ID", "x")
             patch.setenv("AWS_SECRET_ACCESS_KEY", "x")
-            yield boto3.Session().client("s3", region_name="us-east-1")
+            endpoint = f"http://127.0.0.1:{server.get_host_and_port()[1]}"
+            yield boto3.Session().client("s3", region_name="us-east-1", endpoint_url=endpoint)
     finally:
         server.stop()

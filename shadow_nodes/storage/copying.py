@@ -5,6 +5,7 @@ Invariant: memory is bounded by CHUNK_BYTES, however deep the queues are. Nobody
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from itertools import chain, zip_longest
 
@@ -29,6 +30,11 @@ def copy_and_compare(source: Store, copy: Store) -> None:
     copy_store(source, copy)
     if any(ours != theirs for ours, theirs in zip_longest(_everything(source), _everything(copy))):
         raise UnreadableError("the copy differs from the store")
+
+
+def read_store(store: Store) -> None:
+    """Lets the store check all that it has. Raises as it does."""
+    deque(_everything(store), maxlen=0)
 
 
 def _copy_shard(source: Store, copy: Store, record: ReplicaRecord) -> None:

@@ -24,6 +24,7 @@ CREATING = "creating.db"
 SEGMENTS = "segment-*"
 SEGMENT_MARK = "log-mark"
 LOCK = "lock"
+RUNNING = "running"
 FILES = (DATABASE, WAL, WAL_INDEX, MARK, CONDEMNED)
 """All files of a store, in the order in which they are moved aside. ``condemned`` is last, so after a crash the
 remaining files still count as damaged."""

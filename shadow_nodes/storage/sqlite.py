@@ -64,7 +64,6 @@ RECLAIM_FRAMES_MAX = 16 * CHECKPOINT_FRAMES
 """While a snapshot is read, the log cannot be folded. Once it has this many frames, reclaiming space waits."""
 READ_ENTRIES = 32
 """Log entries that one query reads."""
-_FOLD = "PRAGMA wal_checkpoint(PASSIVE)"
 _LOG_ROWS = "SELECT id, previous_id, space, epoch, seq, crc, data FROM log"
 _ALL_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? ORDER BY kind, key"
 _LATER_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? AND kind > ? ORDER BY kind, key"
@@ -345,13 +344,13 @@ class SqliteStore:
         if self._frames >= self._checkpoint_at_frames:
             self._checkpoint_at_frames = self._frames + CHECKPOINT_FRAMES
             try:
-                self._writer.execute(_FOLD).fetchone()
+                sqlite_files.fold_frames(self.path_dir, self._writer)
             except sqlite3.OperationalError as error:
                 if not is_full(error):
                     raise
                 if self.reserve.give_up():
                     with suppress(sqlite3.OperationalError):
-                        self._writer.execute(_FOLD).fetchone()
+                        sqlite_files.fold_frames(self.path_dir, self._writer)
 
     # --- reading
 
@@ -625,7 +624,7 @@ class SqliteStore:
         for connection in list(self._row_scans):
             self._end_row_scan(connection)
         with self.guarding("closing"):
-            if sqlite_files.fold(self._writer, self._mark, self._mark_value, self._mark_value):
+            if sqlite_files.fold(self.path_dir, self._writer, self._mark, self._mark_value, self._mark_value):
                 self._reader.close()
 
     def _close_files(self) -> None:

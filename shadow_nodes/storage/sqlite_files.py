@@ -42,6 +42,7 @@ from shadow_nodes.storage.tables import (
 from shadow_nodes.storage.wal_mark import LogState, MarkValue, WalMark, encode_mark, read_mark, refuse_lost_frames
 from shadow_nodes.storage.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BYTES, WalScan, scan_wal
 from shadow_nodes.storage.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
+from shadow_nodes.storage.witness import overwriting_database
 from shadowq.protocol.errors import CorruptError, UnreadableError
 
 LOCK_PAGE = (1 << 30) // PAGE_BYTES + 1
@@ -170,7 +171,7 @@ def open_writer(path_dir: Path, value: MarkValue, scan: WalScan) -> tuple[sqlite
         on_failure.callback(connection.close)
         mark = WalMark(path_dir / MARK)
         on_failure.callback(mark.close)
-        if not fold(connection, mark, value, end):
+        if not fold(path_dir, connection, mark, value, end):
             raise OSError(EBUSY, f"another program reads {DATABASE}")
         on_failure.pop_all()
     return connection, mark
@@ -192,7 +193,13 @@ def strike_out_after(path_dir: Path, frames: int, salts: bytes) -> None:
             os.pwrite(file.fileno(), bytes(FRAME_HEADER_BYTES), start)
 
 
-def fold(connection: sqlite3.Connection, mark: WalMark, value: MarkValue, end: MarkValue) -> bool:
+def fold_frames(path_dir: Path, connection: sqlite3.Connection) -> None:
+    """Moves the frames that no reader needs into the database. Raises sqlite3.Error."""
+    with overwriting_database(path_dir):
+        connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+
+
+def fold(path_dir: Path, connection: sqlite3.Connection, mark: WalMark, value: MarkValue, end: MarkValue) -> bool:
     """Folds the log: moves it into the database, durably, and empties it. Raises sqlite3.Error, OSError.
 
     ``value`` is the mark's present value, ``end`` describes the log's end. Returns False if a reader prevented it. Then
@@ -200,6 +207,7 @@ def fold(connection: sqlite3.Connection, mark: WalMark, value: MarkValue, end: M
     """
     try:
         mark.write_durably(end._replace(state=LogState.FOLDING))
+        fold_frames(path_dir, connection)  # the witness has to know of it before the log is emptied
         busy, _, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
     except BaseException:
         mark.write(value)  # the log is still needed: if somebody deletes it to free space, the mark must reveal that

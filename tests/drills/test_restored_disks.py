@@ -19,7 +19,7 @@ from distribution_manager.drills import faults
 from distribution_manager.drills.checkers import check
 from distribution_manager.drills.history import Recorder
 from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
-from shadow_nodes.running_mark import RUNNING
+from shadow_nodes.storage.data_directory import RUNNING
 from shadowq.protocol.limits import STORE_AGE_INTERVAL_MS
 from tests.drills.databases import Databases
 from tests.waiting import wait_for

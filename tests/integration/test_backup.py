@@ -317,8 +317,8 @@ def test_a_full_target_is_left_as_it_was(queues: Queues, place: Place) -> None:
 
 def test_a_bucket_and_one_that_refuses(queues: Queues, place: Place) -> None:
     queues.create("q", "first")
-    place.url = "s3://saved/live"
     with s3_server() as s3:
+        place.in_bucket("s3://saved/live", s3.meta.endpoint_url)
         assert "create the bucket" in place.backup("create", status=1)
         s3.create_bucket(Bucket="saved")
         place.backup("create")

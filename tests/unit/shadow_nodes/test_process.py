@@ -18,8 +18,8 @@ import aiohttp
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
-from shadow_nodes.running_mark import RUNNING
-from shadow_nodes.storage.data_directory import DATABASE, SEGMENT_MARK
+from shadow_nodes.storage.data_directory import DATABASE, RUNNING, SEGMENT_MARK
+from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.storage.sqlite_files import format_of
 from shadow_nodes.storage.tables import FORMAT_VERSION, SEPARATE_LOG_VERSION
@@ -63,12 +63,17 @@ sys.exit(program.main(sys.argv[1:]))
 
 
 class Process:
-    def __init__(self, data: Path, listen: str = "127.0.0.1:0", program: str = "", more: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        data: Path,
+        listen: str = "127.0.0.1:0",
+        program: str = "",
+        more: Sequence[str] = (),
+        python: Sequence[str] = (sys.executable, "-W", "error"),
+    ) -> None:
         how = ["-c", program] if program else ["-m", "shadow_nodes"]
         options = ["--node", "n1", "--region", "r1", "--cluster", "c", "--data", str(data), "--listen", listen]
-        self.child = subprocess.Popen(
-            [sys.executable, "-W", "error", *how, *options, *more], stderr=subprocess.PIPE, text=True
-        )
+        self.child = subprocess.Popen([*python, *how, *options, *more], stderr=subprocess.PIPE, text=True)
         self.lines: list[str] = []
 
     def until(self, text: str) -> dict[str, object]:
@@ -182,7 +187,7 @@ def test_damage_found_while_loading_moves_the_store_aside_at_the_next_start(
     processes: list[Process], tmp_path: Path
 ) -> None:
     """Rows are read only when the replicas are loaded."""
-    store = SqliteStore(tmp_path)
+    store = LogStore(tmp_path)
     checkpoint = Checkpoint(Position(1, 1, 0), RowChanges([(0, 0, b"row")]))
     store.write([ShardWrite(SHARD, entries=[LogEntry(1, 1, b"", 0)], commit_seq=1, checkpoint=checkpoint)])
     store.close()

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes import running_mark
-from shadow_nodes.running_mark import RUNNING, RunningMark, refuse_live_copy
-from shadow_nodes.storage.data_directory import DATABASE, WAL
+from shadow_nodes.running_mark import RunningMark, refuse_live_copy
+from shadow_nodes.storage.data_directory import DATABASE, RUNNING, WAL
 from shadow_nodes.storage.opening import COPYING, adopt_copy
+from shadow_nodes.storage.witness import renew_witness
 from shadowq.protocol.errors import ConfigError
 
 SEGMENT = "segment-1"
@@ -50,7 +51,7 @@ class Node:
 
     def work(self) -> None:
         self.write()
-        running_mark._renew_witness(self.data)
+        renew_witness(self.data)
 
     def stop(self) -> None:
         self.write()
@@ -161,7 +162,7 @@ def test_originals_that_have_just_got_the_new_format(node: Node) -> None:
 
 def test_originals_whose_clock_was_set_back(node: Node) -> None:
     os.utime(node.data / DATABASE, (2**33, 2**33))
-    running_mark._renew_witness(node.data)
+    renew_witness(node.data)
     (node.data / DATABASE).write_text("later")
     assert is_accepted(node.data)
 

@@ -1,0 +1,75 @@
+"""Examines files that release 0.1 may have written last. It leaves no mark by which copies show (running_mark.py).
+
+Model: a copy into another directory shows by the times at which its files were created. A copy over the originals does
+not, nor one on a file system without these times. So the store is read completely before it is used.
+Invariant: nothing is changed, except that a store with proven damage is condemned.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import logging
+import os
+import struct
+from contextlib import closing, suppress
+from pathlib import Path
+
+from shadow_nodes.storage.copying import read_store
+from shadow_nodes.storage.data_directory import DATABASE, MARK, WAL, condemn
+from shadow_nodes.storage.sqlite import SqliteStore
+from shadow_nodes.storage.sqlite_files import format_of, refuse_broken_structure
+from shadow_nodes.storage.tables import FORMAT_VERSION
+from shadow_nodes.storage.wal_mark import LogState, read_mark
+from shadowq.protocol.errors import ConfigError, CorruptError, UnreadableError
+
+MARK_COPIED_NS_MAX = 10**9
+"""A program that copies the store's mark has written it so long after it has created the file."""
+_AT_FDCWD = -100
+_STATX_BTIME = 0x800
+_STATX = struct.Struct("=I76xqI164x")
+"""What the file system knows; the seconds and nanoseconds of the file's birth."""
+
+log = logging.getLogger(__name__)
+
+
+def has_former_format(data: Path) -> bool:
+    return format_of(data / DATABASE) == FORMAT_VERSION
+
+
+def refuse_unmarked_copy(data: Path) -> None:
+    """A node that runs writes both the log and the store's mark after both exist. A copier writes one, then the other.
+
+    Raises ConfigError, OSError.
+    """
+    with suppress(FileNotFoundError, CorruptError, UnreadableError):  # opening the store reports these
+        if read_mark(data / MARK).state is not LogState.WRITTEN:
+            return
+        mark_ns, wal_ns = ((data / name).stat().st_mtime_ns for name in (MARK, WAL))
+        mark_born_ns, wal_born_ns = _born_ns(data / MARK), _born_ns(data / WAL)
+        if min(mark_ns, wal_ns) <= max(mark_born_ns, wal_born_ns) and mark_ns < mark_born_ns + MARK_COPIED_NS_MAX:
+            raise ConfigError(
+                f"data: the files in {data} may not fit together: they were copied from a node that had not stopped; "
+                "use the original files; only if the node did not run while they were copied, "
+                f"run touch {data / MARK} {data / WAL}"
+            )
+
+
+def refuse_misfits(data: Path) -> None:
+    """Raises DirectoryInUseError, UnreadableError, OSError."""
+    try:
+        with closing(SqliteStore(data)) as store:
+            log.debug("all of the store is read, since release 0.1 may have written it")
+            with store.guarding("checking all files"):
+                refuse_broken_structure(data, UnreadableError("the files do not fit together"))
+            read_store(store)
+    except CorruptError as error:
+        condemn(data, str(error))
+
+
+def _born_ns(path: Path) -> int:
+    """0 if the system does not tell. Python's own stat does not on Linux."""
+    answer, statx = ctypes.create_string_buffer(_STATX.size), getattr(ctypes.CDLL(None), "statx", None)
+    if statx is None or statx(_AT_FDCWD, os.fsencode(path), 0, _STATX_BTIME, answer) != 0:
+        return 0
+    known, seconds, nanoseconds = _STATX.unpack(answer.raw)
+    return int(seconds * 10**9 + nanoseconds) if known & _STATX_BTIME else 0
