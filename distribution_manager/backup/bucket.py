@@ -7,19 +7,26 @@ from contextlib import contextmanager, suppress
 
 import boto3  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
-from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError  # type: ignore[import-untyped]
+from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError, SSLError  # type: ignore[import-untyped]
 
 from distribution_manager.backup.errors import BackupError
 from distribution_manager.backup.targets import MAKE_ROOM
 
 CONNECT_SECONDS_MAX = 10
 SILENCE_SECONDS_MAX = 30
+_CORRECT_CREDENTIALS = "correct the credentials"
+_RAISE_QUOTA = "raise the bucket's quota, at least until shadowq backup prune has run"
+"""Pruning has to write its lock."""
 _ADVICE = {
+    "InvalidAccessKeyId": _CORRECT_CREDENTIALS,
+    "SignatureDoesNotMatch": _CORRECT_CREDENTIALS,
     "NoSuchBucket": "create the bucket, or correct its name",
-    "QuotaExceeded": MAKE_ROOM,
+    "QuotaExceeded": _RAISE_QUOTA,
+    "XMinioAdminBucketQuotaExceeded": _RAISE_QUOTA,
     "XMinioStorageFull": MAKE_ROOM,
 }
 _CHECK_ACCESS = "check that the credentials may list the bucket, and get, put and delete its objects"
+_CHECK_TRUST = "check --s3-endpoint, or name the authority of its certificate in AWS_CA_BUNDLE"
 
 
 class BucketTarget:
@@ -72,4 +79,5 @@ class BucketTarget:
             raise BackupError(f"there are no credentials for {self}: {advice}") from error
         except (BotoCoreError, ValueError, OSError) as error:
             reason = " ".join(str(error).split())
-            raise BackupError(f"cannot {verb} {self} ({reason:.200}): check its name and --s3-endpoint") from error
+            advice = _CHECK_TRUST if isinstance(error, SSLError) else "check its name and --s3-endpoint"
+            raise BackupError(f"cannot {verb} {self} ({reason:.200}): {advice}") from error

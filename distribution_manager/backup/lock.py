@@ -33,6 +33,7 @@ class Lock:
 
     def __enter__(self) -> Self:
         """Raises BackupError."""
+        self._target.remove(self._name)  # it is not there. But whoever may not remove a lock must not write one
         self._renewer.start()
         try:
             self._target.put(self._name, b"")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import count, permutations, product
@@ -38,8 +38,9 @@ from shadow_nodes.storage.witness import witnesses
 from shadowq.clock import Clock
 from shadowq.protocol.commands import (
     Batch,
+    ChangeVisibility,
+    Command,
     Content,
-    Delete,
     Entry,
     Operation,
     Receive,
@@ -57,32 +58,39 @@ from tests.unit.shadow_nodes.test_process import Process
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(1200)]
 
-WITHOUT_THE_THREAD = """
+AT_ITS_WORST = """
 import sys
 import shadow_nodes.__main__ as program
 from shadow_nodes import running_mark
+from shadow_nodes.storage import log_store, sqlite
 
 running_mark.WITNESS_INTERVAL_S = None
+log_store.UNFOLDED_BYTES_MAX, sqlite.CHECKPOINT_FRAMES = 1, 50  # as if the database were large
 sys.exit(program.main(sys.argv[1:]))
 """
+IN_FLIGHT = 10_000
+HOUR_MS = 3_600_000
 REFUSED, DAMAGED, ONCE_HAD, NEVER_HAD = "refused", "found damaged", "a state it once had", "A STATE IT NEVER HAD"
 
 
 class History:
-    """Sends, receives and deletes of one shard, so that rows come, change and go."""
+    """Messages are sent and received, then kept in flight in turn. Only rows that change in place can mix unseen."""
 
     def __init__(self) -> None:
         self.entries: list[bytes] = []
         self._digests: dict[int, str] = {}
 
     async def load(self, manager: Manager) -> None:
-        machine, random, now_ms, handles = Machine(), Random(1), Clock().now().clock_ms, []
+        machine, random, now_ms, handles = Machine(), Random(1), Clock().now().clock_ms, deque[tuple[int, int]]()
         for seq in count(1):
-            send = Send([Content(random.randbytes(100).hex()) for _ in range(10)])
-            commands = [send, send, Receive(10, 3_600_000), Receive(10, 3_600_000)]
-            commands += [Delete([handles.pop(random.randrange(len(handles))) for _ in range(10)])] if handles else []
-            operations = [Operation(0, seq * 10 + place, command) for place, command in enumerate(commands)]
-            entry = Entry(1, seq, now_ms, [Session(LIFE, seq * 10)], operations)
+            commands: list[Command] = []
+            if len(handles) < IN_FLIGHT:
+                commands += [Send([Content(random.randbytes(50).hex()) for _ in range(10)]), Receive(10, HOUR_MS)] * 5
+            else:
+                commands.append(ChangeVisibility([(*handles[place], HOUR_MS + seq) for place in range(10)]))
+                handles.rotate(-10)
+            operations = [Operation(0, seq * 100 + place, command) for place, command in enumerate(commands)]
+            entry = Entry(1, seq, now_ms, [Session(LIFE, seq * 100)], operations)
             batches = [result for result in machine.apply(entry) if isinstance(result, Batch)]
             handles += [(one.key, one.delivery) for batch in batches for one in batch.messages]
             self.entries.append(encode(entry))
@@ -130,9 +138,9 @@ async def copy_and_kill(node: Process, data: Path, cluster_version: int) -> tupl
         copier = await asyncio.create_subprocess_exec("cp", "-a", data, copies[-1], stderr=subprocess.DEVNULL)
         await copier.wait()  # files may vanish meanwhile
 
-    async def database_changes() -> None:
-        before = (data / DATABASE).stat().st_mtime_ns
-        while (data / DATABASE).stat().st_mtime_ns == before:
+    async def changes(name: str) -> None:
+        before = (data / name).stat().st_mtime_ns
+        while (data / name).stat().st_mtime_ns == before:
             assert not load.done(), load.exception()
             await asyncio.sleep(0.01)
 
@@ -143,13 +151,14 @@ async def copy_and_kill(node: Process, data: Path, cluster_version: int) -> tupl
             await manager.welcome()
             await manager.fence()
             load = asyncio.create_task(history.load(manager))
-            for _ in range(2):
-                await database_changes()
+            while len(history.entries) < IN_FLIGHT // 25:
+                await changes(DATABASE)
+            await changes(WAL)
             await copy()
-            await database_changes()
-            await asyncio.sleep(0.2)
+            await changes(DATABASE)
+            await changes(WAL)
             await copy()
-            await asyncio.sleep(0.1)
+            await changes(SEGMENT_MARK if (data / SEGMENT_MARK).exists() else MARK)
             node.child.kill()
             load.cancel()
             await asyncio.gather(load, return_exceptions=True)
@@ -185,7 +194,7 @@ def assert_all_are_harmless(outcomes: dict[tuple[int, ...], str]) -> None:
 @pytest.mark.parametrize("cluster_version", [1, 2], ids=["former format", "new format"])
 async def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path, cluster_version: int) -> None:
     data = tmp_path / "data"
-    node = Process(data, program=WITHOUT_THE_THREAD, more=["--log-retained-bytes", "1048576"])
+    node = Process(data, program=AT_ITS_WORST, more=["--log-retained-bytes", "1048576"])
     history, copies = await copy_and_kill(node, data, cluster_version)
     outcomes = {order: history.outcome(data) for order in mixtures(copies, data)}
     assert_all_are_harmless(outcomes)

@@ -157,26 +157,18 @@ def test_each_permission_is_needed_and_a_restore_only_reads(minio: Minio, queues
     for lacking in (GET, PUT, LIST, DELETE):
         minio.allow(*(action for action in NEEDED if action != lacking))
         assert "(it answers AccessDenied): check that the credentials may" in place.backup("create", status=1)
-        assert {key: tag for key, tag in minio.objects().items() if lacking != DELETE or "lock-" not in key} == before
+        assert minio.objects() == before
 
 
 def fill_with_backups(queues: Queues, place: Place) -> None:
     """Only the first of the two is large."""
     queues.create("q")
     queues.fill("q", 2_000)
-    place.backup("create")
-    queues.call("purge_queue", "q")
     queues.create("small", "x")
+    place.backup("create")
     queues.call("delete_queue", "q")
     place.backup("create")
     queues.send("small", secrets.token_hex(100_000))
-
-
-def is_refused_until_pruned(minio: Minio, place: Place) -> None:
-    before = minio.objects()
-    assert "make room there" in place.backup("create", status=1)
-    assert minio.objects() == before
-    assert place.backup("prune", "--keep-last", 1)["removed"] == [1]
 
 
 def test_a_bucket_beyond_its_quota(minio: Minio, queues: Queues, place: Place) -> None:
@@ -188,8 +180,12 @@ def test_a_bucket_beyond_its_quota(minio: Minio, queues: Queues, place: Place) -
     minio.mc("admin", "config", "set", "it", "scanner", "speed=fastest")
     minio.mc("quota", "set", f"it/{BUCKET}", "--size", "1MiB")
     wait_for(is_full, 200)
-    is_refused_until_pruned(minio, place)
-    wait_for(lambda: not is_full(), 200)
+    before = minio.objects()
+    assert "raise the bucket's quota" in place.backup("create", status=1)
+    assert "raise the bucket's quota" in place.backup("prune", "--keep-last", 1, status=1)
+    assert (minio.objects(), place.backup("check")["intact"]) == (before, [1, 2])
+    minio.mc("quota", "set", f"it/{BUCKET}", "--size", "10MiB")
+    assert place.backup("prune", "--keep-last", 1)["removed"] == [1]
     assert place.backup("create")["messages"] == 2
 
 
@@ -199,4 +195,8 @@ def test_a_server_whose_disk_is_full(minio: Minio, queues: Queues, place: Place)
     space = os.statvfs(minio.folder / "disk")
     with (minio.folder / "disk" / "other").open("wb") as other:
         os.posix_fallocate(other.fileno(), 0, space.f_bavail * space.f_frsize - 65536)
-    is_refused_until_pruned(minio, place)
+    before = minio.objects()
+    assert "make room there" in place.backup("create", status=1)
+    assert minio.objects() == before
+    assert place.backup("prune", "--keep-last", 1)["removed"] == [1]
+    assert place.backup("create")["messages"] == 2

@@ -1,4 +1,4 @@
-"""Copies of a node's files, by the usual programs. test_process.py has real nodes."""
+"""Copies of a node's files, by the usual programs. test_process.py and drills/test_live_copies.py have real nodes."""
 
 from __future__ import annotations
 
@@ -6,17 +6,24 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import count, product
 from pathlib import Path
 
 import pytest
 
-from shadow_nodes import running_mark
+from shadow_nodes import former_files, running_mark
+from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
 from shadow_nodes.running_mark import RunningMark, refuse_live_copy
-from shadow_nodes.storage.data_directory import DATABASE, RUNNING, WAL
+from shadow_nodes.storage import witness
+from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, MARK, RUNNING, WAL
 from shadow_nodes.storage.opening import COPYING, adopt_copy
-from shadow_nodes.storage.witness import renew_witness
+from shadow_nodes.storage.sqlite import SqliteStore
+from shadow_nodes.storage.witness import overwriting_database, renew_witness
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.node_messages import Position
+from tests.unit.shadow_nodes.node_harness import SHARD
+from tests.unit.shadow_nodes.storage.stored import contents
 
 SEGMENT = "segment-1"
 COPIERS = {
@@ -126,6 +133,17 @@ def test_a_stopped_nodes_files_may_go_anywhere(node: Node, tmp_path: Path, copie
     assert is_accepted(copy(kept, node.data, copier)) == ("--delete" in copier)
 
 
+def test_a_copy_that_has_the_time_of_the_database_but_not_its_last_page(node: Node, tmp_path: Path) -> None:
+    """Both were written within one tick of the kernel's clock."""
+    with overwriting_database(node.data):
+        torn = copy(node.data, tmp_path / "torn")
+        (node.data / DATABASE).write_text("complete")
+        shutil.copystat(torn / DATABASE, node.data / DATABASE)
+    assert is_accepted(node.data)
+    shutil.copy2(torn / DATABASE, node.data)
+    assert not is_accepted(node.data)
+
+
 def test_a_node_crashes_while_it_opens_a_copy(node: Node, tmp_path: Path) -> None:
     node.stop()
     kept = copy(node.data, tmp_path / "kept")
@@ -175,3 +193,104 @@ def test_a_mount_that_hides_generations(node: Node, monkeypatch: pytest.MonkeyPa
 def test_a_mount_that_numbers_files_anew(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(running_mark, "_inode", lambda _: running_mark._Inode(0, ""))
     assert is_accepted(node.data)
+
+
+class Writer:
+    """A real store in the format of release 0.1. Each write changes a row in place, on another page."""
+
+    def __init__(self, data: Path) -> None:
+        self.data, self._seqs = data, count(1)
+        self.store = SqliteStore(data)
+        self.write(*range(100))
+        self.store.close()
+        self.store = SqliteStore(data)
+        self.write()
+
+    def write(self, *keys: int, folds: bool = False) -> None:
+        seq = next(self._seqs)
+        rows = RowChanges([(1, key, bytes([seq]) * 500) for key in keys or [seq * 10]])
+        checkpoint = Checkpoint(Position(1, seq, 0), rows)
+        if folds:
+            self.store._checkpoint_at_frames = 0
+        self.store.write([ShardWrite(SHARD, entries=[LogEntry(1, seq, b"", 0)], commit_seq=seq, checkpoint=checkpoint)])
+
+    def mark(self) -> None:
+        """Its thread never gets to renew the witness."""
+        RunningMark(self.data)._stopped.set()
+
+    def crash(self) -> None:
+        self.store.fail(OSError("killed"))
+        self.store.close()
+
+
+@pytest.fixture
+def writer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Writer]:
+    monkeypatch.setattr(running_mark, "WITNESS_INTERVAL_S", None)
+    writer = Writer(tmp_path / "data")
+    yield writer
+    writer.crash()
+
+
+def contents_of(data: Path) -> object:
+    with closing(SqliteStore(data)) as store:
+        return contents(store)
+
+
+@pytest.mark.parametrize("older", [[DATABASE], [WAL, MARK]], ids=["database", "log"])
+@pytest.mark.parametrize("folds", [False, True])
+def test_files_from_two_moments_of_the_last_second(
+    writer: Writer, tmp_path: Path, older: list[str], folds: bool
+) -> None:
+    """With a fold between them, all checksums are right and nothing is missing. But the store never had that state."""
+    writer.mark()
+    early, states = copy(writer.data, tmp_path / "early"), [contents(writer.store)]
+    for is_first in (True, False):
+        writer.write(folds=folds and is_first)
+        states.append(contents(writer.store))
+    writer.crash()
+    assert is_accepted(writer.data)
+    subprocess.run(["cp", "-a", *(early / name for name in older), writer.data], check=True)
+    assert is_accepted(writer.data) == (contents_of(writer.data) in states) == (not folds)
+
+
+@each_copier
+def test_a_copy_of_the_former_release_while_it_runs(writer: Writer, tmp_path: Path, copier: str) -> None:
+    if not former_files._born_ns(writer.data):
+        pytest.skip("this file system does not tell when files were created")
+    kept = copy(writer.data, tmp_path / "kept", copier)
+    assert not is_accepted(kept)
+    for name in (MARK, WAL):  # as the error advises, some time later
+        os.utime(kept / name, ns=(0, former_files._born_ns(kept / name) + former_files.MARK_COPIED_NS_MAX))
+    assert is_accepted(kept)
+    writer.store.close()
+    assert is_accepted(copy(writer.data, tmp_path / "stopped", copier))
+
+
+def test_originals_of_the_former_release_after_a_crash_and_a_chown(writer: Writer) -> None:
+    while (writer.data / WAL).stat().st_mtime_ns <= former_files._born_ns(writer.data / WAL):
+        writer.write(0)  # a node takes longer than a tick of the kernel's clock to start
+    writer.crash()
+    subprocess.run(["chown", "-R", str(os.getuid()), writer.data], check=True)
+    assert is_accepted(writer.data)
+    assert not (writer.data / CONDEMNED).exists()
+
+
+@pytest.mark.parametrize("has_mark", [False, True], ids=["never upgraded", "rolled back"])
+def test_a_database_of_the_former_release_that_is_older_than_its_log(
+    writer: Writer, monkeypatch: pytest.MonkeyPatch, has_mark: bool
+) -> None:
+    """The store would open, and vote, long before it finds that out."""
+    monkeypatch.setattr(former_files, "_born_ns", lambda _: 0)
+    if has_mark:
+        writer.mark()
+    monkeypatch.setattr(witness, "_outdate_copies", lambda *_: None)
+    writer.write(*range(100, 200), folds=True)
+    early = (writer.data / DATABASE).read_bytes()
+    writer.store.write([ShardWrite(SHARD, checkpoint=Checkpoint(Position(1, 3, 0), RowChanges(drop=[(1, 60)])))])
+    writer.write(199, folds=True)
+    writer.write(199)
+    writer.crash()
+    (writer.data / DATABASE).write_bytes(early)
+    SqliteStore(writer.data).close()
+    refuse_live_copy(writer.data)
+    assert "do not fit together" in (writer.data / CONDEMNED).read_text()
