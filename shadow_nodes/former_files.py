@@ -8,7 +8,6 @@ Invariant: nothing is changed, except that a store with proven damage is condemn
 from __future__ import annotations
 
 import ctypes
-import logging
 import os
 import struct
 from contextlib import closing, suppress
@@ -28,8 +27,6 @@ _AT_FDCWD = -100
 _STATX_BTIME = 0x800
 _STATX = struct.Struct("=I76xqI164x")
 """What the file system knows; the seconds and nanoseconds of the file's birth."""
-
-log = logging.getLogger(__name__)
 
 
 def has_former_format(data: Path) -> bool:
@@ -58,7 +55,6 @@ def refuse_misfits(data: Path) -> None:
     """Raises DirectoryInUseError, UnreadableError, OSError."""
     try:
         with closing(SqliteStore(data)) as store:
-            log.debug("all of the store is read, since release 0.1 may have written it")
             with store.guarding("checking all files"):
                 refuse_broken_structure(data, UnreadableError("the files do not fit together"))
             read_store(store)

@@ -49,7 +49,7 @@ class Witness(NamedTuple):
 def witnesses(data: Path) -> list[Witness]:
     """Originals have one. Raises OSError."""
     with suppress(FileNotFoundError):
-        return [Witness(data / name) for name in os.listdir(data) if _NAME.fullmatch(name)]  # noqa: PTH208 - quicker
+        return [Witness(data / name) for name in os.listdir(data) if _NAME.fullmatch(name)]
     return []
 
 

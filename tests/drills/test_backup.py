@@ -72,7 +72,9 @@ class Clients:
         self._numbers = itertools.count()
 
     async def call(self, action: str, queue: str, **more: Any) -> Any:
-        answer = await secrets.choice(self.regions).call(action, {"QueueUrl": f"http://sqs/000000000000/{queue}", **more})
+        answer = await secrets.choice(self.regions).call(
+            action, {"QueueUrl": f"http://sqs/000000000000/{queue}", **more}
+        )
         assert not answer.get("Failed")
         return answer
 

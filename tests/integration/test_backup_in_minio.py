@@ -19,7 +19,8 @@ from distribution_manager.backup.lock import Lock
 from distribution_manager.devcluster.ports import free_ports
 from tests.backups import Place
 from tests.certificates import certify, make_authority
-from tests.integration.test_backup import Queues, cluster, place, queues  # noqa: F401
+from tests.integration import test_backup
+from tests.integration.test_backup import Queues
 from tests.small_disks import small_disks
 from tests.waiting import wait_for
 
@@ -28,6 +29,7 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(not (shutil.which("minio") and shutil.which("mc")), reason="no MinIO: run make test-s3"),
 ]
+cluster, place, queues = test_backup.cluster, test_backup.place, test_backup.queues
 
 BUCKET, URL = "saved", "s3://saved/live"
 USER, SECRET = "backups", "the secret of the user"

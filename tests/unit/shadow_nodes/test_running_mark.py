@@ -68,9 +68,13 @@ class Node:
         self._mark._stopped.set()
 
 
-@pytest.fixture
-def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
+@pytest.fixture(autouse=True)
+def without_the_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(running_mark, "WITNESS_INTERVAL_S", None)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
     node = Node(tmp_path / "data")
     yield node
     node.crash()
@@ -224,8 +228,7 @@ class Writer:
 
 
 @pytest.fixture
-def writer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Writer]:
-    monkeypatch.setattr(running_mark, "WITNESS_INTERVAL_S", None)
+def writer(tmp_path: Path) -> Iterator[Writer]:
     writer = Writer(tmp_path / "data")
     yield writer
     writer.crash()
