@@ -30,7 +30,7 @@ from tests.waiting import wait_for
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(3600)]
 
 CONNECTIONS = 64
-GROUPS = 10
+GROUPS = 20
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
 FIFO = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
 SHARDED = {"Shards": "3"}

@@ -192,10 +192,10 @@ def assert_all_are_harmless(outcomes: dict[tuple[int, ...], str]) -> None:
 
 
 @pytest.mark.parametrize("cluster_version", [1, 2], ids=["former format", "new format"])
-async def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path, cluster_version: int) -> None:
+def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path, cluster_version: int) -> None:
     data = tmp_path / "data"
     node = Process(data, program=AT_ITS_WORST, more=["--log-retained-bytes", "1048576"])
-    history, copies = await copy_and_kill(node, data, cluster_version)
+    history, copies = asyncio.run(copy_and_kill(node, data, cluster_version))
     outcomes = {order: history.outcome(data) for order in mixtures(copies, data)}
     assert_all_are_harmless(outcomes)
     assert {outcome for (*_, mark, front, back), outcome in outcomes.items() if 0 in (mark, front, back)} == {REFUSED}
@@ -203,7 +203,7 @@ async def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path, cl
 
 
 @needs_history
-async def test_copies_of_the_files_of_the_first_release(tmp_path: Path) -> None:
+def test_copies_of_the_files_of_the_first_release(tmp_path: Path) -> None:
     def outcome(folder: Path) -> str:
         found = history.outcome(folder)
         for path in [folder / RUNNING, *(witness.path for witness in witnesses(folder))]:
@@ -213,7 +213,7 @@ async def test_copies_of_the_files_of_the_first_release(tmp_path: Path) -> None:
     data = tmp_path / "data"
     unpack(load_releases()[0].commit, tmp_path / "tree")
     node = Process(data, python=python_of(tmp_path / "tree"), more=["--log-retained-bytes", "1048576"])
-    history, copies = await copy_and_kill(node, data, 1)
+    history, copies = asyncio.run(copy_and_kill(node, data, 1))
     assert outcome(data) == ONCE_HAD
     for number, (option, names) in enumerate(product(["-r", "-a"], permutations([DATABASE, WAL, MARK]))):
         (other := tmp_path / str(number)).mkdir()
