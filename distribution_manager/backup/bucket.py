@@ -10,20 +10,19 @@ from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError, SSLError  # type: ignore[import-untyped]
 
 from distribution_manager.backup.errors import BackupError
-from distribution_manager.backup.targets import MAKE_ROOM
 
 CONNECT_SECONDS_MAX = 10
 SILENCE_SECONDS_MAX = 30
 _CORRECT_CREDENTIALS = "correct the credentials"
-_RAISE_QUOTA = "raise the bucket's quota, at least until shadowq backup prune has run"
+_GIVE_ROOM = "give the bucket more room or quota, at least until shadowq backup prune has run"
 """Pruning has to write its lock."""
 _ADVICE = {
     "InvalidAccessKeyId": _CORRECT_CREDENTIALS,
     "SignatureDoesNotMatch": _CORRECT_CREDENTIALS,
     "NoSuchBucket": "create the bucket, or correct its name",
-    "QuotaExceeded": _RAISE_QUOTA,
-    "XMinioAdminBucketQuotaExceeded": _RAISE_QUOTA,
-    "XMinioStorageFull": MAKE_ROOM,
+    "QuotaExceeded": _GIVE_ROOM,
+    "XMinioAdminBucketQuotaExceeded": _GIVE_ROOM,
+    "XMinioStorageFull": _GIVE_ROOM,
 }
 _CHECK_ACCESS = "check that the credentials may list the bucket, and get, put and delete its objects"
 _CHECK_TRUST = "check --s3-endpoint, or name the authority of its certificate in AWS_CA_BUNDLE"

@@ -22,6 +22,7 @@ import pytest
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.row_reader import StoredRows
 from shadow_nodes.running_mark import refuse_live_copy
+from shadow_nodes.storage.copying import read_store
 from shadow_nodes.storage.data_directory import (
     CONDEMNED,
     DATABASE,
@@ -70,7 +71,8 @@ sys.exit(program.main(sys.argv[1:]))
 """
 IN_FLIGHT = 10_000
 HOUR_MS = 3_600_000
-REFUSED, DAMAGED, ONCE_HAD, NEVER_HAD = "refused", "found damaged", "a state it once had", "A STATE IT NEVER HAD"
+REFUSED, DAMAGED, FOUND_LATE = "refused", "found damaged", "found damaged only in use"
+ONCE_HAD, NEVER_HAD = "a state it once had", "a state it never had"
 
 
 class History:
@@ -123,6 +125,10 @@ class History:
     def _compare(self, data: Path, lock: DirectoryLock) -> str:
         with closing(open_locked(data, lock)) as store:
             (record,) = store.read_records()
+            try:
+                read_store(store)
+            except (CorruptError, UnreadableError):
+                return FOUND_LATE
             rows = store.read_rows(SHARD) if record.checkpoint != LOG_START else ()
             digest = Machine.load(record.checkpoint, rows, StoredRows(store, SHARD)).digest()
             log = [entry.data for entry in store.read_log(SHARD, 0, record.last.seq, 1 << 60)]
@@ -185,9 +191,9 @@ def mixtures(copies: list[Path], data: Path) -> Iterator[tuple[int, ...]]:
         yield *chosen, front, back
 
 
-def assert_all_are_harmless(outcomes: dict[tuple[int, ...], str]) -> None:
+def assert_none_is(unwanted: str, outcomes: dict[tuple[int, ...], str]) -> None:
     print(dict(Counter(outcomes.values())))
-    assert [order for order, outcome in outcomes.items() if outcome == NEVER_HAD] == []
+    assert [order for order, outcome in outcomes.items() if outcome == unwanted] == []
     assert outcomes[max(outcomes)] == ONCE_HAD, "these are the crashed files"
 
 
@@ -197,13 +203,15 @@ def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path, cluster_
     node = Process(data, program=AT_ITS_WORST, more=["--log-retained-bytes", "1048576"])
     history, copies = asyncio.run(copy_and_kill(node, data, cluster_version))
     outcomes = {order: history.outcome(data) for order in mixtures(copies, data)}
-    assert_all_are_harmless(outcomes)
+    assert_none_is(NEVER_HAD, outcomes)
     assert {outcome for (*_, mark, front, back), outcome in outcomes.items() if 0 in (mark, front, back)} == {REFUSED}
     assert {history.outcome(copy) for copy in copies} == {REFUSED}
 
 
 @needs_history
 def test_copies_of_the_files_of_the_first_release(tmp_path: Path) -> None:
+    """Written over the originals, a few do open as a state that it never had: see docs/design/backup.md."""
+
     def outcome(folder: Path) -> str:
         found = history.outcome(folder)
         for path in [folder / RUNNING, *(witness.path for witness in witnesses(folder))]:
@@ -219,4 +227,4 @@ def test_copies_of_the_files_of_the_first_release(tmp_path: Path) -> None:
         (other := tmp_path / str(number)).mkdir()
         subprocess.run(["cp", option, *(copies[1] / name for name in names), other], check=True)
         assert outcome(other) == REFUSED
-    assert_all_are_harmless({order: outcome(data) for order in mixtures(copies, data)})
+    assert_none_is(FOUND_LATE, {order: outcome(data) for order in mixtures(copies, data)})

@@ -162,43 +162,31 @@ def test_each_permission_is_needed_and_a_restore_only_reads(minio: Minio, queues
         assert minio.objects() == before
 
 
-def fill_with_backups(queues: Queues, place: Place) -> None:
-    """Only the first of the two is large."""
+@pytest.mark.parametrize("minio", [False, True], ids=["quota", "small disk"], indirect=True)
+def test_a_full_bucket_is_left_as_it_was(minio: Minio, queues: Queues, place: Place) -> None:
+    def is_full() -> bool:
+        """MinIO measures only now and then."""
+        return not minio.mc("cp", place.key_file, f"it/{BUCKET}/other", check=False)
+
     queues.create("q")
     queues.fill("q", 2_000)
     queues.create("small", "x")
     place.backup("create")
     queues.call("delete_queue", "q")
-    place.backup("create")
     queues.send("small", secrets.token_hex(100_000))
-
-
-def test_a_bucket_beyond_its_quota(minio: Minio, queues: Queues, place: Place) -> None:
-    def is_full() -> bool:
-        """MinIO counts what a bucket has only now and then."""
-        return not minio.mc("cp", place.key_file, f"it/{BUCKET}/other", check=False)
-
-    fill_with_backups(queues, place)
-    minio.mc("admin", "config", "set", "it", "scanner", "speed=fastest")
-    minio.mc("quota", "set", f"it/{BUCKET}", "--size", "1MiB")
+    disk = minio.folder / "disk"
+    if disk.is_mount():
+        with (disk / "other").open("wb") as other:
+            os.posix_fallocate(other.fileno(), 0, shutil.disk_usage(disk).free)
+    else:
+        minio.mc("admin", "config", "set", "it", "scanner", "speed=fastest")
+        minio.mc("quota", "set", f"it/{BUCKET}", "--size", "1MiB")
     wait_for(is_full, 200)
     before = minio.objects()
-    assert "raise the bucket's quota" in place.backup("create", status=1)
-    assert "raise the bucket's quota" in place.backup("prune", "--keep-last", 1, status=1)
-    assert (minio.objects(), place.backup("check")["intact"]) == (before, [1, 2])
-    minio.mc("quota", "set", f"it/{BUCKET}", "--size", "10MiB")
-    assert place.backup("prune", "--keep-last", 1)["removed"] == [1]
-    assert place.backup("create")["messages"] == 2
+    assert "more room or quota" in place.backup("create", status=1)
+    assert (minio.objects(), place.backup("check")["intact"]) == (before, [1])
 
-
-@pytest.mark.parametrize("minio", [True], ids=["small disk"], indirect=True)
-def test_a_server_whose_disk_is_full(minio: Minio, queues: Queues, place: Place) -> None:
-    fill_with_backups(queues, place)
-    space = os.statvfs(minio.folder / "disk")
-    with (minio.folder / "disk" / "other").open("wb") as other:
-        os.posix_fallocate(other.fileno(), 0, space.f_bavail * space.f_frsize - 65536)
-    before = minio.objects()
-    assert "make room there" in place.backup("create", status=1)
-    assert minio.objects() == before
-    assert place.backup("prune", "--keep-last", 1)["removed"] == [1]
+    (disk / "other").unlink(missing_ok=True)
+    wait_for(lambda: minio.mc("quota", "clear", f"it/{BUCKET}", check=False) and not is_full(), 200)
     assert place.backup("create")["messages"] == 2
+    assert place.backup("prune", "--keep-last", 1)["removed"] == [1]

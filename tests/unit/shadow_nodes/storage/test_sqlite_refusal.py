@@ -201,7 +201,7 @@ class Failing:
         return getattr(self._connection, name)
 
     def execute(self, statement: str, *parameters: object) -> sqlite3.Cursor:
-        if "TRUNCATE" in statement:
+        if "wal_checkpoint" in statement:
             raise self._error
         return self._connection.execute(statement, *parameters)
 
