@@ -188,7 +188,12 @@ class Client:
                 self._attempt_again = (name, attempt)
             self._think()
 
-        self.ask(op, lambda backend, op, answer: backend.execute(name, op, command, wait_ms, answer), ended)
+        self.ask(
+            op,
+            lambda backend, op, answer: backend.execute(name, op, command, wait_ms, answer),
+            ended,
+            self.world.consumers_manager,
+        )
 
     def got(self, name: str, op: Op, result: Any) -> None:
         assert isinstance(result, Batch), result

@@ -347,7 +347,7 @@ def _lagging_faults(random: Random, plan: Plan) -> list[Fault]:
     """Managers and logs fall behind the layouts in etcd. A long cut outlasts the calls that wait."""
     faults = []
     if random.random() < 0.7:
-        kind = random.choice(("etcd_cut", "bystander_cut", "bystander_cut"))
+        kind = random.choice(("etcd_cut", "bystander_cut"))
         lasts_us = random.choice((3, 15, 30)) * SECOND
         times_us = range(random.randrange(SECOND), plan.load_us, lasts_us + SECOND)
         faults += [Fault(at_us, kind, lasts_us, random.getrandbits(32)) for at_us in times_us]

@@ -93,6 +93,8 @@ class World(Chance):
         self.manager_list = list(self.managers.values())
         self.names: list[str] = []
         self.working = True
+        self.consumers_manager: ManagerProcess | None = None
+        """The manager that all receives go to. None: any."""
         self.etcd_factor = 1.0
         self.etcd_loss = 0.0
         self._closer = None if plan.tasks is None else Closer(self, plan.tasks)

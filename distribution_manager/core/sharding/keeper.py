@@ -144,12 +144,28 @@ class Keeper:
         if any(summary.settings_version > queue.version for summary in summaries.values()):
             return  # this manager hears of the newer record soon, or restored/queue_records.py puts it back
         self._measure(ended)
+        self._take_stuck_shards(ended)
         behind = [shard for shard, summary in summaries.items() if not has_layout(queue, shard, summary)]
         if any(summaries[shard].settings_version == queue.version for shard in behind):
             self._write(queue, replace(queue, version=queue.version + 1), [])  # or that log would never take it
         elif queue.home not in behind:
             with suppress(NotEnoughRegionsError):  # repair reports that the cluster lacks nodes
                 self._write(queue, self._next(ended, leader), self._missing_records(queue))
+
+    def _take_stuck_shards(self, ended: _Round) -> None:
+        """An owner that is cut off from etcd would never open its shard, so the queue could not grow.
+
+        Only shards that take no sends are taken: an asynchronous queue could lose those of another.
+        """
+        queue, directory = ended.queue, self._env.directory
+        for shard, place in zip(queue.shard_keys[1:], queue.layout[1:], strict=True):
+            summary, (_, owner) = ended.summaries.get(shard), directory.epoch_and_owner(shard)
+            if summary is None:
+                is_stuck = place.state == "idle"
+            else:
+                is_stuck = summary.closed and not has_layout(queue, shard, summary)
+            if is_stuck and owner is not None and owner.manager not in directory.managers:
+                self._ownership.take(shard)
 
     def _next(self, ended: _Round, leader: Leader) -> QueueMetadata:
         queue, record = ended.queue, leader.record

@@ -15,11 +15,23 @@ HASTY_CHANGE_US = 300 * MS
 
 class ShardFaults(FaultBase):
     def _bystander_cut(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
-        """Cuts a manager off from etcd that has no steps to take. So shards go on changing."""
+        """Cuts a manager off from etcd that has no steps to take. So shards go on changing.
+
+        Meanwhile all consumers use it: the messages of a shard that it overlooks stay where checkers see them.
+        """
         records, queues = self.world.records(), self.world.metadata().values()
         owners = (records[queue.home].owner for queue in queues if queue.name.startswith("s"))
         others = sorted(self.world.managers.keys() - {owner.manager for owner in owners if owner})
-        return self._cut_from_etcd(random.choice(others)) if others else False
+        if not others:
+            return False
+        self.world.consumers_manager = self.world.managers[random.choice(others)]
+        restore = self._cut_from_etcd(self.world.consumers_manager.name)
+
+        def undo() -> None:
+            self.world.consumers_manager = None
+            restore()
+
+        return undo
 
     def _hasty_changes(self, random: Random, fault: Fault) -> Callable[[], None]:
         """An operator keeps changing the number of shards, while all disks take a second for each write."""

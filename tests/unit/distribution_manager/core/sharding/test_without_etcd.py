@@ -80,6 +80,23 @@ def test_its_sends_are_refused_only_when_the_new_shards_are_full_too() -> None:
     assert world.held() == [10, 10, 10]
 
 
+@pytest.mark.parametrize("was_open", [False, True])
+def test_a_shard_that_it_should_open_is_taken_from_it_when_its_lease_ends(was_open: bool) -> None:
+    """m1 is in its region, so the shard's place stays a good one."""
+    world = ShardedWorld(4 if was_open else 3, managers=4)
+    world.change(Shards="3")
+    world.reach("open", "open", "open", *["idle"] * was_open)
+    cut_off(world, "m4")
+    world.change(Shards="4")
+    world.run(5_000)
+    assert world.states[3] != "open"
+    lease = world.managers["m4"].etcd.lease
+    assert lease is not None
+    world.etcd.expire(lease)
+    world.reach("open", "open", "open", "open")
+    assert world.take("m4") == []
+
+
 def test_a_shard_that_it_is_offered_stays_in_reach() -> None:
     world = ShardedWorld(1)
     cut_off(world, "m2")
