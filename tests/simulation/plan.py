@@ -68,7 +68,7 @@ RESTART_US = 500 * MS
 """How long their nodes are down. What has run with some memory must be able to start with it again."""
 SHARD_PROFILES = {"shards": ("all", "all", "restored"), "calm-shards": ("moves",)}
 """Each has the faults of one of these other profiles."""
-SIZES = {"MaxMessagesPerShard": ("5", "10", "25"), "MaxBytesPerShard": ("40", "120", "300")}
+SIZES = {"MaxMessagesPerShard": ("5", "5", "15"), "MaxBytesPerShard": ("30", "60", "200")}
 """Smaller than clients could set them."""
 TASKS_LOAD_US = 15 * SECOND
 SINGLE_EVERY_US = 20 * SECOND
@@ -321,7 +321,7 @@ def _with_shards(plan: Plan, random: Random) -> Plan:
     for queue in queues:
         queue["factor"] = min(2, queue["factor"])
         queue["attributes"] |= {"Shards": random.choice("11223")} | (mode if queue["name"].endswith(".fifo") else {})
-        queue["attributes"] |= _size(random, queue) if random.random() < 0.4 else {}
+        queue["attributes"] |= _size(random, queue)
     deep = {"window_messages": 4, "refill_messages": 2, "page_messages": 2} if random.random() < 0.3 else {}
     share = random.choice((0.15, 0.4, 1))
     faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and random.random() < share]
@@ -358,8 +358,9 @@ def _lagging_faults(random: Random, plan: Plan) -> list[Fault]:
 
 def _size(random: Random, queue: dict[str, Any]) -> dict[str, str]:
     size = {name: random.choice(SIZES[name]) for name in random.sample(sorted(SIZES), random.choice((1, 1, 2)))}
-    evicts = "RedrivePolicy" in queue["attributes"] and not queue["name"].endswith(".fifo") and random.random() < 0.7
-    return size | ({"OnFull": "dead-letter"} if evicts else {})
+    if "RedrivePolicy" in queue["attributes"] and not queue["name"].endswith(".fifo") and random.random() < 0.6:
+        return size | {"OnFull": "dead-letter"}
+    return size if random.random() < 0.35 else {}
 
 
 def _deepen(plan: Plan, random: Random) -> Plan:

@@ -50,6 +50,8 @@ def check_send(watch: Watch, state: State, command: Send, before: Held, result: 
         watch.violation("size", f"a send has filled a shard from {before} to {after}")
     if result == Refused(Refusal.FULL) and (fits or after != before):
         watch.violation("size", f"a send of {sent_bytes} bytes was refused at {before}, and left {after}")
+    if result is None and after.messages + len(evicted) != before.messages + len(command.messages):
+        watch.violation("size", f"a send of {len(command.messages)} messages has led from {before} to {after}")
     if evicted and not (settings.evicts and type(command) is Offer and command.may_evict):
         watch.violation("size", "a send has evicted messages, though it was not allowed to")
     if evicted and not exceeds(after.messages + 1, after.size_bytes + _bytes_of([evicted[-1].content])):
