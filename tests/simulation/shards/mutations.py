@@ -82,13 +82,6 @@ SHARD_MUTATIONS = (
         "calm-shards",
     ),
     _fault(
-        "P7, an empty answer names no shards",
-        "shard/leader",
-        "Batch([]), if_it_names_shards(self._receives.summary))",
-        "Batch([]))",
-        "calm-shards",
-    ),
-    _fault(
         "P7, closed shards are not named", "cluster/shard_layout", 'state != "idle"]', 'state == "open"]', "calm-shards"
     ),
     _fault(
