@@ -102,12 +102,12 @@ CROSS JOIN LATERAL (
     CROSS JOIN jsonb_array_elements(shadowq.unpack(page.value)) WITH ORDINALITY AS items (item, place)
     WHERE page.key * 256 + place > list.first
     UNION ALL
-    -- tasks: the leaves of a tree (task_index.py). Each is given the fields of a message's row, and its phase
+    -- tasks: the leaves of a tree (task_index.py). Each is given the fields of a message's row, then phase and since_ms
     SELECT
         (task->>0)::bigint,
         jsonb_build_array(
             task->2, task->3, task->4, task->5, task->6, task->7, task->8->0, task->8->1, task->8->2,
-            greatest(task->8->3, task->13), task->9, task->10, task->12
+            greatest(task->8->3, task->14), task->9, task->10, task->11, task->13
         )
     FROM shadowq.rows, jsonb_array_elements(shadowq.unpack(value)->1) AS task
     WHERE space = header.space AND kind = 11 AND (task->>0)::bigint >= header.purged_below
@@ -118,7 +118,7 @@ CROSS JOIN LATERAL (
         (fields->>6)::integer AS receive_count,
         (fields->>7)::bigint AS first_ms,
         (fields->>9)::bigint AS until_ms,
-        (fields->>11)::integer AS phase,
+        (fields->>12)::integer AS phase,
         (extract(epoch FROM now()) * 1000)::bigint - unix_offset_ms AS clock_ms
 ) named
-WHERE coalesce((fields->>12)::bigint, sent_ms) + header.retention_ms > clock_ms;
+WHERE coalesce((fields->>13)::bigint, sent_ms) + header.retention_ms > clock_ms;
