@@ -40,7 +40,7 @@ R = TypeVar("R", bound=WindowRecord)
 
 
 class DedupWindow(Generic[R]):
-    __slots__ = ("_by_name", "_changed", "_checkpoint_first", "_records", "length_ms")
+    __slots__ = ("_by_name", "_changed", "_checkpoint_first", "_may_have_rows", "_records", "length_ms")
 
     def __init__(self, length_ms: int) -> None:
         self.length_ms = length_ms
@@ -48,6 +48,7 @@ class DedupWindow(Generic[R]):
         self._by_name: dict[str, R] = {}
         self._changed: dict[int, R] = {}
         self._checkpoint_first = 0
+        self._may_have_rows = True
 
     def get(self, name: str, now_ms: int) -> R | None:
         record = self._by_name.get(name)
@@ -99,7 +100,8 @@ class DedupWindow(Generic[R]):
         changed = list(self._changed.values())
         self._changed.clear()
         first = self._records[0].number if self._records else next_number
-        if first == self._checkpoint_first:
+        had_rows, self._may_have_rows = self._may_have_rows, bool(self._records)
+        if first == self._checkpoint_first or not had_rows:
             return changed, 0
         self._checkpoint_first = first
         return changed, first

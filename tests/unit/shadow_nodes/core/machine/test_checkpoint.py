@@ -202,3 +202,13 @@ def test_the_newest_replica_set_survives_a_restart() -> None:
     assert shard.machine.replica_set == second
     shard.checkpoint()
     assert shard.store.load().replica_set == second
+
+
+def test_a_queue_that_only_grows_deletes_no_rows() -> None:
+    """After a deletion, a store looks for space that it can reclaim, and writes wait for that."""
+    shard = Shard()
+    shard.send("first")
+    shard.checkpoint()
+    shard.send("second")
+    changes = shard.checkpoint()
+    assert (changes.deletes, changes.drop) == ([], [])
