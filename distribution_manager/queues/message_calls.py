@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import (
     has_size,
     places_by_shard,
@@ -70,6 +70,9 @@ from shadowq.protocol.ids import decode_handle, encode_handle, message_id, messa
 from shadowq.protocol.tasks import Status, WorkReport
 
 NO_CONDITIONS: Mapping[str, str] = {}
+SEQUENCE_NUMBERS_PER_SHARD = 10**17
+"""Shards give their messages the same keys, so each has a range of its own. Keys follow the clock, and stay below this
+for 3,000 years. The last shard's numbers fit into 63 bits."""
 
 SendOutcome = SentMessage | RefusalReason | InvalidMessageError
 SendOutcomes = list[SendOutcome]
@@ -126,7 +129,7 @@ class MessageCalls(QueueFinder):
                 result = self._result(answer, queue)
             except NoSuchQueueError:
                 return self._at_successor(queue, lambda other: self.send(other, messages, principal))
-            return sent_messages(answer.session, answer.counter, len(messages), result, queue)
+            return sent_messages(answer.session, answer.counter, len(messages), result, queue, answer.shard)
 
         return self._driver.submit(home, Send(messages), principal.access_key_id).then(sent)
 
@@ -148,7 +151,7 @@ class MessageCalls(QueueFinder):
                 sent = await self._send_by_group(queue, command(valid), principal)
             else:
                 session, counter, result = await self.execute(queue, queue.home, command(valid), principal)
-                sent = sent_messages(session, counter, len(valid), result, queue)
+                sent = sent_messages(session, counter, len(valid), result, queue, queue.home)
         except NoSuchQueueError:
             return await self.send(await self._successor(queue), messages, principal, conditions)
         if valid is messages:
@@ -170,7 +173,8 @@ class MessageCalls(QueueFinder):
                     raise
                 outcomes.update(dict.fromkeys(places, error.reason))
             else:
-                outcomes.update(zip(places, sent_messages(session, counter, len(places), result, queue), strict=True))
+                sent = sent_messages(session, counter, len(places), result, queue, shard)
+                outcomes.update(zip(places, sent, strict=True))
 
         await together(send(*part) for part in parts.items())
         return [outcomes[place] for place in sorted(outcomes)]
@@ -397,14 +401,20 @@ class MessageCalls(QueueFinder):
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
 
 
-def sent_messages(session: int, counter: int, count: int, result: Result | None, queue: QueueMetadata) -> SendOutcomes:
+def _first_sequence_number(shard: ShardKey) -> int:
+    return number_of(shard) * SEQUENCE_NUMBERS_PER_SHARD
+
+
+def sent_messages(
+    session: int, counter: int, count: int, result: Result | None, queue: QueueMetadata, shard: ShardKey
+) -> SendOutcomes:
     """What became of each message of a send. A result may refuse some, or take them for duplicates."""
     if result is None:
         return list(map(SentMessage, message_ids(session, counter, count)))
     assert isinstance(result, Sent), "a send is answered by Sent or nothing"
-    fifo = queue.fifo
+    fifo, first = queue.fifo, _first_sequence_number(shard)
     return [
-        REASONS[one] if isinstance(one, Refusal) else SentMessage(message_id(*one[1]), one[0] if fifo else None)
+        REASONS[one] if isinstance(one, Refusal) else SentMessage(message_id(*one[1]), first + one[0] if fifo else None)
         for one in result.messages
     ]
 
@@ -414,7 +424,7 @@ def message_from(shard: ShardKey, received: Received) -> Message:
         message_id(*received.message_id),
         encode_handle(shard, received.key, received.delivery),
         received.content,
-        received.key,
+        _first_sequence_number(shard) + received.key,
         received.sent_ms,
         received.receive_count,
         received.first_received_ms,

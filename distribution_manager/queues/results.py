@@ -70,8 +70,8 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     """A message as a receive gives it. Times are Unix time in milliseconds.
 
     ``receipt``: names this delivery, for deleting the message and for changing its visibility.
-    ``sequence_number``: rises from message to message within a shard. ``source``: the name of the queue from which the
-    message was dead-lettered, or "". ``progress``: what an earlier consumer has saved.
+    ``sequence_number``: rises from message to message within a shard, and is unique in the queue. ``source``: the name
+    of the queue from which the message was dead-lettered, or "". ``progress``: what an earlier consumer has saved.
     """
 
     message_id: str

@@ -17,14 +17,14 @@ import msgspec
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key, unreadable
 from distribution_manager.core.cluster.schedules import running_schedules, schedules_of
 from distribution_manager.core.cluster.shard_layout import (
-    ACKNOWLEDGE,
     SHARD_BYTES,
     SHARD_NUMBERS,
     SHARD_SIZE,
     SHARD_TAGS,
-    SHARDS,
     evicts,
     is_asynchronous,
+    most_shards,
+    shard_defaults,
     shard_of_group,
 )
 from distribution_manager.core.cluster.task_attributes import (
@@ -162,6 +162,8 @@ def effective(metadata: QueueMetadata) -> dict[str, str]:
     """The queue's attributes with their defaults, but without those that count messages or follow from its name."""
     attributes = {**(DEFAULTS_FIFO if metadata.fifo else DEFAULTS), **metadata.attributes}
     attributes[SHADOW_FACTOR] = str(metadata.shadow_factor)
+    if FAILBACK not in metadata.attributes and most_shards(metadata) > 1:
+        del attributes[FAILBACK]  # its shards have different defaults: placement/queue_preferences.py
     if "KmsMasterKeyId" in attributes:
         attributes.setdefault("KmsDataKeyReusePeriodSeconds", "300")
         attributes["SqsManagedSseEnabled"] = "false"
@@ -177,7 +179,7 @@ def differing_attribute(
 
     RedrivePolicy, RedriveAllowPolicy and Policy are compared by their meaning, so that spacing does not matter.
     """
-    held = {SHARDS: "1", ACKNOWLEDGE: "majority"} | effective(metadata)
+    held = shard_defaults(metadata) | effective(metadata)
     if shadow_factor is not None and shadow_factor != metadata.shadow_factor:
         return SHADOW_FACTOR
     for name, value in attributes.items():

@@ -54,6 +54,17 @@ def most_shards(queue: QueueMetadata) -> int:
     return int(queue.attributes.get(MAX_SHARDS, wanted_shards(queue)))
 
 
+def shard_defaults(queue: QueueMetadata) -> dict[str, str]:
+    """The values that hold for attributes that are not set."""
+    return {
+        SHARDS: "1",
+        MAX_SHARDS: str(wanted_shards(queue)),
+        SHARD_RATE: str(SHARD_RATE_DEFAULT),
+        ON_FULL: "refuse",
+        ACKNOWLEDGE: "majority",
+    }
+
+
 def is_asynchronous(queue: QueueMetadata) -> bool:
     return queue.attributes.get(ACKNOWLEDGE) == "first"
 
@@ -107,8 +118,10 @@ def places_by_shard(queue: QueueMetadata, group_ids: Iterable[str]) -> dict[Shar
 
 def conflict(queue: QueueMetadata) -> str:
     """Why the queue's attributes cannot hold with its shards, and what is possible. "": they can."""
-    if queue.fifo and not wanted_shards(queue) == most_shards(queue) == queue.shards:
+    if queue.fifo and wanted_shards(queue) != queue.shards:
         return f"A FIFO queue keeps the number of Shards that it is created with: {queue.shards}."
+    if queue.fifo and most_shards(queue) != queue.shards:
+        return f"{MAX_SHARDS} needs a standard queue. A FIFO queue keeps the number of Shards that it is created with."
     if most_shards(queue) < wanted_shards(queue):
         return f"{MAX_SHARDS} must be at least {SHARDS}: {wanted_shards(queue)}."
     if evicts(queue) and (queue.fifo or "RedrivePolicy" not in queue.attributes):

@@ -8,12 +8,20 @@ import msgspec
 import pytest
 
 from distribution_manager.access.principals import INTERNAL
-from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
+from distribution_manager.core.cluster.queue_attributes import effective
+from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace, shard_record_key
 from distribution_manager.core.cluster.shard_layout import shard_of_group
 from distribution_manager.core.cluster.transactions import Remove, Transaction
+from distribution_manager.core.placement.queue_preferences import for_shard, wants_failback
 from distribution_manager.queues import procedures
-from distribution_manager.queues.errors import InvalidAttributeError, NoSuchQueueError, UnavailableError
-from distribution_manager.queues.results import Counts, RefusalReason
+from distribution_manager.queues.errors import (
+    AttributesDifferError,
+    InvalidAttributeError,
+    NoSuchQueueError,
+    UnavailableError,
+)
+from distribution_manager.queues.message_calls import message_from
+from distribution_manager.queues.results import Counts, RefusalReason, SentMessage
 from shadowq.protocol.commands import Batch, Content, Receive, Seal, Send
 from shadowq.protocol.ids import encode_handle
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
@@ -118,7 +126,7 @@ FAST = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessage
         ("q", {"Shards": "3", "MaxShards": "2"}, "at least Shards"),
         ("q", {"MaxShards": "2", "MaxRate": "5"}, "one shard"),
         ("q", {"OnFull": "dead-letter"}, "RedrivePolicy"),
-        ("q.fifo", {"MaxShards": "2", **FAST}, "keeps the number"),
+        ("q.fifo", {"MaxShards": "2", **FAST}, "MaxShards needs a standard queue"),
         ("q", {"Acknowledge": "all"}, "one of majority, first"),
         ("q.fifo", {"Acknowledge": "first"}, "needs a standard queue"),
         ("q", {"Acknowledge": "first", "MaxMessagesPerShard": "10"}, "without MaxMessagesPerShard"),
@@ -169,6 +177,43 @@ async def test_changes_that_cannot_hold_are_refused(manager: MemoryManager, queu
 async def test_a_tag_sets_a_size_of_terabytes(manager: MemoryManager) -> None:
     await manager.queues.create_queue("q", {}, {"shadowq:max-bytes-per-shard": str(5 << 40)})
     assert manager.machine(manager.find("q").home).settings.bytes_max == 5 << 40
+
+
+async def test_no_two_messages_of_a_fifo_queue_have_the_same_sequence_number(manager: MemoryManager) -> None:
+    """Consumers may take it for a message's identity, and drop the second."""
+    queues = manager.queues
+    fifo = await queues.create_queue("q.fifo", {"Shards": "4", **FAST}, {})
+    messages = [Content("x", group_id=group, deduplication_id="d") for group in "abcdefghij"]
+    outcomes = [
+        *await queues.send(fifo, messages[1:], INTERNAL),
+        await queues.send_one(fifo, messages[0], INTERNAL, {}),
+    ]
+    sent = {one.message_id: one.sequence_number for one in outcomes if isinstance(one, SentMessage)}
+    assert len(set(sent.values())) == len(messages)
+    for shard in fifo.shard_keys:
+        _, _, batch = await queues.execute(fifo, shard, Receive(10), INTERNAL)
+        assert isinstance(batch, Batch)
+        for message in (message_from(shard, received) for received in batch.messages):
+            assert sent.pop(message.message_id) == message.sequence_number
+    assert not sent
+
+
+@pytest.mark.parametrize("more", [{}, {"PreferredPrimaryRegion": "a"}, {"Failback": "false"}])
+def test_writing_back_the_attributes_that_were_read_changes_no_failback(more: dict[str, str]) -> None:
+    layout = (ShardPlace("a", (), "open"), ShardPlace("b", (), "open"))
+    queue = QueueMetadata(queue_id="q", name="q", shards=2, layout=layout, attributes={"Shards": "2", **more})
+    written = msgspec.structs.replace(queue, attributes=effective(queue))
+    for shard in queue.shard_keys:
+        assert wants_failback(for_shard(written, shard)) == wants_failback(for_shard(queue, shard))
+
+
+async def test_a_queue_can_be_created_again_with_the_values_that_hold_by_default(
+    manager: MemoryManager, queue: QueueMetadata
+) -> None:
+    same = {"MaxShards": "2", "ShardMessageRate": "3000", "OnFull": "refuse", "Acknowledge": "majority"}
+    assert (await manager.queues.create_queue("orders", {"Shards": "2", **same}, {})).queue_id == queue.queue_id
+    with pytest.raises(AttributesDifferError):
+        await manager.queues.create_queue("orders", {"Shards": "2", "MaxShards": "3"}, {})
 
 
 def test_no_release_may_move_a_group_to_another_shard() -> None:
