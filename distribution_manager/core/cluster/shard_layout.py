@@ -124,8 +124,10 @@ def conflict(queue: QueueMetadata) -> str:
         return f"{MAX_SHARDS} needs a standard queue. A FIFO queue keeps the number of Shards that it is created with."
     if most_shards(queue) < wanted_shards(queue):
         return f"{MAX_SHARDS} must be at least {SHARDS}: {wanted_shards(queue)}."
-    if evicts(queue) and (queue.fifo or "RedrivePolicy" not in queue.attributes):
-        return f"{ON_FULL}=dead-letter needs a standard queue with a RedrivePolicy; others can refuse sends."
+    if evicts(queue) and queue.fifo:
+        return f"{ON_FULL}=dead-letter needs a standard queue. A full FIFO queue refuses sends."
+    if evicts(queue) and "RedrivePolicy" not in queue.attributes:
+        return f"{ON_FULL}=dead-letter needs a RedrivePolicy. Set the policy first, and remove it last."
     if is_asynchronous(queue) and queue.fifo:
         return f"{ACKNOWLEDGE}=first needs a standard queue. A FIFO queue's order and deduplication need the majority."
     if is_asynchronous(queue) and has_size(queue):
