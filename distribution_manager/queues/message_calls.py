@@ -129,7 +129,7 @@ class MessageCalls(QueueFinder):
                 result = self._result(answer, queue)
             except NoSuchQueueError:
                 return self._at_successor(queue, lambda other: self.send(other, messages, principal))
-            return sent_messages(answer.session, answer.counter, len(messages), result, queue, answer.shard)
+            return sent_messages(answer.session, answer.counter, len(messages), result, answer.shard, fifo=queue.fifo)
 
         return self._driver.submit(home, Send(messages), principal.access_key_id).then(sent)
 
@@ -151,7 +151,7 @@ class MessageCalls(QueueFinder):
                 sent = await self._send_by_group(queue, command(valid), principal)
             else:
                 session, counter, result = await self.execute(queue, queue.home, command(valid), principal)
-                sent = sent_messages(session, counter, len(valid), result, queue, queue.home)
+                sent = sent_messages(session, counter, len(valid), result, queue.home, fifo=queue.fifo)
         except NoSuchQueueError:
             return await self.send(await self._successor(queue), messages, principal, conditions)
         if valid is messages:
@@ -173,7 +173,7 @@ class MessageCalls(QueueFinder):
                     raise
                 outcomes.update(dict.fromkeys(places, error.reason))
             else:
-                sent = sent_messages(session, counter, len(places), result, queue, shard)
+                sent = sent_messages(session, counter, len(places), result, shard, fifo=True)
                 outcomes.update(zip(places, sent, strict=True))
 
         await together(send(*part) for part in parts.items())
@@ -406,13 +406,13 @@ def _first_sequence_number(shard: ShardKey) -> int:
 
 
 def sent_messages(
-    session: int, counter: int, count: int, result: Result | None, queue: QueueMetadata, shard: ShardKey
+    session: int, counter: int, count: int, result: Result | None, shard: ShardKey, *, fifo: bool
 ) -> SendOutcomes:
     """What became of each message of a send. A result may refuse some, or take them for duplicates."""
     if result is None:
         return list(map(SentMessage, message_ids(session, counter, count)))
     assert isinstance(result, Sent), "a send is answered by Sent or nothing"
-    fifo, first = queue.fifo, _first_sequence_number(shard)
+    first = _first_sequence_number(shard)
     return [
         REASONS[one] if isinstance(one, Refusal) else SentMessage(message_id(*one[1]), first + one[0] if fifo else None)
         for one in result.messages

@@ -118,22 +118,28 @@ def places_by_shard(queue: QueueMetadata, group_ids: Iterable[str]) -> dict[Shar
 
 def conflict(queue: QueueMetadata) -> str:
     """Why the queue's attributes cannot hold with its shards, and what is possible. "": they can."""
-    if queue.fifo and wanted_shards(queue) != queue.shards:
-        return f"A FIFO queue keeps the number of Shards that it is created with: {queue.shards}."
-    if queue.fifo and most_shards(queue) != queue.shards:
-        return f"{MAX_SHARDS} needs a standard queue. A FIFO queue keeps the number of Shards that it is created with."
+    if queue.fifo and (reason := _conflict_with_fifo(queue)):
+        return reason
     if most_shards(queue) < wanted_shards(queue):
         return f"{MAX_SHARDS} must be at least {SHARDS}: {wanted_shards(queue)}."
-    if evicts(queue) and queue.fifo:
-        return f"{ON_FULL}=dead-letter needs a standard queue. A full FIFO queue refuses sends."
     if evicts(queue) and "RedrivePolicy" not in queue.attributes:
         return f"{ON_FULL}=dead-letter needs a RedrivePolicy. Set the policy first, and remove it last."
-    if is_asynchronous(queue) and queue.fifo:
-        return f"{ACKNOWLEDGE}=first needs a standard queue. A FIFO queue's order and deduplication need the majority."
     if is_asynchronous(queue) and has_size(queue):
         sizes = " and ".join(name for name in SIZES if name in queue.attributes)
         return f"{ACKNOWLEDGE}=first needs a queue without {sizes}. Only the majority can say whether a send fits."
     return _conflict_with_several(queue) if most_shards(queue) > 1 or queue.is_spread else ""
+
+
+def _conflict_with_fifo(queue: QueueMetadata) -> str:
+    if wanted_shards(queue) != queue.shards:
+        return f"A FIFO queue keeps the number of Shards that it is created with: {queue.shards}."
+    if most_shards(queue) != queue.shards:
+        return f"{MAX_SHARDS} needs a standard queue. A FIFO queue keeps the number of Shards that it is created with."
+    if evicts(queue):
+        return f"{ON_FULL}=dead-letter needs a standard queue. A full FIFO queue refuses sends."
+    if is_asynchronous(queue):
+        return f"{ACKNOWLEDGE}=first needs a standard queue. A FIFO queue's order and deduplication need the majority."
+    return ""
 
 
 def _conflict_with_several(queue: QueueMetadata) -> str:
