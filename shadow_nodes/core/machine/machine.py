@@ -157,7 +157,7 @@ class Machine:
                 window.end_delays(state, were_delayed)
         if entry.unix_offset_ms != state.unix_offset_ms:
             maintenance.set_unix_time(state, entry.unix_offset_ms)
-        state.budget = EXPIRE_PER_ENTRY_MAX
+        state.budget, state.looks = EXPIRE_PER_ENTRY_MAX, 0
         if self.applied == LOG_START:
             state.outbox.id = entry.attempt
         if self.extra_outcomes:

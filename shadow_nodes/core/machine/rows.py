@@ -82,6 +82,8 @@ class IndexRow(Value, frozen=True):
     came in task mode. ``reviewed``: the last group that was arranged after a change of the limits; None: all were.
     ``retimed``: the same for the key of the last task that tasks/retiming.py has seen.
     ``inherited_below``: tasks with smaller keys were restored from a queue of another name.
+    ``passed``: the place in ``ages`` behind which sends look for tasks to evict. ``passed_since_ms``: when they last
+    began at the front.
     """
 
     load: ConsumerLoad
@@ -93,6 +95,8 @@ class IndexRow(Value, frozen=True):
     reviewed: str | None = None
     retimed: int | None = None
     inherited_below: int = 0
+    passed: tuple[int, int] | None = None
+    passed_since_ms: int = 0
 
 
 class HeaderRow(Value, frozen=True):

@@ -17,12 +17,15 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import ending
 from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Send, Sent
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import Action, Phase
 
-TASKS_EXAMINED_MAX = 1_000
-"""If so many of the oldest tasks are all in flight, none is evicted."""
 EVICTED_PER_SEND_MAX = 1_000
 """A large send is refused if more small messages would have to make room for it: each is read from the store."""
+LOOKS_PER_ENTRY = 5_000
+"""The sends of one entry may look at so many messages to evict. Each send may look at BATCH_MESSAGES_MAX more."""
+FLIGHTS_PASSED_PER_MS = 10
+"""The oldest tasks are mostly in flight. Sends go on behind them, and begin anew only as often as this pace allows."""
 
 
 class _Limit(NamedTuple):
@@ -80,11 +83,14 @@ def _victims(state: State, limit: _Limit, messages: int, size_bytes: int) -> lis
 
     Plain messages come first: they are from before task mode.
     """
-    victims = []
-    for victim in islice(chain(_visible_messages(state), _waiting_tasks(state)), EVICTED_PER_SEND_MAX):
-        victims.append(victim)
-        messages, size_bytes = messages - 1, size_bytes - victim.size_bytes
-        if limit.allows(messages, size_bytes):
+    victims, looks_max = [], BATCH_MESSAGES_MAX + max(0, LOOKS_PER_ENTRY - state.looks)
+    for message in islice(chain(_visible_messages(state), _oldest_tasks(state)), looks_max):
+        state.looks += 1
+        if isinstance(message, Task) and message.phase is Phase.IN_FLIGHT:
+            continue
+        victims.append(message)
+        messages, size_bytes = messages - 1, size_bytes - message.size_bytes
+        if limit.allows(messages, size_bytes) or len(victims) >= EVICTED_PER_SEND_MAX:
             break
     state.order.finish(state.now_ms)
     return victims if limit.allows(messages, size_bytes) else []
@@ -97,10 +103,19 @@ def _visible_messages(state: State) -> Iterator[Message]:
         yield message
 
 
-def _waiting_tasks(state: State) -> Iterator[Task]:
-    if state.task_mode:
-        tasks = (state.index.tasks[key] for (_, key), _ in islice(state.index.ages.items(), TASKS_EXAMINED_MAX))
-        yield from (task for task in tasks if task.phase is not Phase.IN_FLIGHT)
+def _oldest_tasks(state: State) -> Iterator[Task]:
+    """Without those that a recent send has found in flight at the front."""
+    if not state.task_mode:
+        return
+    index, at_front = state.index, True
+    if state.now_ms - index.passed_since_ms >= index.flights.count // FLIGHTS_PASSED_PER_MS:
+        index.passed, index.passed_since_ms = None, state.now_ms
+    for age, _ in index.ages.items(index.passed):
+        task = index.tasks[age[1]]
+        at_front &= task.phase is Phase.IN_FLIGHT
+        if at_front:
+            index.passed = age
+        yield task
 
 
 def _evict(state: State, victim: Message) -> None:

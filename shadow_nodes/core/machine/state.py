@@ -50,6 +50,7 @@ class State:
         "has_index",
         "index",
         "late_deletes",
+        "looks",
         "next_attempt",
         "now_ms",
         "order",
@@ -92,6 +93,8 @@ class State:
         self.ticked_ms = 0
         self.late_deletes = LateDeletes()
         self.budget = 0
+        self.looks = 0
+        """At how many messages the current entry has looked, in order to evict some."""
         self.dead_lettered: dict[int, int] = {}
         """For each receive of the current entry that made dead letters, by ``id``: the outbox number of the last."""
         self.table = MessageTable(rows)

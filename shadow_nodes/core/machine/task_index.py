@@ -77,6 +77,8 @@ class TaskIndex:
         self.reviewed = stored.reviewed
         self.retimed = stored.retimed
         self.inherited_below = stored.inherited_below
+        self.passed = stored.passed
+        self.passed_since_ms = stored.passed_since_ms
         self.trees: list[Tree[Any, Any]] = []
 
         # The order of these lines is a part of the stored format.
@@ -141,4 +143,6 @@ class TaskIndex:
             self.reviewed,
             self.retimed,
             self.inherited_below,
+            self.passed,
+            self.passed_since_ms,
         )

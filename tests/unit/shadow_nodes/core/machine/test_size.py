@@ -8,8 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import size, window
+from shadow_nodes.core.machine.tree import Tree
 from shadowq.protocol.commands import (
     Accept,
+    ChangeVisibility,
     Configure,
     Content,
     Delete,
@@ -139,3 +141,27 @@ def test_a_large_send_evicts_small_messages_from_the_tail_too_up_to_a_bound(monk
 def test_an_empty_shard_has_the_bytes_for_any_send() -> None:
     shard, large = upgraded(bytes_max=4), Offer([Content("abcd", b"packed")])
     assert (shard.do(large), shard.do(offer("e"))) == (None, FULL)
+
+
+def test_sends_do_not_pass_the_same_tasks_in_flight_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The oldest tasks are those that consumers have. All replicas would stall at once."""
+    shard = upgraded(messages_max=300, evicts=True, dead_letter_queue="dead")
+    shard.do(offer("x" * 300, "g"))
+    first, *_ = [handles(shard.do(Receive(10))) for _ in range(20)]
+    looked_up, look_up = [], Tree.__getitem__
+    monkeypatch.setattr(Tree, "__getitem__", lambda tree, key: looked_up.append(key) or look_up(tree, key))
+    assert shard.do_all(*[offer("y", "g")] * 25) + [shard.do(offer("y", "g")) for _ in range(25)] == [None] * 50
+    assert len(looked_up) < 200 + 50 * 10
+    shard.restart()
+    shard.do(ChangeVisibility([(*first[0], 0)]))
+    shard.now += 200 // size.FLIGHTS_PASSED_PER_MS
+    shard.do(offer("z", "g"))
+    assert shard.machine.outbox(0, 100)[-1].message_id == (shard.session, 3, 0), "the oldest has come back"
+
+
+def test_an_entry_looks_at_a_bounded_number_of_messages_to_evict(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(size, "LOOKS_PER_ENTRY", 50)
+    shard, large = upgraded(bytes_max=200, evicts=True, dead_letter_queue="dead"), Offer([Content("y" * 50)], True)
+    shard.do(offer("x" * 200))
+    assert shard.do_all(large, large, offer("0123456789")) == [None, FULL, None]
+    assert shard.do(large) is None
