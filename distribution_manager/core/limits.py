@@ -43,7 +43,7 @@ AHEAD_MS_MAX = 400
 AHEAD_MESSAGES_MAX = 5_000
 """Messages of a shard that may be acknowledged, but not committed."""
 QUORUM_HEARD_MS_MAX = SILENCE_BOUND_MS // 2
-"""Sends also wait for their commit if the owner has heard no quorum for longer than this."""
+"""Sends also wait for their commit if the owner has heard no quorum for this long."""
 HANDOFF_PAUSE_MS = 60_000
 """And for this long after the owner has offered the shard, or has begun to stop."""
 

@@ -101,11 +101,11 @@ class CrowdedWorld(World):
                 self.send_to(shard, rate * step_ms // 1_000)
             self.run(step_ms)
 
-    def wait(self, condition: Callable[[], object], within_ms: int = 30_000) -> None:
+    def wait(self, condition: Callable[[], object], within_ms: int = 30_000, step_ms: int = 50) -> None:
         until_ms = self.ms + within_ms
         while not condition():
             assert self.ms < until_ms, {shard: self.record_of(shard) for shard in self.shards}
-            self.run(50)
+            self.run(step_ms)
 
     def check_messages(self) -> None:
         """Every send was acknowledged. Each member holds them all, and no other node holds any."""

@@ -69,18 +69,19 @@ class EarlyAcks:
         return node
 
     def _nearest(self) -> str:
-        """Returns "" unless a quorum follows this owner."""
+        """Returns "" unless a quorum follows this owner. While the set changes, the next owner may ask either set."""
         voters = self._replication.voters
         if not voters.agrees(self._follows):
             return ""
-        return min((replica.node for replica in voters.newest if self._follows(replica)), key=self._env.distance_ms)
+        staying = (replica for replica in voters.newest if replica in voters.sets[0] and self._follows(replica))
+        return min((replica.node for replica in staying), key=self._env.distance_ms, default="")
 
     def _follows(self, replica: ReplicaId) -> bool:
         link = self._env.links.nodes.get(replica.node)
         return (
             link is not None
             and link.welcome.incarnation == replica.incarnation
-            and self._env.now.monotonic_ms - link.heard_ms <= QUORUM_HEARD_MS_MAX
+            and self._env.now.monotonic_ms - link.heard_ms < QUORUM_HEARD_MS_MAX
             and self._replication.keeps_up(replica.node)
         )
 

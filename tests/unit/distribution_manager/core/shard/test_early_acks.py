@@ -12,6 +12,7 @@ from shadow_nodes.core import replica
 from shadowq.protocol.commands import Content, Offer, Receive, Refusal, Refused, Send, Submit
 from shadowq.protocol.node_messages import Append
 from tests.cluster.cluster import SHARD
+from tests.cluster.crowded_world import CrowdedWorld
 from tests.cluster.sharded_world import QUORUM_MS, ShardedWorld, bodies
 
 
@@ -100,6 +101,30 @@ def test_an_idle_owner_that_hears_no_quorum_acknowledges_nothing(world: ShardedW
     world.deaf = {"b", "c"}
     world.run(QUORUM_HEARD_MS_MAX + 1)
     assert not is_early(world)
+
+
+def test_an_owner_that_was_paused_has_heard_no_quorum(world: ShardedWorld) -> None:
+    world.deaf, manager = {"b", "c"}, world.managers["m1"]
+    manager.pause()
+    world.run(5_000)
+    manager.resume()
+    manager.tick()
+    assert not is_early(world)
+
+
+def test_a_node_that_may_not_have_joined_acknowledges_nothing() -> None:
+    """The next owner asks only the set that etcd has."""
+    world = CrowdedWorld()
+    shard = [world.add_queue(Acknowledge="first") for _ in range(2)][-1]
+    world.add_node("a2", "a")
+    world.wait(lambda: shard in world.managers["m1"].core.node_balance.moves.under_way, step_ms=1)
+    world.wait(lambda: world.record_of(shard).learner, step_ms=1)
+    world.loses = lambda source, target, message: (source, target) == ("m1", "etcd")
+    world.wait(lambda: len(world.managers["m1"].leader(shard).replication.voters.sets) == 2)
+    world.loses = lambda source, target, message: source == "m1" and target not in {"a2", "m2"}
+    world.send_to(shard, 1)
+    world.run(200)
+    assert world.sent_to[shard] == 1
 
 
 def test_the_death_of_the_owner_alone_loses_nothing(world: ShardedWorld) -> None:
