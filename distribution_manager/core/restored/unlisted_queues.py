@@ -51,6 +51,8 @@ class UnlistedQueues:
     def none_exist(self) -> bool:
         """Whether all nodes of the cluster are linked, and have said that they hold no unlisted queue."""
         env = self._env
+        if env.directory.changed:  # etcd may have been restored in this turn: ``await_answers`` comes at its end
+            return False
         all_heard = all(node in self._answered and env.linked(node) for node in env.directory.nodes)
         return all_heard and self._reported.keys().isdisjoint(env.directory.nodes)
 

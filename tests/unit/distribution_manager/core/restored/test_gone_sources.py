@@ -13,10 +13,10 @@ from distribution_manager.core.cluster.records import (
     shard_record_key,
     tombstone_key,
 )
-from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.restored import gone_sources
 from shadow_nodes.core import node
 from shadowq.protocol.commands import Accept, Content, Forget, OutboxMessage, Tick, Upgrade
+from shadowq.protocol.node_messages import Sources
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
 from tests.unit.shadow_nodes.core.machine.machine_driver import Shard
@@ -68,12 +68,19 @@ def test_a_node_that_is_away_may_hold_the_source(world: World) -> None:
     assert known_after(world, 4_000) == []
 
 
-def test_a_queue_that_a_restored_etcd_lacks_stays_known(world: World) -> None:
+@pytest.mark.parametrize("same_turn", [False, True])
+def test_a_queue_that_a_restored_etcd_lacks_stays_known(world: World, same_turn: bool) -> None:
+    """``same_turn``: a page of sources comes right after etcd's snapshot."""
+    manager, backup = world.managers["m1"], world.etcd.backup()
     world.put(meta_key(OTHER_ID), encode_record(replace(world.queue, queue_id=OTHER_ID, name="other")))
     world.put(shard_record_key(OTHER), encode_record(ShardRecord(primary="a", replicas=world.record.replicas)))
-    world.managers["m1"].submit(OTHER, Tick(), 0, lambda *_: None)
+    manager.submit(OTHER, Tick(), 0, lambda *_: None)
     assert known_after(world, 6_000) == [OUTBOX]
-    world.etcd.transact(Transaction([], [Remove(meta_key(OTHER_ID)), Remove(shard_record_key(OTHER))]))
+    world.etcd.restore(backup)
+    if same_turn:
+        page = next(message for _, _, message in reversed(world.sent) if isinstance(message, Sources))
+        manager.directory.snapshot(world.etcd.list_prefix(""))
+        manager.step(manager.core.node_messages, "a", [page])
     assert known_after(world, 6_000) == [OUTBOX]
 
 
