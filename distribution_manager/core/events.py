@@ -47,6 +47,12 @@ class RecordRestored(msgspec.Struct, frozen=True):
     record: ShardRecord
 
 
+class TombstoneMet(msgspec.Struct, frozen=True):
+    """A takeover still waits for a quorum of a replica set that a member has left."""
+
+    shard: ShardKey
+
+
 class ReplicaUnusable(msgspec.Struct, frozen=True):
     """The node's replica is quarantined."""
 
@@ -139,7 +145,15 @@ class LayoutChanged(msgspec.Struct, frozen=True):
 
 
 OwnerEvent = (
-    RecordIdle | Serving | ShardLost | RecordChanged | RecordRestored | ReplicaUnusable | ReplicaForgot | OutboxRead
+    RecordIdle
+    | Serving
+    | ShardLost
+    | RecordChanged
+    | RecordRestored
+    | ReplicaUnusable
+    | ReplicaForgot
+    | OutboxRead
+    | TombstoneMet
 )
 """Reported by a shard's owner: the core acts on them at the end of the turn."""
 Event = (

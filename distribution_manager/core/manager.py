@@ -44,6 +44,7 @@ from distribution_manager.core.events import (
     ReplicaUnusable,
     Serving,
     ShardLost,
+    TombstoneMet,
 )
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.outbox_delivery import deliver
@@ -65,6 +66,7 @@ from distribution_manager.core.restored.store_ages import StoreAges
 from distribution_manager.core.restored.strays import STRAYS_REQUEST, Strays
 from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
+from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
 from distribution_manager.core.sharding.dispatcher import Dispatchers
 from distribution_manager.core.sharding.keeper import Keeper
@@ -111,7 +113,7 @@ class ManagerCore:
         me = ManagerProcess(manager=config.manager, process_id=config.process_id)
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
-        self.router = Router(env, self.ownership.own)
+        self.router = Router(env, self.ownership.own, self.ownership.disowned)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(config.manager, config.region, self.directory, env.links)
         self.handoffs = Handoffs(env, self.ownership)
@@ -235,7 +237,6 @@ class ManagerCore:
         self._queue_records.tick()
         self._deleted_queues.tick()
         self._gone_sources.tick()
-        self._strays.tick()
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
             self.router.sweep()
@@ -434,15 +435,17 @@ class ManagerCore:
     # --- what owners report ----------------------------------------------------------------------------------------
 
     def _handle(self, event: OwnerEvent) -> None:
-        """Passes the event to the parts that it concerns. The owner may have lost its shard in the meantime."""
-        shard = event.shard
+        """The owner may have lost its shard in the meantime."""
         if isinstance(event, ShardLost):
             self._dismiss(event)
-            return
-        owner = self.ownership.owners.get(shard)
-        if owner is None:
-            return
-        leader = owner.leader
+        elif (owner := self.ownership.owners.get(event.shard)) is not None:
+            self._pass_on(event, owner)
+            if not isinstance(event, RecordIdle | OutboxRead | TombstoneMet):
+                self.env.log(event)
+
+    def _pass_on(self, event: OwnerEvent, owner: ShardOwner) -> None:
+        """To the parts that it concerns."""
+        shard, leader = event.shard, owner.leader
         match event:
             case RecordIdle() if leader is not None:
                 failed = leader.failed_primary
@@ -467,8 +470,8 @@ class ManagerCore:
             case ReplicaForgot():
                 self.store_ages.forgot(event.node)
                 self.node_down(event.node)
-        if not isinstance(event, RecordIdle | OutboxRead):
-            self.env.log(event)
+            case TombstoneMet():
+                self._strays.ask(shard)
 
     def _dismiss(self, event: ShardLost) -> None:
         """Requests that the owner has handed back are routed to the new one."""

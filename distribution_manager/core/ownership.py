@@ -100,12 +100,18 @@ class Ownership:
         cause = change_reasons.CREATED if granted else change_reasons.RESTARTED if ours else change_reasons.GONE
         return self._take(shard, record, revision, granted=granted, cause=cause)
 
-    def take(self, shard: ShardKey) -> None:
-        """Takes a shard over because its owner, which is alive, has asked for it."""
+    def take(self, shard: ShardKey, cause: str = change_reasons.HANDOFF) -> None:
+        """Takes a shard over though its owner is alive. Usually the owner has asked for it."""
         directory = self._env.directory
         known = directory.shards.get(shard)
         if known is not None and directory.metadata(shard) is not None and shard not in self.owners:
-            self._take(shard, *known, granted=False, cause=change_reasons.HANDOFF)
+            self._take(shard, *known, granted=False, cause=cause)
+
+    def disowned(self, shard: ShardKey, process: ManagerProcess) -> None:
+        """The process says that it does not serve the shard. If its lease has ended, it cannot get the lock either."""
+        directory = self._env.directory
+        if directory.epoch_and_owner(shard)[1] == process and process.manager not in directory.managers:
+            self.take(shard, change_reasons.NO_ETCD)
 
     def _take(self, shard: ShardKey, record: ShardRecord, revision: int, *, granted: bool, cause: str) -> ShardOwner:
         self._orphaned_since.pop(shard, None)

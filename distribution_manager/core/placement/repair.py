@@ -156,7 +156,8 @@ class Repair:
         if self.learners.get(shard) == "":
             self._forget(shard)
         metadata = self._env.directory.metadata(shard)
-        if metadata is None or not self.is_needed(shard, record):
+        if metadata is None or not (record.learner or self.is_wrong(shard, record)):
+            self._reported.pop(shard, None)
             return None
         evacuated = self._evacuated(record)
         count = 1 + metadata.shadow_factor

@@ -11,7 +11,6 @@ from __future__ import annotations
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.shard.takeover import Takeover
-from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Inspect, Inspected, Shards
 
@@ -24,21 +23,20 @@ class Strays:
         self._env = env
         self._ownership = ownership
         self._found: dict[ShardKey, set[str]] = {}
-        self._scan = ShardScan()
 
     def hear(self, node: str, message: Shards) -> None:
-        """The node holds these shards."""
+        """The node holds these shards. The keeper may be about to write a missing record, with an old set."""
+        directory = self._env.directory
         for shard in message.shards:
-            known = self._env.directory.shards.get(shard)
-            if known is not None and node not in known[0].followers:
+            known = directory.shards.get(shard)
+            if directory.metadata(shard) is not None and (known is None or node not in known[0].followers):
                 self._found.setdefault(shard, set()).add(node)
                 self.retire(shard)
 
-    def tick(self) -> None:
-        for shard in self._scan.take(self._found):
-            if self._misled_takeover(shard) is not None:
-                for node in sorted(self._found.get(shard, ())):
-                    self._env.send(node, Inspect(STRAYS_REQUEST, [shard], queue=True))
+    def ask(self, shard: ShardKey) -> None:
+        """The shard's takeover has met a tombstone."""
+        for node in sorted(self._found.get(shard, ())):
+            self._env.send(node, Inspect(STRAYS_REQUEST, [shard], queue=True))
 
     def inspected(self, message: Inspected) -> None:
         for item in message.shards:

@@ -57,11 +57,17 @@ class _ForwardedRequest(Request, kw_only=True):
 
 
 class Router:
-    """``own`` hands a request to this process's owner of the shard. It returns False if another manager owns it."""
+    """``own`` hands a request to this process's owner of the shard. It returns False if another manager owns it.
 
-    def __init__(self, env: Environment, own: Callable[[Request], bool]) -> None:
+    ``disowned`` is called when the process that was taken for a shard's owner says that it does not serve the shard.
+    """
+
+    def __init__(
+        self, env: Environment, own: Callable[[Request], bool], disowned: Callable[[ShardKey, ManagerProcess], None]
+    ) -> None:
         self._env = env
         self._own = own
+        self._disowned = disowned
         self._counter = 0
         self._forward_number = 0
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
@@ -246,12 +252,14 @@ class Router:
         entry = self._forwarded.pop(message.request, None)
         if entry is None:
             return
-        request, _ = entry
+        request, owner = entry
         request.forwarded = 0
         request.visible_ms = inf if message.usable_ms is None else request.forwarded_ms + message.usable_ms
         request.may_find_more = message.may_find_more
         if message.verdict is Verdict.NOT_OWNER:
             self._env.directory.hint(request.shard, message.epoch, message.owner)
+            if self._env.links.reachable(owner):  # or the answer is that of a relay
+                self._disowned(request.shard, owner)
         request.finish(message.verdict, message.result, message.summary)
 
     def wait(self, request: Request) -> None:

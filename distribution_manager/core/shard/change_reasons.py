@@ -12,6 +12,8 @@ GONE = "owner gone"
 """A quorum of the shard's nodes saw the owner's link closed or silent, or the shard had no owner."""
 HANDOFF = "handoff"
 """Planned: the former owner asked for it."""
+NO_ETCD = "owner without etcd"
+"""The owner had lost its lease, and could not begin to serve the shard, or to open it."""
 
 # --- of a change of the primary or of the replica set --------------------------------------------------------------
 

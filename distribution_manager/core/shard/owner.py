@@ -1,7 +1,7 @@
 """A shard that this manager owns or is taking over.
 
 Model: ``state`` is a Takeover, then a Leader, then Lost; a takeover may also end as Lost. Requests that come during a
-takeover wait here, unless etcd is silent and another manager serves the shard.
+takeover wait here, unless etcd is silent. Then they go to other managers: one may serve the shard, or get the lock.
 Invariant: no request is forgotten. If the shard is lost, every request is handed back, to be repeated under its id.
 """
 
@@ -20,7 +20,6 @@ from distribution_manager.core.limits import (
     TAKEOVER_RETRY_MS,
 )
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.takeover import Step, Takeover
 from distribution_manager.core.shard.traffic import Traffic
@@ -77,21 +76,13 @@ class ShardOwner:
             return False
         return self._env.now.monotonic_ms - state.began_ms >= LOCK_OVERDUE_MS
 
-    def _is_served_elsewhere(self) -> bool:
-        """Whether the owner that has offered the shard still has it, or a third manager has got the lock."""
-        if not self.waits_for_etcd:
-            return False
-        epoch, owner = self._env.directory.epoch_and_owner(self.shard)
-        is_alive = self._cause == change_reasons.HANDOFF or epoch > self.record.epoch
-        return is_alive and owner is not None and owner.manager != self._env.me.manager
-
     # --- requests --------------------------------------------------------------------------------------------------
 
     def submit(self, request: Request) -> bool:
         """Returns False if the request has to go to another manager. Otherwise the request will be finished."""
         self.read_news()
         state, command = self.state, request.command
-        if type(state) is Lost or (type(state) is Takeover and self._is_served_elsewhere()):
+        if type(state) is Lost or (type(state) is Takeover and self.waits_for_etcd):
             return False
         if state.sealed and type(command) is not Seal:
             request.finish(Verdict.GONE)
@@ -185,7 +176,7 @@ class ShardOwner:
                 self.lose()
         elif isinstance(state, Takeover):
             self._arrived = [request for request in self._arrived if not request.finished]
-            if self._is_served_elsewhere():
+            if self.waits_for_etcd:
                 arrived, self._arrived = self._arrived, []
                 for request in arrived:
                     request.finish(Verdict.NOT_OWNER)

@@ -32,7 +32,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.events import RecordRestored
+from distribution_manager.core.events import RecordRestored, TombstoneMet
 from distribution_manager.core.limits import TAKEOVER_RETRY_MS
 from distribution_manager.core.shard.logged_members import corrected, members_of
 from distribution_manager.core.shard.replication import WindowEntry
@@ -369,6 +369,8 @@ class Takeover:
             self._asked_ms = self._env.now.monotonic_ms
             for replica in self.record.replicas:
                 self.link_up(replica.node)
+            if self.has_met_tombstone:
+                self._env.report(TombstoneMet(self.shard))
         elif self.step is Step.FETCH:
             if self._env.linked(self._log_source):
                 self._fetch()

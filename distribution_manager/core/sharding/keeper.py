@@ -33,6 +33,7 @@ from distribution_manager.core.placement.placement import NotEnoughRegionsError
 from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import Router
+from distribution_manager.core.shard.change_reasons import NO_ETCD
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard_scan import ShardScan
 from distribution_manager.core.sharding.demand import Demand
@@ -165,7 +166,7 @@ class Keeper:
             else:
                 is_stuck = summary.closed and not has_layout(queue, shard, summary)
             if is_stuck and owner is not None and owner.manager not in directory.managers:
-                self._ownership.take(shard)
+                self._ownership.take(shard, NO_ETCD)
 
     def _next(self, ended: _Round, leader: Leader) -> QueueMetadata:
         queue, record = ended.queue, leader.record

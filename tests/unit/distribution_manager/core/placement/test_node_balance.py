@@ -21,7 +21,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.events import MoveStage
-from distribution_manager.core.placement import node_balance, node_rates
+from distribution_manager.core.placement import node_balance, node_rates, repair
 from distribution_manager.core.placement.node_balance import DEEP_AFTER, MOVES_AT_ONCE_MAX
 from distribution_manager.core.placement.node_gaps import Gap, NodeShares
 from distribution_manager.core.placement.placement import placements
@@ -237,13 +237,27 @@ def test_the_next_owner_brings_the_balance_if_a_manager_dies_during_a_move() -> 
     world.check_messages()
 
 
-def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left() -> None:
+def test_a_shard_that_has_moved_needs_no_more_plans(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its record names the former node for ever, and a busy owner is woken every millisecond."""
+    world = CrowdedWorld()
+    shards = [world.add_queue() for _ in range(2)]
+    world.add_node("b2", "b")
+    world.wait(lambda: world.counts("b2") == [1])
+    world.run(1_000)
+    monkeypatch.delattr(repair, "next_step")
+    world.drive(dict.fromkeys(shards, 2), 2_000)
+    world.check_messages()
+
+
+@pytest.mark.parametrize("case", ["alone", "among many", "its record is written late"])
+def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left(case: str) -> None:
+    """The keeper writes the record of a shard that is younger than the backup, with its first replica set."""
     world = CrowdedWorld()
     for region in "abc":
         world.add_node(f"{region}2", region)
     for _ in range(2):
         world.add_queue()
-    backup = world.etcd.backup()
+    backup, first_record = world.etcd.backup(), world.record_of(world.shards[0])
     world.managers["m1"].core.node_balance._some_shards = lambda: world.shards[:1]  # type: ignore[method-assign]
     world.wait(lambda: world.nodes_of(world.shards[0]) == "a2 b2 c2")
     world.check_messages()
@@ -251,8 +265,16 @@ def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left() -> None:
     for name in world.managers:
         world.crash(name)
     world.etcd.restore(backup)
+    if case == "its record is written late":
+        world.etcd.transact(Transaction([], [Remove(shard_record_key(world.shards[0]))]))
     for name in world.managers:
         world.start(name)
+    if case == "among many":
+        for manager in world.managers.values():
+            manager.core._strays._found |= {f"{number:016x}/0": {"a2"} for number in range(1_000, 11_000)}
+    world.run(1_000)
+    if case == "its record is written late":
+        world.put(shard_record_key(world.shards[0]), encode_record(first_record))
     world.drive(dict.fromkeys(world.shards, 2), 3_000)
     assert world.nodes_of(world.shards[0]) == "a2 b2 c2"
     world.check_messages()

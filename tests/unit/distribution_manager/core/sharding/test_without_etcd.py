@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from distribution_manager.core import ownership
 from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.records import (
     ManagerProcess,
@@ -17,14 +18,22 @@ from distribution_manager.core.cluster.transactions import KeyValue
 from distribution_manager.core.limits import LOCK_OVERDUE_MS
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
 from tests.cluster.cluster import SHARD
+from tests.cluster.crowded_world import CrowdedWorld
 from tests.cluster.sharded_world import ShardedWorld, bodies
+from tests.cluster.virtual_cluster import World
 
 FOR_EVER_MS = 10**9
 
 
-def cut_off(world: ShardedWorld, manager: str) -> None:
-    world.delays["watch", manager] = FOR_EVER_MS
-    world.loses = lambda source, target, message: (source, target) == (manager, "etcd")
+def cut_off(world: World, *managers: str) -> None:
+    world.delays |= {("watch", manager): FOR_EVER_MS for manager in managers}
+    world.loses = lambda source, target, message: source in managers and target == "etcd"
+
+
+def end_lease(world: World, manager: str) -> None:
+    lease = world.managers[manager].etcd.lease
+    assert lease is not None
+    world.etcd.expire(lease)
 
 
 def grown_behind_m4(**attributes: str) -> ShardedWorld:
@@ -90,9 +99,7 @@ def test_a_shard_that_it_should_open_is_taken_from_it_when_its_lease_ends(was_op
     world.change(Shards="4")
     world.run(5_000)
     assert world.states[3] != "open"
-    lease = world.managers["m4"].etcd.lease
-    assert lease is not None
-    world.etcd.expire(lease)
+    end_lease(world, "m4")
     world.reach("open", "open", "open", "open")
     assert world.take("m4") == []
 
@@ -116,6 +123,57 @@ def test_it_finds_the_next_owner(cut: str) -> None:
     world.run(500)
     world.give(cut, "x")
     assert world.take(cut) == ["x"]
+
+
+def test_an_owner_that_seemed_gone_while_etcd_is_down_is_used_again() -> None:
+    world = ShardedWorld(1)
+    cut_off(world, *world.managers)
+    world.managers["m1"].pause()
+    world.run(2_500)
+    answers = world.submit(Send([Content("x")]), manager="m2")
+    world.run(500)
+    assert world.managers["m2"].owners[SHARD].taking
+    world.managers["m1"].resume()
+    world.wait(answers.copy, within_ms=2 * LOCK_OVERDUE_MS)
+    assert world.take("m2", 10) == ["x"]
+
+
+def test_another_manager_takes_over_for_its_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With many queues, it is minutes until an orphan is adopted."""
+    monkeypatch.setattr(ownership, "ADOPTIONS_MAX", 0)
+    world = ShardedWorld(1)
+    cut_off(world, "m2")
+    world.crash("m1")
+    world.wait(world.submit(Send([Content("x")]), manager="m2").copy, within_ms=2 * LOCK_OVERDUE_MS)
+    assert world.take("m2", 10) == ["x"]
+
+
+@pytest.mark.parametrize(("first_owner", "knows_it"), [("m1", True), ("m1", False), ("m2", True)])
+def test_a_queue_that_it_has_never_served_is_taken_when_its_lease_ends(first_owner: str, knows_it: bool) -> None:
+    """The client is at m2."""
+    world = CrowdedWorld()
+    if not knows_it:
+        cut_off(world, first_owner)
+    shard = world.add_queue("a b c" if first_owner == "m1" else "b a c", used=False)
+    cut_off(world, first_owner)
+    world.send_to(shard, 1)
+    world.run(3 * LOCK_OVERDUE_MS)
+    assert not world.sent_to[shard], "it may only be slow"
+    end_lease(world, first_owner)
+    world.check_messages()
+
+
+def test_a_lock_whose_answer_it_has_missed_is_taken_when_its_lease_ends() -> None:
+    world = ShardedWorld(1)
+    world.delays["watch", "m2"] = FOR_EVER_MS
+    world.loses = lambda source, target, message: (source, target) == ("etcd", "m2")
+    world.managers["m2"].take(SHARD)
+    world.wait(lambda: SHARD not in world.managers["m1"].owners)
+    cut_off(world, "m2")
+    end_lease(world, "m2")
+    world.run(LOCK_OVERDUE_MS)
+    world.give("m2", "x")
+    assert world.take("m3") == ["x"]
 
 
 def test_an_answer_that_was_overtaken_takes_no_shard_away() -> None:
