@@ -1,8 +1,9 @@
 """Runs a manager's core on the event loop: passes in what happens, and carries out the core's work.
 
-Model: callbacks from links, etcd and clients call the core. At the end of the loop's turn, the core is flushed. So
-everything that arrives in one turn shares log entries, frames and read-index rounds. While clients' calls keep coming,
-a turn goes on over several rounds of the loop: a busy manager makes few, large entries. An idle one never waits.
+Model: callbacks from links, etcd and clients call the core. A *turn* begins with such a call, and ends with a flush of
+the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one round
+of the loop, or several while clients' calls keep coming: a busy manager makes few, large entries. An idle one never
+waits.
 """
 
 from __future__ import annotations
@@ -91,9 +92,9 @@ class ManagerDriver:
         self._coordination = coordination
         self._loop = asyncio.get_running_loop()
         self._clock = clock or Clock(self._loop.time)
-        self._flushing = False
-        self.calls = 0
-        """Of clients, in this turn. Who keeps one back for ``at_end_of_turn`` counts it."""
+        self._in_turn = False
+        self.calls_in_turn = 0
+        """Clients' calls. queues/bundles.py adds the calls that it holds back until the end of the turn."""
         self._last_steps: list[Callable[[], None]] = []
         self._answers: list[tuple[Later[Answer], Answer]] = []
         """They are given out while the core does not run: whoever gets one may call the core."""
@@ -180,8 +181,8 @@ class ManagerDriver:
     def enter(self) -> None:
         """To be called before each call of the core: sets its time, and schedules the flush that ends the turn."""
         now = self.now()
-        if not self._flushing:
-            self._flushing = True
+        if not self._in_turn:
+            self._in_turn = True
             self._loop.call_soon(self._end_turn, 1, now.monotonic_ms + TURN_MS_MAX)
         self.core.turn(now)
 
@@ -191,9 +192,10 @@ class ManagerDriver:
         self._last_steps.append(step)
 
     def _end_turn(self, calls_before: int, until_ms: int) -> None:
+        """Waits another round if the last one has brought more calls. A single call does not wait."""
         now = self.now()
-        if calls_before < self.calls < TURN_CALLS_MAX and now.monotonic_ms < until_ms:
-            self._loop.call_soon(self._end_turn, self.calls, until_ms)
+        if calls_before < self.calls_in_turn < TURN_CALLS_MAX and now.monotonic_ms < until_ms:
+            self._loop.call_soon(self._end_turn, self.calls_in_turn, until_ms)
         else:
             self._flush(now)
         answers, self._answers = self._answers, []
@@ -205,7 +207,7 @@ class ManagerDriver:
             self.core.turn(now)
             while self._last_steps:
                 self._last_steps.pop(0)()
-            self._flushing, self.calls = False, 0
+            self._in_turn, self.calls_in_turn = False, 0
             self.core.flush()
             self._carry_out(self.core.take_work())
             self._set_alarm()
@@ -255,8 +257,8 @@ class ManagerDriver:
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
         later: Later[Answer] = Later()
-        self.calls += 1
-        if not self._flushing:  # the requests of one turn share its time
+        self.calls_in_turn += 1
+        if not self._in_turn:  # the requests of one turn share its time
             self.enter()
         self.core.submit(shard, command, partial(self._answered, later), key=key, origin=ORIGIN.get())
         return later
@@ -264,7 +266,7 @@ class ManagerDriver:
     def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
         """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up."""
         later: Later[Answer] = Later()
-        self.calls += 1
+        self.calls_in_turn += 1
         self.enter()
         answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping
         poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=ORIGIN.get())

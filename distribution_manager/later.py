@@ -1,8 +1,8 @@
-"""A result that comes later, without a task: the operations on messages are plain functions that return one.
+"""A result that comes later, without an asyncio task. The operations on messages are plain functions that return one.
 
-Model: each layer checks its part of a request, calls the next layer, and adds a *step* that makes its own result of
-that layer's. When the core has answered, the steps run at once, from the inside out. A step that has to wait returns a
-coroutine, and only that costs a task. Coroutines can await a Later. It is Twisted's Deferred, cut down.
+Model: each layer checks its part of a request, calls the next layer, and adds a *step*. The step turns the next
+layer's result into its own. When the core has answered, the steps run at once, from the inside out. A step that has to
+wait returns a coroutine, and only that costs a task. Coroutines can await a Later. It is Twisted's Deferred, cut down.
 Invariants: a Later has one consumer. Each step runs at most once. Every ``always`` step runs, also after ``cancel``.
 """
 
@@ -29,7 +29,7 @@ class Later(msgspec.Struct, Generic[T], eq=False):
     on_cancel: Callable[[], object] | None = None
     _outcome: Any = _WAITS
     _steps: list[tuple[Callable[[Any], Any], bool]] = []
-    """Each with whether it takes exceptions, too."""
+    """(step, whether it takes exceptions, too)"""
     _context: Context = msgspec.field(default_factory=copy_context)
 
     @staticmethod
@@ -49,7 +49,7 @@ class Later(msgspec.Struct, Generic[T], eq=False):
         return self._outcome is _WAITS
 
     def then(self: Later[Any], step: Callable[[T], OrCoroutine[U]]) -> Later[U]:
-        """The step gets the value. An exception passes it by."""
+        """The step gets the value. An exception skips it. Returns this same Later, not a new one."""
         self._steps.append((step, False))
         if self._outcome is not _WAITS:
             self._run(self._outcome)

@@ -1,4 +1,4 @@
-"""Examines files that release 0.1 may have written last. It leaves no mark by which copies show (running_mark.py).
+"""Examines files that release 0.1 may have written last. That release has no running mark (running_mark.py).
 
 Model: a copy into another directory shows by the times at which its files were created. A copy over the originals does
 not, nor one on a file system without these times. So the store is read completely before it is used.
@@ -22,7 +22,7 @@ from shadow_nodes.storage.wal_mark import LogState, read_mark
 from shadowq.protocol.errors import ConfigError, CorruptError, UnreadableError
 
 MARK_COPIED_NS_MAX = 10**9
-"""A program that copies the store's mark has written it so long after it has created the file."""
+"""A copier writes the store's mark (storage/wal_mark.py) within this time after it has created the file."""
 _AT_FDCWD = -100
 _STATX_BTIME = 0x800
 _STATX = struct.Struct("=I76xqI164x")
@@ -51,8 +51,8 @@ def refuse_unmarked_copy(data: Path) -> None:
             )
 
 
-def refuse_misfits(data: Path) -> None:
-    """Raises DirectoryInUseError, UnreadableError, OSError."""
+def check_whole_store(data: Path) -> None:
+    """Reads all of it, and condemns it if it is damaged. Raises DirectoryInUseError, UnreadableError, OSError."""
     try:
         with closing(SqliteStore(data)) as store:
             with store.guarding("checking all files"):

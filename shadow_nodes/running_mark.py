@@ -2,7 +2,7 @@
 
 Such a copy may mix pages of different moments, each with good checksums. It then opens as a state that never was.
 Model: a node starts from *originals*, or from a copy that fits its *seal*: the checksum of a stopped node's files.
-- The *mark*, the file ``running``, has the seal. It also has its own inode number and time, which a crash and a
+- The *running mark*, the file ``running``, has the seal. It also has its own inode number and time, which a crash and a
 snapshot of the disk keep. A copy has others, unless it is written over the originals.
 - The *witness* (storage/witness.py) shows older files that were copied back.
 - Release 0.1 renews neither. What it may have written is examined in other ways (former_files.py).
@@ -25,7 +25,7 @@ from zlib import crc32
 
 import msgspec
 
-from shadow_nodes.former_files import has_former_format, refuse_misfits, refuse_unmarked_copy
+from shadow_nodes.former_files import check_whole_store, has_former_format, refuse_unmarked_copy
 from shadow_nodes.storage.data_directory import (
     RUNNING,
     SEGMENTS,
@@ -68,12 +68,12 @@ def refuse_live_copy(data: Path) -> None:
     mark, found = _read_mark(data), witnesses(data)
     if mark is not None and len(found) == 1 and _are_originals(data, mark, found[0]):
         if has_former_format(data) and found[0].sees_newer_files():
-            refuse_misfits(data)
+            check_whole_store(data)
         return
     if mark is None and has_former_format(data):
         if not found:
             refuse_unmarked_copy(data)
-        refuse_misfits(data)
+        check_whole_store(data)
     if mark is not None and has_store(data) and (mark.seal is None or mark.seal != _checksum(data)):
         raise ConfigError(
             f"data: the files in {data} may not fit together: they were copied from a node that had not stopped, or "

@@ -1,7 +1,7 @@
 """Makes batches of a client's single sends, and of its single deletes, as the client itself could have done.
 
-Model: calls that come in one turn (driver.py), from one address and key, for one shard, are a *bundle*. At the end of
-the turn it becomes one operation. No call waits for that. A busy manager has long turns, and saves the most.
+Model: calls that come in one turn (driver.py), from one address and access key, for one shard, are a *bundle*. It
+becomes one operation at the end of the turn. That delays no call: nothing leaves the manager earlier.
 Invariants: a bundle is no larger than a batch of SQS. None of its calls was answered before another began, so any order
 among them is right. The operation log knows the request of each call.
 """
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Generic, TypeVar
+from typing import Generic, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
@@ -29,6 +29,11 @@ BUNDLED_BYTES_MAX = MESSAGE_BYTES_MAX // BATCH_MESSAGES_MAX
 Item = TypeVar("Item")
 Outcome = TypeVar("Outcome")
 
+_Key: TypeAlias = tuple[ShardKey, Principal, str, str, str]
+"""What the calls of a bundle have in common. The strings are the client, prefix and trace of their Origin."""
+_Call: TypeAlias = tuple[Item, int, Later[Outcome]]
+"""The number is that of the call's request."""
+
 
 class Bundles(Generic[Item, Outcome]):
     """``carry_out`` makes the operation of a bundle. It has one outcome for each item, or one error for all."""
@@ -40,23 +45,21 @@ class Bundles(Generic[Item, Outcome]):
     ) -> None:
         self._driver = driver
         self._carry_out = carry_out
-        self._open: dict[
-            tuple[ShardKey, Principal, str, str, str],
-            tuple[QueueMetadata, Origin, list[tuple[Item, int, Later[Outcome]]]],
-        ] = {}
-        """With the origin of the first call; and the item, the request's number and the outcome of each."""
+        self._open: dict[_Key, tuple[QueueMetadata, Origin, list[_Call[Item, Outcome]]]] = {}
+        """The origin is that of the first call."""
 
     def add(self, queue: QueueMetadata, shard: ShardKey, item: Item, principal: Principal) -> Later[Outcome]:
         later: Later[Outcome] = Later()
-        self._driver.calls += 1
+        self._driver.calls_in_turn += 1
         origin = ORIGIN.get()
-        name = shard, principal, origin.client, origin.prefix, origin.trace
-        if name in self._open:
-            self._open[name][2].append((item, origin.number, later))
+        key = shard, principal, origin.client, origin.prefix, origin.trace
+        if key in self._open:
+            _, _, calls = self._open[key]
+            calls.append((item, origin.number, later))
         else:
             if not self._open:
                 self._driver.at_end_of_turn(self._close)
-            self._open[name] = queue, origin, [(item, origin.number, later)]
+            self._open[key] = queue, origin, [(item, origin.number, later)]
         return later
 
     def _close(self) -> None:

@@ -9,9 +9,7 @@ from typing import TypeVar
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster.queue_attributes import (
-    redrive_policy,
-)
+from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import (
@@ -46,7 +44,7 @@ class QueueFinder(ShardCalls):
     def open_known_queue(
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
     ) -> QueueMetadata | None:
-        """As ``open_queue``, without waiting. None: only that can tell whether the queue exists."""
+        """As ``open_queue``, without waiting. None: this manager's copy of etcd lacks the name."""
         queue = self._directory.queue(name)
         if queue is not None:
             self.access.check(principal, action, name, queue, conditions)

@@ -1,7 +1,7 @@
 """The part of the queue service that sends, receives and deletes messages, and asks about them.
 
-Model: the usual calls are plain functions that return a Later. Only one that has to wait for more than its shard needs
-a task.
+Model: the usual calls are plain functions that return a Later (later.py). A call needs an asyncio task only if it waits
+for more than the answer of one shard.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ class MessageCalls(QueueFinder):
         size_bytes = content_bytes(message)
         if (
             size_bytes > BUNDLED_BYTES_MAX
-            or has_size(queue)  # it may fit where the bundle does not
+            or has_size(queue)  # a full queue may have room for the message, but not for its bundle
             or (message.group_id and queue.shards > 1)  # the group decides the shard
             or (message.attributes and may_ask([message]))
         ):
@@ -162,7 +162,7 @@ class MessageCalls(QueueFinder):
     async def _send_by_group(self, queue: QueueMetadata, command: Send, principal: Principal) -> SendOutcomes:
         """If one of several shards refuses, its messages fail alone."""
         parts = places_by_shard(queue, (content.group_id for content in command.messages))
-        outcomes: dict[int, SentMessage | RefusalReason | InvalidMessageError] = {}
+        outcomes: dict[int, SendOutcome] = {}
 
         async def send(shard: ShardKey, places: list[int]) -> None:
             part = replace(command, messages=[command.messages[place] for place in places])
@@ -299,13 +299,14 @@ class MessageCalls(QueueFinder):
 
         return self._use_receipts(queue, receipts, command, principal)
 
-    async def check_message(self, queue: QueueMetadata, message: Content, asker: Asker) -> None:
-        """Raises the InvalidMessageError or AccessDeniedError with which ``send`` would refuse the message."""
+    async def check_message(self, queue: QueueMetadata, message: Content, asker: Asker) -> Content:
+        """Returns it with its task options. Raises the InvalidMessageError or AccessDeniedError that ``send`` would."""
         errors = errors_of(queue, [message])
         if may_ask([message]):
-            await self._task_checks.messages(queue, [message], errors, asker)
+            (message,) = await self._task_checks.messages(queue, [message], errors, asker)
         if errors[0] is not None:
             raise errors[0]
+        return message
 
     def _texts_at(self, places: list[int], texts: Sequence[str]) -> tuple[str, ...]:
         if not any(texts):
@@ -389,14 +390,10 @@ class MessageCalls(QueueFinder):
     async def send_once(self, queue: QueueMetadata, content: Content, identity: tuple[int, int, int]) -> None:
         """Sends a message with this id, unless that was done before. Raises as ``send`` does, also for the message.
 
-        For operators: the queue keeps a row for each such send. FIFO's deduplication does not apply.
+        For operators: the queue keeps a row for each such send, for JOB_KEPT_MS. FIFO's deduplication does not apply.
         """
         self.check_upgraded()
-        errors = errors_of(queue, [content])
-        if may_ask([content]):
-            (content,) = await self._task_checks.messages(queue, [content], errors, (INTERNAL, NO_CONDITIONS))
-        if errors[0] is not None:
-            raise errors[0]
+        content = await self.check_message(queue, content, (INTERNAL, NO_CONDITIONS))
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
 

@@ -3,7 +3,7 @@
 Model: a front end authenticates its client, which gives it a Principal (``access/``). It gets a queue from
 ``open_queue``, which checks the permission for one action, and passes that queue to the method for the action.
 Arguments and results are plain values (``results.py``, ``Content``); errors are in ``errors.py``.
-This file changes queues. The service inherits the rest from ``finder.py`` and ``message_calls.py``.
+This file changes queues. The service inherits the rest from ``message_calls.py``, ``finder.py`` and ``shards.py``.
 Invariant: an operation happens at most once, however often it is repeated inside.
 """
 

@@ -76,7 +76,7 @@ def renew_witness(data: Path) -> Path:
 def overwriting_database(data: Path) -> Iterator[None]:
     """The write-ahead log is folded into the database meanwhile.
 
-    From the beginning on, only a mark fits that demands all of that log. From the end on, only the new database fits.
+    Older copies of the store's mark are refused from the beginning on, older copies of the database from the end on.
     """
     _outdate_copies(data, MARK)
     try:

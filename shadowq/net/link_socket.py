@@ -1,8 +1,8 @@
-"""The connection of a link: a WebSocket (RFC 6455) whose frames go straight to a function, without a task's turn.
+"""The connection of a link: a WebSocket (RFC 6455) that passes frames straight to a function, and wakes no task.
 
 Model: aiohttp makes the handshake. Then a LinkSocket takes the transport over. No byte is lost by that: the dialling
-side greets only after the handshake, and the other side only answers. Frames are whole and binary. Our masks are zero,
-so no byte is touched: masks protect caching proxies from web pages, and a link meets neither. Release 0.1 sends others.
+side greets only after the handshake, and the other side only answers. Frames are whole and binary. Masks protect caching
+proxies from web pages, and a link meets neither. So our masks are zero, and cost nothing. Release 0.1's are random.
 Invariants: at most one incomplete frame is held, of at most FRAME_BYTES_MAX. A silent peer's link ends.
 """
 
@@ -119,7 +119,7 @@ class LinkSocket(asyncio.Protocol):
                 kind, frame = found
                 if kind == _BINARY:
                     self._on_frame(frame)
-                elif kind == _PING and not self.transport.get_write_buffer_size():  # or what waits is the answer
+                elif kind == _PING and not self.transport.get_write_buffer_size():  # else waiting data answers it
                     self.send(frame, _PONG)
                 elif kind == _CLOSE:
                     self._end(f"{frame[2:].decode(errors='replace') or 'closed'} ({int.from_bytes(frame[:2])})")

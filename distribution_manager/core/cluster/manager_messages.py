@@ -31,7 +31,7 @@ class ManagerPing(Value, frozen=True, tag=2):
 
 
 class OwnerLoad(Value, frozen=True):
-    """``operations``: a second, on the shards that a manager owns. ``gives``: it has some for a less busy one."""
+    """``operations``: per second, on the shards that a manager owns. ``gives``: it has shards for a less busy one."""
 
     shares_port: bool
     operations: float = 0.0

@@ -1,7 +1,8 @@
 """The meaning of a queue's attributes, which SQS gives as strings, and their defaults.
 
 A new attribute begins here. Its possible values are in queues/attribute_validation.py. If nodes need it, it is also a
-field of ``Settings`` in shadowq/protocol/commands.py. Those for tasks and copies are in task_attributes.py.
+field of ``Settings`` in shadowq/protocol/commands.py. Those for tasks and copies are in task_attributes.py, those for
+shards in shard_layout.py.
 
 Model: ``QueueMetadata.attributes`` holds the attributes that were set, as validated strings. All others have defaults.
 Invariant: these functions never fail on metadata that the queue service has validated or ``decode_queue`` has read.

@@ -1,4 +1,4 @@
-"""What a queue's record says about its shards: how many it wants, and which one takes a message group.
+"""What a queue's record says about its shards: their number, size and acknowledgement, and which takes a group.
 
 docs/design/shards.md has the model.
 Invariant: a group's shard never changes while the queue exists.

@@ -1,8 +1,8 @@
 """Spreads owners over the managers of one region. No replica moves for that.
 
 Model: in each round, a manager looks at its shards that were used. If it owns two more shards of a queue than a
-neighbour does, it hands one over. Otherwise the busiest manager that can hands shards to a less busy one. A queue
-with one shard moves only among managers that share a port. Elsewhere it stays near the clients that chose its manager.
+neighbour does, it hands one over. Otherwise shards go to a less busy manager, from the busiest that has some to give.
+A queue with one shard moves only among managers that share a port. Elsewhere it stays with its clients' manager.
 Invariants: nothing moves unless two rounds in a row were uneven. Each move narrows the gap, so none is taken back.
 """
 
@@ -92,7 +92,7 @@ class Neighbours:
     def _shards_for(
         self, other: ManagerRecord, theirs: OwnerLoad, rates: dict[ShardKey, float], spread: dict[str, QueueMetadata]
     ) -> list[ShardKey]:
-        """Those that would narrow the gap to this neighbour: the busiest first, and one of a queue at most."""
+        """The shards that would narrow the gap to this neighbour: the busiest first, and one of a queue at most."""
         gap, chosen = self.load.operations - theirs.operations, dict[str, ShardKey]()
         tolerated = max(GAP_OPERATIONS_MIN, GAP_SHARE * self.load.operations)
         for shard in sorted(rates, key=rates.__getitem__, reverse=True) if gap > tolerated else ():

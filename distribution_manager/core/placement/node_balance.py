@@ -30,13 +30,13 @@ from shadowq.protocol.commands import ShardKey
 LOOK_INTERVAL_MS = 1_000
 """How often nodes are compared."""
 MOVES_AT_ONCE_MAX = LEARNERS_MAX - 1
-"""In the whole cluster. A repair always finds a learner's place free."""
+"""In the whole cluster. One learner is always left for a repair."""
 SLOT_KEPT_MS = 1_000
 """A manager keeps the slot for so long after its last move. By then the others have heard its new rates."""
 DEEP_MESSAGES = 10_000
 DEEP_AFTER = 3
-"""A shard with more messages takes long to copy. It moves only for a gap in the rates, and only if other shards have
-not closed the gap in so many times the usual wait."""
+"""A shard with over DEEP_MESSAGES takes long to copy. It moves only for a gap in the rates that has lasted DEEP_AFTER
+times the usual wait. So other shards move first."""
 _EVERY_SHARD = ""
 """The slot is not for a certain shard."""
 
@@ -68,7 +68,7 @@ class NodeBalance:
         self._gaps_since_ms: dict[Gap, int] = {}
         self._fit: set[str] = set()
         self._candidates: list[ShardKey] = []
-        """What the last plan would move. They are looked at again when this manager has the slot."""
+        """The shards that the last plan would move. They are looked at again when this manager has the slot."""
         self._resting: dict[tuple[ShardKey, str], int] = {}
         """Until when a shard's replica in a region stays. The earliest is the first."""
         self._looked_ms = 0

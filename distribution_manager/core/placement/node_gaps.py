@@ -16,9 +16,9 @@ from distribution_manager.core.shard.change_reasons import BUSIER_NODE, FULLER_N
 
 RATE_GAP_SHARE = 0.25
 RATE_GAP_MIN = 50 * MINUTE_S
-"""Two rates count as equal unless they differ by more than this share of the greater, and than this."""
+"""Two rates count as equal unless they differ by more than this share of the greater, and by more than RATE_GAP_MIN."""
 REPLICAS_GAP_SHARE = 0.1
-"""The same for two numbers of replicas. One more is no gap."""
+"""The same for two numbers of replicas. A difference of one is never a gap."""
 
 
 class Gap(NamedTuple):
@@ -31,7 +31,7 @@ class Gap(NamedTuple):
 
 @dataclass(slots=True)
 class NodeShares:
-    """Both by node."""
+    """By node: messages a minute, and the number of replicas."""
 
     rates: Counter[str]
     replicas: Counter[str]
@@ -56,7 +56,7 @@ class NodeShares:
         self.replicas.update({gap.source: -1, gap.target: 1})
 
     def of_target(self, gap: Gap) -> int:
-        """What the target has of that in which the nodes differ."""
+        """The target's number of replicas, or its rate: whichever the gap is about."""
         return (self.replicas if gap.cause == FULLER_NODE else self.rates)[gap.target]
 
     def describe(self, gap: Gap) -> str:

@@ -66,5 +66,5 @@ class Request(msgspec.Struct, eq=False):
 
 
 def if_it_names_shards(summary: Summary | None) -> Summary | None:
-    """Such a summary goes with each result. The manager that has asked may not know all shards of the queue."""
+    """The summary, if it names the queue's shards. It goes with each result: the asking manager may not know all."""
     return summary if summary is not None and summary.states else None

@@ -69,7 +69,10 @@ class EarlyAcks:
         return node
 
     def _nearest(self) -> str:
-        """Returns "" unless a quorum follows this owner. While the set changes, the next owner may ask either set."""
+        """Returns "" unless a quorum follows this owner.
+
+        While the set changes, the node must be in both sets: the next owner may ask either.
+        """
         voters = self._replication.voters
         if not voters.agrees(self._follows):
             return ""

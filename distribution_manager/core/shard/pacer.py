@@ -1,4 +1,4 @@
-"""Lets a far replica hold everything that is committed, for a moment. Only then may it join a set or become primary.
+"""Slows commits for a moment, until a far replica holds them all. Only then may it join a set or become primary.
 
 Under a steady load the nearest replicas commit, so a farther one always lacks the last entries.
 Model: the replica is watched for MEMBERSHIP_RETRY_MS. If it then holds what was committed before, commits wait for it,
@@ -25,7 +25,7 @@ class Pacer:
         self._until_ms = 0
 
     def wait_for(self, node: str) -> None:
-        """To be called whenever the owner is woken, as long as the node lacks something."""
+        """Watches the node, and then makes commits wait for it. Call it at each wake, while the node lacks entries."""
         replication, now_ms = self._replication, self._env.now.monotonic_ms
         if replication.pace_of is not None or not replication.keeps_up(node):
             return

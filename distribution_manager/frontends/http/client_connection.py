@@ -342,7 +342,7 @@ class HttpConnection(asyncio.Protocol):
     def _start(self, request: HttpRequest) -> None:
         """The loop first reads from all connections, then handles their requests; later it writes their answers.
 
-        Like work in a row finds its code in the processor's caches. And pipelined requests keep nobody waiting.
+        The same code then runs many times in a row, from the processor's caches. Pipelined requests delay nobody.
         """
         self._running = request
         self._loop.call_soon(self._handle, request)

@@ -13,7 +13,7 @@ import re
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
 
 SHAPES_MAX = 256
-"""Of a process. None is ever replaced: making one takes a millisecond, which strangers must not get again and again."""
+"""In a process. No shape is ever replaced: each takes a millisecond to make, so strangers could keep a manager busy."""
 SHAPE_FIELDS_MAX = 32
 SHAPE_HEAD_BYTES_MAX = 4096
 NAMES_BYTES_MAX = 512
@@ -47,7 +47,7 @@ _shapes: dict[tuple[bytes, ...], HeadShape] = {}
 
 
 def shape_of(request: HttpRequest, fields: list[tuple[bytes, bytes]]) -> HeadShape | None:
-    """``request``: was accepted with these fields."""
+    """``request``: the parser has accepted it with these fields. None: it has no shape, or SHAPES_MAX is reached."""
     spellings, headers = tuple([name for name, _ in fields]), request.headers
     if (
         spellings not in _shapes
