@@ -30,6 +30,7 @@ from distribution_manager.admin.unlisted import UnlistedApi
 from distribution_manager.admin.upgrade import UpgradeApi
 from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.cluster.task_attributes import COPY_TO, LIMITS, subscribers_of
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.browser import MessageBrowser
@@ -222,6 +223,7 @@ class AdminApi:
             "owner": first["owner"],
             "epoch": first["epoch"],
             "shadow_factor": queue.shadow_factor,
+            "asynchronous": is_asynchronous(queue),
             "replicas": first["replicas"],
             "shards": shards,
             "missing_dead_letter_queue": self._missing_dead_letter_queue(queue),
@@ -238,7 +240,7 @@ class AdminApi:
         return redrive[0] if redrive and redrive[0] not in self._core.directory.queue_ids else None
 
     def _shard(self, shard: str, count: int, replicas: dict[str, dict[str, Inspection]]) -> dict[str, Any]:
-        """``count``: how many replicas there should be."""
+        """``count``: how many replicas there should be. ``without_vote``: new stores that are being filled."""
         record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
         _, owner = self._core.directory.epoch_and_owner(shard)
         seen = replicas.get(shard, {})
@@ -255,6 +257,11 @@ class AdminApi:
             "outside": list(record.outside),
             "missing": max(0, count - here) if record.replicas else 0,
             "replicas": [_replica(item.node, seen.get(item.node), newest) for item in record.replicas],
+            "without_vote": [
+                item.node
+                for item in record.replicas
+                if item.node in seen and self._core.env.incarnation(item.node) not in {None, item.incarnation}
+            ],
         }
 
 
@@ -266,6 +273,7 @@ def _trouble(queue: dict[str, Any]) -> frozenset[str]:
         replicas = shard["replicas"]
         if shard["missing"]:
             found.append(f"{shard['missing']} of {len(replicas)} missing")
+        found += [f"{node} without a vote" for node in shard["without_vote"]]
         for replica in replicas:
             if replica["state"] == "unreachable":
                 if any(other["applied_seq"] for other in replicas):

@@ -27,6 +27,7 @@ from distribution_manager.core.cluster.clock_offset import OffsetRange
 from distribution_manager.core.cluster.records import NodeRecord
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.links.web_sockets import WebSocketLinks
+from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import RequestLog
 from distribution_manager.usage.recorder import Recorder
 from shadowq.net.peer_http import PeerHttp
@@ -43,6 +44,7 @@ WRITE_SECONDS_GOOD: Final = 0.25
 BREAKS_WITHIN_S: Final = 600
 REFUSALS_WITHIN_S: Final = 60
 REFUSED_CLIENTS_MAX: Final = 100
+FULL_QUEUES_MAX: Final = 100
 GAUGES: Final = {
     "shadowq_files_refused": "files_refused",
     "process_open_fds": "open_files",
@@ -115,6 +117,7 @@ class CheckupApi:
             "etcd": etcd,
             "etcd_full": etcd_full,
             "refused": self._refused(),
+            "full_queues": self._full_queues(),
             "usage_problem": self._usage.problem,
             "managers": managers,
             "nodes": nodes,
@@ -138,6 +141,12 @@ class CheckupApi:
         )
         most = counts.most_common(REFUSED_CLIENTS_MAX)
         return [{"client": client, "code": code, "requests": count} for (client, code), count in most]
+
+    def _full_queues(self) -> dict[str, int]:
+        """How many sends were refused lately, by queue, because it had reached its size."""
+        since_s, text = time.time() - REFUSALS_WITHIN_S, RefusalReason.FULL.value
+        counts = Counter(one.queue for one in self._requests.failures if one.unix_s >= since_s and one.text == text)
+        return dict(counts.most_common(FULL_QUEUES_MAX))
 
     async def _node(self, record: NodeRecord) -> Report:
         clock = self._core.env.node_clocks().get(record.node)

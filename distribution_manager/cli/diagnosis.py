@@ -53,7 +53,9 @@ def diagnose(before: Look, now: Look) -> list[Finding]:
 def limits(look: Look) -> list[Finding]:
     """The limits that are reached, or nearly. Clients wait for them, and no round trip shows that."""
     throttled = (finding for finding in _refused_clients(look) if finding.where == THROTTLED)
-    return [*_room(look), *_connections(look), *throttled]
+    names = {queue["name"] for queue in look.status["queues"]}
+    full = (finding for finding in _full_queues(look) if finding.where in names)
+    return [*_room(look), *full, *_connections(look), *throttled]
 
 
 # --- processes and links -------------------------------------------------------------------------------------------
@@ -266,7 +268,8 @@ def _replicas(look: Look) -> Iterator[Finding]:
         yield Finding("no-quorum", "queues", f"{_queues(stopped)} cannot be used: most replicas are away", remedy)
     if lacking:
         remedy = f"Bring the nodes back that are away{nodes}. If that takes long, others take their place."
-        yield Finding("replica-away", "queues", f"{_queues(lacking)} lack a replica", remedy)
+        verb = "lack" if len(set(lacking)) > 1 else "lacks"
+        yield Finding("replica-away", "queues", f"{_queues(lacking)} {verb} a replica", remedy)
     for node, queues in aside.items():
         remedy = "Its log says why. Copy its data directory before you do anything: docs/operating.md says what to do."
         yield Finding("quarantined", node, f"has set its replica of {_queues(queues)} aside", remedy)
@@ -332,12 +335,24 @@ def _refused_clients(look: Look) -> Iterator[Finding]:
             yield Finding("refused", code, problem, f"{remedy} To see them: shadowq log --errors --client {clients[0]}")
 
 
+def _full_queues(look: Look) -> Iterator[Finding]:
+    refused: Counter[str] = Counter()
+    for checkup in look.checkups.values():
+        refused.update(checkup.get("full_queues", {}))
+    for name, count in refused.most_common():
+        problem = f"this queue has reached its size: {count} sends were refused in the last minute"
+        remedy = f"Start consumers, or raise --size, --bytes or --max of: shadowq shards {name}"
+        yield Finding("queue-full", name, problem, remedy)
+
+
 def _queues(names: list[str]) -> str:
+    """A queue may be among the ``names`` once for each shard."""
+    names = list(dict.fromkeys(names))
     return f"{len(names)} queues ({first_names(names)})" if len(names) > 1 else f"queue {names[0]}"
 
 
 CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
     *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
-    *(_room, _connections, _refused_clients, _dead_letter_queues, _consumers),
+    *(_room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
     *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
 )

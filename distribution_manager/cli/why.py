@@ -3,7 +3,7 @@
 Model: a send goes from the client's manager to the queue's owner, and from there to all replicas at once. It is
 acknowledged when a quorum has it on disk. So two numbers make its time: the way to the owner, and the slowest replica
 of the fastest quorum. Both are computed from round trips and from the times of writes, as managers and nodes measure
-them. Clients' own way to their manager is not in them.
+them. An asynchronous queue waits for the nearest replica instead. Clients' own way to their manager is not in them.
 """
 
 from __future__ import annotations
@@ -44,7 +44,10 @@ class ReplicaTime(msgspec.Struct, frozen=True):
 
 
 class Why(msgspec.Struct, frozen=True):
-    """``to_owner_ms``: by region. ``replicas``: the quickest first; the last of a quorum is ``decides``."""
+    """``to_owner_ms``: by region. ``replicas``: the quickest first; the last of a quorum is ``decides``.
+
+    In an ``asynchronous`` queue the nearest one decides. ``shard``: None if the queue has only one.
+    """
 
     queue: str
     owner: str
@@ -53,6 +56,8 @@ class Why(msgspec.Struct, frozen=True):
     replicas: list[ReplicaTime]
     decides: ReplicaTime | None
     advice: str
+    asynchronous: bool
+    shard: int | None
 
 
 def add_commands(commands: Any) -> None:
@@ -73,7 +78,8 @@ def run_why(options: argparse.Namespace) -> int:
     writes = write_times(before, admin.checkup()["nodes"])
     clients = admin.get("/admin/explain", {"queue": name, "shard": options.shard})["clients"]
     shard = queues[0] | queues[0]["shards"][options.shard]
-    found = explain(shard, admin.get("/admin/latency")["ways"], writes, clients)
+    number = options.shard if len(queues[0]["shards"]) > 1 else None
+    found = explain(shard, admin.get("/admin/latency")["ways"], writes, clients, number)
     reached = limits(cluster)
     own = [*troubles(cluster, look(admin, name)), *own_limits(queues[0])]
     blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
@@ -97,7 +103,9 @@ def write_times(before: Iterable[Record], now: Iterable[Record]) -> dict[str, fl
     return found
 
 
-def explain(queue: Record, ways: list[Record], writes: dict[str, float], clients: dict[str, float]) -> Why:
+def explain(
+    queue: Record, ways: list[Record], writes: dict[str, float], clients: dict[str, float], shard: int | None = None
+) -> Why:
     """``queue``: its status. ``ways``: all links that are measured. ``clients``: the share of each region."""
     owner = queue["owner"] or ""
     to_nodes = {way["peer"]: way for way in ways if way["manager"] == owner and way["peer_kind"] == "node"}
@@ -123,7 +131,10 @@ def explain(queue: Record, ways: list[Record], writes: dict[str, float], clients
     needed = quorum(len(replicas))
     well = [replica for replica in replicas if replica.state == "up"]
     decides = well[needed - 1] if owner and len(well) >= needed else None
-    found = Why(queue["name"], owner, to_owner, clients, replicas, decides, "")
+    asynchronous = queue.get("asynchronous", False)
+    if decides is not None and asynchronous:
+        decides = min(well, key=lambda replica: replica.round_trip_ms)
+    found = Why(queue["name"], owner, to_owner, clients, replicas, decides, "", asynchronous, shard)
     return msgspec.structs.replace(found, advice=_advice(found, home))
 
 
@@ -139,9 +150,11 @@ def _advice(why: Why, home: str) -> str:
         return f"too few replicas can be reached, so clients get errors: bring back {away}"
     shares = {region: why.clients.get(region, 0.0) * ms for region, ms in why.to_owner_ms.items()}
     region = max(shares, key=shares.__getitem__, default="")
+    is_far = shares[region] and why.shard is None  # one of several shards is meant to stay in its region
+    named = why.queue if why.shard is None else f"{why.queue} --shard {why.shard}"
     longest_ms, part = max(
         (
-            why.to_owner_ms[region] if shares[region] else 0.0,
+            why.to_owner_ms[region] if is_far else 0.0,
             f"the way from {region} to the owner in {home}. If most clients are in {region}: "
             f"shadowq promote {why.queue} --to {region}",
         ),
@@ -152,8 +165,8 @@ def _advice(why: Why, home: str) -> str:
         (
             decides.round_trip_ms,
             f"the way to {decides.node}, since {away} is away: bring it back"
-            if away
-            else f"the way to {decides.node} in {decides.region}. shadowq explain {why.queue} compares other places",
+            if away and not why.asynchronous
+            else f"the way to {decides.node} in {decides.region}. shadowq explain {named} compares other places",
         ),
     )
     return f"the longest part is {part}" if longest_ms >= NEAR_MS else "nothing stands out: every part is short"
@@ -180,8 +193,14 @@ def _text(why: Why) -> str:
             [region, f"{why.clients.get(region, 0.0):.0%}", f"{ms:.1f}", f"{ms + decides.stored_ms:.1f}"]
             for region, ms in sorted(why.to_owner_ms.items(), key=lambda item: item[1])
         ]
-        blocks.append("times in ms; * completes the quorum, and only then is a send acknowledged")
+        role = "writes first (Acknowledge=first)" if why.asynchronous else "completes the quorum"
+        blocks.append(f"times in ms; * {role}, and only then is a send acknowledged")
         blocks.append(table(["CLIENTS IN", "SHARE", "TO THE OWNER", "A SEND TAKES"], rows))
+    if why.shard is not None:
+        blocks.append(
+            f"This is only shard {why.shard}: --shard shows another. A send to a standard queue goes to the nearest "
+            f"open one: shadowq shards {why.queue}"
+        )
     return "\n\n".join([*blocks, why.advice])
 
 

@@ -97,7 +97,8 @@ class Ownership:
             if not self._my_turn(shard, record, holder):
                 return None
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
-        cause = change_reasons.CREATED if granted else change_reasons.RESTARTED if ours else change_reasons.GONE
+        is_new = granted or (holder == env.me and record.token == Token(1, 0))  # see Planner.first_record
+        cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else change_reasons.GONE
         return self._take(shard, record, revision, granted=granted, cause=cause)
 
     def take(self, shard: ShardKey) -> None:

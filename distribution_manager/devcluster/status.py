@@ -189,7 +189,7 @@ def _summary(report: Report) -> str:
 def _is_complete(shard: Report) -> bool:
     """A replica without a position is complete if nothing was ever written to the queue."""
     positions = [replica["applied_seq"] for replica in shard["replicas"]]
-    if shard.get("missing") or (None in positions and any(positions)):
+    if shard.get("missing") or shard.get("without_vote") or (None in positions and any(positions)):
         return False
     return all(replica["state"] != "quarantined" and (replica["lag"] or 0) < LAG_MAX for replica in shard["replicas"])
 
@@ -212,6 +212,8 @@ def _shadows(queue: Report) -> str:
             text += f" +{shard['learner']}"
         if shard.get("missing"):
             text += f" ({shard['missing']} missing)"
+        if shard.get("without_vote"):
+            text += f" (no vote yet: {','.join(shard['without_vote'])})"
     return text
 
 

@@ -241,6 +241,7 @@ def test_a_full_queue_grows_then_refuses_or_evicts(site: Site) -> None:
     for body in BODIES:
         wait_for(partial(is_taken, body), 30)
     assert not is_taken("more")
+    assert [limit["kind"] for limit in site.run("why", name)["limits"]] == ["queue-full"]
     site.run("shards", name, "--on-full", "dead-letter")
     assert is_taken("more")
     assert wait_for(lambda: site.drain(dead), 30) == BODIES[:1]

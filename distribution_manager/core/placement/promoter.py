@@ -261,10 +261,16 @@ class Promoter:
         return None
 
     def _failback_node(self, leader: Leader, metadata: QueueMetadata) -> str | None:
-        """The node in the preferred region that could be primary now. None if the primary is there, or should stay."""
-        region = preferences_of(metadata).primary_region
-        if not wants_failback(metadata) or self._env.directory.region_of(leader.record.primary) == region:
+        """The node in the preferred region that could be primary now. None if the shard is there, or should stay.
+
+        It is the primary itself if only the owner is elsewhere, as after a manager's restart.
+        """
+        region, primary = preferences_of(metadata).primary_region, leader.record.primary
+        if not wants_failback(metadata):
             return None
+        if self._env.directory.region_of(primary) == region:
+            may_follow = region != self._env.region and self._handoffs.managers_in(region)
+            return primary if may_follow and not self._env.directory.is_draining(primary) else None
         thresholds = thresholds_of(metadata, self.config.defaults)
         nodes = [option.sites[0].node for option in self._compare(leader, metadata)[1] if option.regions[0] == region]
         return next((node for node in nodes if not self._node_loads.exceeds(node, thresholds)), None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 # --- of a takeover -------------------------------------------------------------------------------------------------
 
 CREATED = "created"
-"""The manager that created the queue is its first owner."""
+"""The first owner of a new queue, or of a new shard."""
 RESTARTED = "owner restarted"
 """The same manager took the shard again, after a restart or after it had lost it."""
 GONE = "owner gone"

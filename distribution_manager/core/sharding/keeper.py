@@ -173,6 +173,9 @@ class Keeper:
         if not queue.is_spread:  # until now the home shard has followed its clients
             replicas = sorted(record.replicas, key=lambda replica: replica.node != record.primary)
             layout[:1] = [self._planner.place_on(tuple(replicas))]
+        layout = [
+            self._planner.present_place(shard, place) for shard, place in zip(queue.shard_keys, layout, strict=True)
+        ]
         clients = leader.traffic.weights(self._env.now.monotonic_ms)
         chosen = choose_open(queue, layout, self._wanted(queue), self._planner, clients)
         for number in range(1, queue.shards):

@@ -18,6 +18,7 @@ from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.placement import placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.placement.topology import Topology
+from shadowq.protocol.commands import ShardKey
 
 
 class Planner:
@@ -82,6 +83,14 @@ class Planner:
     def place_on(self, replicas: tuple[ReplicaId, ...]) -> ShardPlace:
         """The first of them is the primary."""
         return ShardPlace(region=self._env.directory.region_of(replicas[0].node), replicas=replicas, state="open")
+
+    def present_place(self, shard: ShardKey, place: ShardPlace) -> ShardPlace:
+        """A shard whose region has left the cluster for good belongs to the region of its primary."""
+        directory = self._env.directory
+        known = directory.shards.get(shard)
+        if known is None or any(node.region == place.region for node in directory.nodes.values()):
+            return place
+        return replace(place, region=directory.region_of(known[0].primary) or place.region)
 
     def first_record(self, place: ShardPlace, owners: Sequence[ManagerProcess | None]) -> ShardRecord:
         """``owners``: of the queue's other shards. The one that is named here has still to take the lock."""

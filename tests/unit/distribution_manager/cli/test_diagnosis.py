@@ -196,6 +196,21 @@ def test_a_full_etcd_is_named_instead_of_its_effect(look: Look) -> None:
     assert found(look) == [("etcd-full", "etcd")]
 
 
+def test_a_queue_that_refuses_sends_for_its_size(look: Look) -> None:
+    look.checkups["m-a"]["full_queues"] = {"orders": 2, "other": 1}
+    look.checkups["m-b"]["full_queues"] = {"orders": 3}
+    assert found(look) == [("queue-full", "orders"), ("queue-full", "other")]
+    (limit,) = limits(look)
+    assert "5 sends were refused" in limit.problem
+
+
+def test_a_queue_with_several_shards_counts_once(look: Look) -> None:
+    shards = look.status["queues"][0]["shards"]
+    shards[0]["missing"] = 1
+    shards *= 3
+    assert [finding.problem for finding in diagnose(look, look)] == ["queue orders lacks a replica"]
+
+
 def test_refusals_of_all_managers_count_together(look: Look) -> None:
     counts = {"RequestThrottled": 4, "InvalidClientTokenId": 4, "AccessDenied": 1, "MissingAuthenticationToken": 99}
     for report in look.checkups.values():

@@ -13,11 +13,18 @@ REGIONS = {"a": 1.0, "b": 40.0, "c": 90.0}
 
 
 def look(
-    *, away: str = "", owner: str | None = "m-a", clients: str = "a", writes: dict[str, float] | None = None
+    *,
+    away: str = "",
+    owner: str | None = "m-a",
+    clients: str = "a",
+    writes: dict[str, float] | None = None,
+    shard: int | None = None,
+    asynchronous: bool = False,
 ) -> Why:
     queue = {
         "name": "q",
         "owner": owner,
+        "asynchronous": asynchronous,
         "replicas": [{"node": f"n-{name}", "state": "unreachable" if name in away else "up"} for name in REGIONS],
     }
     ways: list[dict[str, Any]] = []
@@ -27,7 +34,7 @@ def look(
         back = {"peer": "m-a", "peer_kind": "manager", "peer_region": "a"}
         if name != "a":
             ways.append({"manager": f"m-{name}", "region": name, "round_trip_ms": round_trip_ms} | back)
-    return explain(queue, ways, writes or {}, {clients: 1.0})
+    return explain(queue, ways, writes or {}, {clients: 1.0}, shard)
 
 
 @pytest.mark.parametrize(
@@ -39,6 +46,9 @@ def look(
             "n-b",
             "the way from c to the owner in a. If most clients are in c: shadowq promote q --to c",
         ),
+        (look(clients="c", shard=2), "n-b", "the way to n-b in b. shadowq explain q --shard 2 "),
+        (look(asynchronous=True), "n-a", "nothing stands out"),
+        (look(asynchronous=True, away="bc"), None, "bring back n-b, n-c"),
         (look(away="b"), "n-c", "the way to n-c, since n-b is away: bring it back"),
         (look(writes={"n-a": 70.0, "n-b": 0.5}), "n-a", "the disk of n-a"),
         (look(away="bc"), None, "so clients get errors: bring back n-b, n-c"),

@@ -88,6 +88,15 @@ def test_the_last_line_says_whether_another_node_may_be_stopped(
     assert last == ("all replicas are up to date" if complete else wait)
 
 
+def test_a_new_store_is_not_up_to_date_until_it_votes_however_little_it_lacks() -> None:
+    shard = {"replicas": [replica(0), replica(0), replica(5)], "missing": 0, "without_vote": ["n"]}
+    queue = {"name": "q", "primary": "n", "shadows": [], "owner": "m", "epoch": 1, "shards": [shard]}
+    report = {"managers": [], "nodes": [], "etcd": {"state": "up"}, "unreadable": [], "queues": [queue], "source": "m"}
+    *_, row, _, last = status.render(report).splitlines()
+    assert "(no vote yet: n)" in row
+    assert last.startswith("NOT up to date: q.")
+
+
 def test_a_queue_that_waits_for_a_decision_is_not_up_to_date() -> None:
     queue = {"name": "q", "primary": "n", "shadows": [], "owner": "m", "epoch": 1, "shards": []}
     report = {"managers": [], "nodes": [], "etcd": {"state": "up"}, "unreadable": [], "queues": [queue], "source": "m"}

@@ -258,6 +258,18 @@ def test_a_queue_returns_to_its_preferred_region_after_this_was_healthy_for_a_wh
     assert world.failed() == 0
 
 
+def test_the_owner_returns_though_the_primary_has_never_left() -> None:
+    world = PromotionWorld(NO_THRESHOLDS, one_way_ms=2, PreferredPrimaryRegion="a", Failback="true")
+    world.drive("b", 1_000, steady(10))
+    world.crash("m1")
+    world.drive("b", 3_000, steady(10))
+    world.start("m1")
+    world.drive("b", 3_000, steady(10))
+    assert (world.record.primary, world.owner != "m1") == ("a", True)
+    world.drive("b", 5_000, steady(10))
+    assert (world.owner, world.promotions) == ("m1", [])
+
+
 def test_without_failback_a_queue_does_not_return() -> None:
     world = PromotionWorld(msgspec.structs.replace(NO_THRESHOLDS, cooldown_ms=2_000), PreferredPrimaryRegion="a")
     world.drive("b", 1_000, steady(50))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.records import QueueMetadata, node_key
+from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.sharding.demand import Demand
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
@@ -68,6 +69,22 @@ def test_a_region_that_was_away_when_shards_were_added_gets_one_later() -> None:
     world.start("c")
     world.reach("open", "open", "idle", "open")
     assert [place.region for place in world.stored.layout] == [*"abac"]
+
+
+def test_a_region_gets_the_place_of_one_that_has_left_for_good() -> None:
+    world = ShardedWorld(2)
+    assert [place.region for place in world.stored.layout] == [*"ab"]
+    world.add_node("d", "d")
+    for name in ("m2", "b"):
+        world.crash(name)
+    world.etcd.transact(Transaction([], [Remove(node_key("b"))]))
+    world.wait(lambda: [place.region for place in world.stored.layout if place.state == "open"] == [*"ac"], step_ms=250)
+
+
+def test_the_first_owner_of_a_new_shard_has_not_restarted() -> None:
+    world = ShardedWorld(2)
+    owner = world.managers["m2"].core.ownership.owners[world.stored.shard(1)]
+    assert owner._cause == "created"
 
 
 def test_shards_follow_the_load_to_its_region_and_go_with_it() -> None:
