@@ -37,7 +37,9 @@ def run_manager_process(options: argparse.Namespace) -> int:
     try:
         succeeded = _event_loop_runner()(run_manager(config))
     except OSError as error:
-        return fail(f"{error.strerror or error}: choose another one with --listen, --link-listen or --health-listen")
+        sharing = ". To share a port, all its managers need --share-port" if config.share_port else ""
+        advice = f"choose another one with --listen, --link-listen or --health-listen{sharing}"
+        return fail(f"{error.strerror or error}: {advice}")
     return 0 if succeeded else fail("this manager failed, see its log: start it again")
 
 
