@@ -101,7 +101,12 @@ class HealingFaults(FaultBase):
         if node.lost or node.corrupted or self._changing or self.world.creating() or self.etcd_is_outdated():
             return False
         queues = self.world.metadata()
-        for shard, record in self.world.records().items():
+        planned = {  # shards whose records the keeper has still to write
+            shard: ShardRecord(primary=place.replicas[0].node, replicas=place.replicas)
+            for queue in queues.values()
+            for shard, place in zip(queue.shard_keys, queue.layout, strict=False)
+        }
+        for shard, record in (planned | self.world.records()).items():
             outside = node.name != record.learner and all(replica.node != node.name for replica in record.replicas)
             if outside and not unnoticed:
                 continue

@@ -172,7 +172,7 @@ class Promoter:
             return node
         metadata = for_shard(metadata, leader.shard)
         replicas = [replica.node for replica in leader.record.replicas if replica.node != leader.record.primary]
-        left = [one for one in replicas if one == node or leader.keeps_up(one)]
+        left = [one for one in replicas if one == node or leader.is_current_voter(one)]
         ranked = self._ranked(leader, metadata, left)
         here = next((placement for placement in ranked if placement.sites[0].node == node), None)
         best = next((placement for placement in ranked if self._may_be_primary(leader, placement)), None)
@@ -227,7 +227,7 @@ class Promoter:
         site, watched = placement.sites[0], self._watched.get(leader.shard)
         through_seq = watched.earlier_seq if watched is not None and watched.leader is leader else None
         has_manager = site.region == self._env.region or bool(self._handoffs.managers_in(site.region))
-        return not site.unfit and has_manager and leader.keeps_up(site.node, through_seq)
+        return not site.unfit and has_manager and leader.is_current_voter(site.node, through_seq)
 
     def _has_clients(self, leader: Leader) -> bool:
         """Whether there is enough traffic to tell where the clients are."""

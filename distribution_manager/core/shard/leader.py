@@ -302,7 +302,7 @@ class Leader:
 
     # --- links -----------------------------------------------------------------------------------------------------
 
-    def keeps_up(self, node: str, through_seq: int | None = None) -> bool:
+    def is_current_voter(self, node: str, through_seq: int | None = None) -> bool:
         """Whether the node's replica has a vote, and holds the log up to here, or else everything that is committed."""
         return any(follower.node == node for follower in self.replication.current_voters(through_seq))
 
@@ -423,7 +423,7 @@ class Leader:
         self._summarized(node, message.summary)
 
     def _summarized(self, node: str, summary: Summary) -> None:
-        if self._results.bypassed and self.keeps_up(node):
+        if self._results.bypassed and self.is_current_voter(node):
             self._results.heard(node)  # it was only slow; in an idle queue, no Appended will show that
         self._housekeeping.summarized(summary)
         if self._sequencer.early_acks is not None:

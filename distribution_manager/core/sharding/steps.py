@@ -45,6 +45,7 @@ def choose_open(
         if there or len(layout) >= QUEUE_SHARDS_MAX:
             chosen.append((there or spare)[0])
         else:
+            planner.check_reachable(place)
             chosen.append(len(layout))
             layout.append(replace(place, state="idle"))
     return chosen

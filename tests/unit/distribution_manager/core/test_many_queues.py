@@ -92,7 +92,7 @@ def test_a_node_that_returns_is_fenced_for_a_few_queues_at_a_time() -> None:
         world.sent.clear()
         world.run(HEARTBEAT_INTERVAL_MS)
         assert sum(isinstance(message, Fence) for _, _, message in world.sent) <= 2 * IDLE_OWNERS_TOLD_MAX
-    assert all(leader.keeps_up("c") for leader in world.managers["m1"].core.ownership.leaders())
+    assert all(leader.is_current_voter("c") for leader in world.managers["m1"].core.ownership.leaders())
 
 
 def test_a_link_that_breaks_for_a_moment_moves_no_primary() -> None:
@@ -126,7 +126,7 @@ def test_an_owner_that_was_not_told_yet_counts_no_answer_of_a_new_store() -> Non
     world.start("c")
     world.run(10)
     assert manager.core.env.linked("c")
-    assert leader.keeps_up("c"), "it was not told yet"
+    assert leader.is_current_voter("c"), "it was not told yet"
     manager.step(manager.core.node_messages, "c", [Appended(SHARD, leader.token, 99)])
     assert leader.replication.followers["c"].matched < 99
 

@@ -6,8 +6,10 @@ import pytest
 
 from distribution_manager.core.cluster.records import QueueMetadata, node_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
+from distribution_manager.core.placement.placement import NotEnoughRegionsError
 from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.sharding.demand import Demand
+from distribution_manager.core.sharding.steps import choose_open
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
 from tests.cluster.sharded_world import ShardedWorld, bodies
 
@@ -34,6 +36,19 @@ def test_an_empty_shard_is_read_until_its_owner_has_heard_that_it_is_closed() ->
     world.run(3_000)
     world.give("m3", "x")
     assert (world.states[2], world.held()[2], world.take("m1")) == ("closed", 1, ["x"])
+
+
+def test_no_shard_is_placed_on_nodes_that_are_away() -> None:
+    """They may have lost their stores, and then it would have no quorum for good."""
+    world = ShardedWorld(1)
+    planner = world.managers["m1"].core.planner
+    world.crash("b")
+    world.run(100)
+    assert choose_open(world.stored, [planner.place_in("a", world.stored, [])], 2, planner, {}) == [0, 1]
+    world.crash("c")
+    world.run(100)
+    with pytest.raises(NotEnoughRegionsError):
+        choose_open(world.stored, [planner.place_in("a", world.stored, [])], 3, planner, {})
 
 
 def test_shards_that_a_restored_etcd_lacks_come_back_with_their_messages() -> None:
