@@ -2,6 +2,7 @@
 
 Model: one copy per shard at a time, and a bounded number in all. The node first asks for log entries. If the source's
 log begins too late, it copies a snapshot. That is staged chunk by chunk, and installed by the core once it is complete.
+A snapshot for which the disk has no room (copy_room.py) is given up, and the shard's next one waits.
 Invariant: the core gets only checked log entries and complete snapshots. Every pull ends with a report to the core,
 also if it fails.
 """
@@ -12,12 +13,14 @@ import asyncio
 import itertools
 import logging
 import ssl
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import aiohttp
 
+from shadow_nodes.copy_room import Claim, CopyRoom
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.machine.rows import check_version
 from shadow_nodes.core.memory_room import needed_bytes
@@ -44,7 +47,14 @@ PULLS_MAX = 4
 CONNECT_SECONDS_MAX = 5.0
 STALL_SECONDS_MAX = 15.0
 """A copy fails if its source sends nothing for this long."""
+REST_PER_ATTEMPT = 9
+"""After a snapshot that did not fit, the next one waits so many times as long as that took, within these bounds."""
+REST_SECONDS_MIN = 5.0
+REST_SECONDS_MAX = 600.0
+FORGET_SECONDS = 60.0
+"""If nobody asks for the snapshot so long after the rest, the shard is no longer known to lack room."""
 
+NO_ROOM = "the copy does not fit on the disk: %s; delete messages, or enlarge the disk: it is tried again by itself"
 NO_MEMORY = "this node has too little memory for the copy: delete messages, or give it more memory"
 
 log = logging.getLogger(__name__)
@@ -55,6 +65,7 @@ class CatchUp:
         self,
         driver: NodeDriver,
         metrics: NodeMetrics,
+        room: CopyRoom,
         *,
         secret: ClusterSecret,
         tls: ssl.SSLContext | None,
@@ -63,6 +74,9 @@ class CatchUp:
     ) -> None:
         self._driver = driver
         self._metrics = metrics
+        self._room = room
+        self._rest_until_s: dict[ShardKey, float] = {}
+        """For shards whose last snapshot did not fit."""
         self._secret = secret
         self._tls = tls
         self._resolver = resolver
@@ -112,7 +126,7 @@ class CatchUp:
                 outcome = "failed"
                 log.warning("cannot copy from %s: %s", pull.source, explain(error), extra={"shard": pull.shard})
             self._metrics.pulls[outcome] += 1
-            if outcome == "failed":
+            if outcome in {"failed", "no_room"}:
                 self._driver.guard(core.copies.pull_failed, pull)
             self._driver.wake()
 
@@ -152,10 +166,28 @@ class CatchUp:
                 return "entries"
             if response.status != 410:
                 raise BrokenStreamError(f"{response.status}: {(await response.text()).strip()}")
+        began_s = time.monotonic()
+        if began_s < self._rest_until_s.get(pull.shard, began_s):
+            return "no_room"
         async with self._session.get(f"{url}/snapshot", **security) as response:
             if response.status != 200:
                 raise BrokenStreamError(f"{response.status}: {(await response.text()).strip()}")
-            return await self._take_snapshot(pull, response.content)
+            try:
+                return await self._take_snapshot(pull, response.content)
+            except NoRoomError as error:
+                self._rest(pull, began_s, error)
+                return "no_room"
+
+    def _rest(self, pull: Pull, began_s: float, error: NoRoomError) -> None:
+        """A snapshot did not fit. Only the first of several such attempts is logged."""
+        now_s = time.monotonic()
+        resting = {
+            shard: until_s for shard, until_s in self._rest_until_s.items() if began_s < until_s + FORGET_SECONDS
+        }
+        if pull.shard not in resting:
+            log.warning("cannot copy from %s: %s", pull.source, NO_ROOM % error, extra={"shard": pull.shard})
+        rest_s = min(max((now_s - began_s) * REST_PER_ATTEMPT, REST_SECONDS_MIN), REST_SECONDS_MAX)
+        self._rest_until_s = resting | {pull.shard: now_s + rest_s}
 
     async def _next_part(self, stream: aiohttp.StreamReader) -> tuple[int, bytes]:
         part = await read_part(stream)
@@ -173,6 +205,7 @@ class CatchUp:
             await self._driver.write_finished()
 
     async def _take_snapshot(self, pull: Pull, stream: aiohttp.StreamReader) -> str:
+        """Raises BrokenStreamError, NoRoomError."""
         driver = self._driver
         head = unpack_snapshot(await read_part(stream))
         if not isinstance(head, SnapshotHead) or head.shard != pull.shard:
@@ -185,16 +218,18 @@ class CatchUp:
         driver.guard(lambda: wanted.append(driver.core.copies.snapshot_wanted(pull, head.checkpoint)))
         if wanted != [True]:
             return "unneeded"
+        claim = self._room.claim(head.bytes_min)
         log.info("copying a snapshot from %s", pull.source, extra={"shard": pull.shard})
         driver.snapshots_copying += 1
         try:
-            await self._install(pull, head.checkpoint, stream)
+            await self._install(pull, head.checkpoint, stream, claim)
         finally:
+            self._room.end(claim)
             driver.snapshots_copying -= 1
         return "snapshot"
 
-    async def _install(self, pull: Pull, checkpoint: Position, stream: aiohttp.StreamReader) -> None:
-        """Stages and installs a snapshot. Raises BrokenStreamError.
+    async def _install(self, pull: Pull, checkpoint: Position, stream: aiohttp.StreamReader, claim: Claim) -> None:
+        """Stages and installs a snapshot. Raises BrokenStreamError, NoRoomError.
 
         If it is not installed, its staged rows are deleted. They may take most of the disk, and perhaps no other copy
         follows that would replace them.
@@ -202,7 +237,7 @@ class CatchUp:
         core, number = self._driver.core, next(self._snapshot_numbers)
         installed: list[bool] = []
         try:
-            await self._stage_all(pull.shard, number, checkpoint, stream)
+            await self._stage_all(pull.shard, number, checkpoint, stream, claim)
             self._driver.guard(lambda: installed.append(core.copies.install(pull, number, checkpoint)))
         finally:
             if installed != [True]:
@@ -210,19 +245,19 @@ class CatchUp:
                 await self._change_store(self._driver.core.store.unstage, pull.shard, number)
 
     async def _change_store(self, change: Callable[..., None], *arguments: object) -> None:
-        """Stages or deletes rows, in a thread. Raises BrokenStreamError if that fails."""
+        """Stages or deletes rows, in a thread. Raises NoRoomError, BrokenStreamError."""
         try:
             await asyncio.get_running_loop().run_in_executor(self._stager, change, *arguments)
-        except NoRoomError as error:
-            raise BrokenStreamError(str(error)) from error
+        except NoRoomError:
+            raise
         except Exception as error:
             self._driver.fail(error)
             raise BrokenStreamError("the store failed") from error
 
     async def _stage_all(
-        self, shard: ShardKey, number: int, checkpoint: Position, stream: aiohttp.StreamReader
+        self, shard: ShardKey, number: int, checkpoint: Position, stream: aiohttp.StreamReader, claim: Claim
     ) -> None:
-        """Raises BrokenStreamError unless all rows arrived and were staged, and there is memory for them."""
+        """Raises BrokenStreamError unless all rows arrived, and there is memory for them; NoRoomError."""
         count = memory_bytes = 0
         while True:
             part = unpack_snapshot(await self._next_part(stream))
@@ -237,6 +272,7 @@ class CatchUp:
             memory_bytes += needed_bytes(rows)
             if not self._driver.core.room.reserve_memory(shard, memory_bytes):
                 raise BrokenStreamError(NO_MEMORY)
+            self._room.take(claim, rows)
             await self._change_store(self._driver.core.store.stage, shard, number, checkpoint, rows)
             if isinstance(part, SnapshotEnd):
                 return

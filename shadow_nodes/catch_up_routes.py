@@ -120,6 +120,7 @@ class ReplicaRoutes:
             thread.submit(reader.close)
             thread.shutdown(wait=False)
             self.snapshots -= 1
+            self._driver.core.room.checkpoint_soon(shard)  # if this one did not fit, the next may be smaller
 
     async def _stream(
         self, request: web.Request, thread: ThreadPoolExecutor, reader: _SnapshotReader
@@ -196,7 +197,8 @@ class _SnapshotReader:
         record, chunks = self._store.snapshot(self.shard, SNAPSHOT_CHUNK_BYTES)
         self.checkpoint_seq = record.checkpoint.seq
         first = next(chunks, [])
-        yield pack(SnapshotHead(self.shard, record.checkpoint, rows_version(first)))
+        bytes_min = self._store.snapshot_bytes_min(self.shard)
+        yield pack(SnapshotHead(self.shard, record.checkpoint, rows_version(first), bytes_min))
         rows = 0
         for chunk in itertools.chain([first] if first else [], chunks):
             rows += len(chunk)

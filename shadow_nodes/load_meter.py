@@ -71,8 +71,12 @@ class LoadMeter:
 
 def disk_has_room(free_bytes: int, total_bytes: int, had_room: bool) -> bool:
     """Whether queues on this disk may grow."""
-    low_bytes = min(DISK_LOW_BYTES, total_bytes * DISK_LOW_FRACTION)
-    return free_bytes >= low_bytes * (1 if had_room else DISK_ROOM_FACTOR)
+    return free_bytes >= low_bytes(total_bytes) * (1 if had_room else DISK_ROOM_FACTOR)
+
+
+def low_bytes(total_bytes: int) -> int:
+    """A disk of this size is nearly full if less is free."""
+    return min(DISK_LOW_BYTES, int(total_bytes * DISK_LOW_FRACTION))
 
 
 def short_of_memory(load: Load) -> Load:

@@ -1,7 +1,8 @@
 """The HTTP route by which a manager fills a new replica from a backup.
 
 Model: one step at a time (shadowq/protocol/copies.py). A step is answered when it is on disk. A restart forgets staged
-rows, so the next step is refused, and the restore has to begin that queue again.
+rows, so the next step is refused, and the restore has to begin that queue again. So does a node that has no room
+for the queue: it gives the space of the staged rows back.
 Invariant: a replica that an owner has fenced is never changed here.
 """
 
@@ -9,11 +10,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 import msgspec
 from aiohttp import web
 
+from shadow_nodes.copy_room import Claim, CopyRoom
 from shadow_nodes.core.machine.rows import check_version, rows_version
 from shadow_nodes.core.memory_room import needed_bytes
 from shadow_nodes.core.replica import Replica
@@ -43,13 +46,21 @@ WRITE_POLL_SECONDS = 0.002
 _RESTARTED = "it lacks an earlier part of the queue, perhaps because it has restarted"
 
 
+class _Staged(NamedTuple):
+    """How many rows a replica has staged, how much memory they will need, and their part of the disk."""
+
+    rows: int
+    memory_bytes: int
+    claim: Claim
+
+
 class RestoreRoutes:
-    def __init__(self, driver: NodeDriver) -> None:
+    def __init__(self, driver: NodeDriver, room: CopyRoom) -> None:
+        self._room = room
         self._driver = driver
         self._core = driver.core
         self._turn = asyncio.Lock()
-        self._staged: WeakKeyDictionary[Replica, tuple[int, int]] = WeakKeyDictionary()
-        """How many rows each replica has staged, and how much memory they will need."""
+        self._staged: WeakKeyDictionary[Replica, _Staged] = WeakKeyDictionary()
 
     def add_to(self, app: web.Application) -> None:
         app.router.add_post("/replica/{queue:[0-9a-f]{16}}/{shard:[0-9]{1,4}}/restore", self._handle)
@@ -62,7 +73,11 @@ class RestoreRoutes:
                 replica = self._core.restorable(shard)
                 if replica is None:
                     raise RejectedError("its replica of the shard is in use")
-                await self._take(replica, step)
+                try:
+                    await self._take(replica, step)
+                except NoRoomError:
+                    await self._give_up(replica)
+                    raise
                 return web.Response(body=encode(StepAnswer(self._core.store.identity.incarnation, _loaded(replica))))
         except (msgspec.MsgspecError, ProtocolError, UnreadableError, RejectedError) as error:
             raise web.HTTPConflict(text=f"{error}\n") from error
@@ -75,7 +90,7 @@ class RestoreRoutes:
             case StageRows() if replica.blank:
                 await self._stage(replica, step)
             case InstallRows() if replica.blank:
-                if not step.rows or self._staged.get(replica, (0, 0))[0] != step.rows:
+                if not step.rows or replica not in self._staged or self._staged[replica].rows != step.rows:
                     raise RejectedError(_RESTARTED)
                 self._driver.guard(self._core.restore_snapshot, replica, SNAPSHOT_NUMBER, step.checkpoint)
             case ApplyEntries():
@@ -83,7 +98,7 @@ class RestoreRoutes:
         await self._wait_durable(replica)
 
     async def _stage(self, replica: Replica, step: StageRows) -> None:
-        count, memory_bytes = self._staged.get(replica, (0, 0))
+        count, memory_bytes, claim = self._staged.get(replica) or _Staged(0, 0, self._room.claim())
         if step.before < count:
             return
         if step.before > count:
@@ -93,11 +108,19 @@ class RestoreRoutes:
         memory_bytes += needed_bytes(step.rows)
         if not self._core.room.reserve_memory(replica.shard, memory_bytes):
             raise NoRoomError("it has too little memory for the queue")
+        self._room.take(claim, step.rows)
         store = self._core.store
         await self._change_store(store.stage, replica.shard, SNAPSHOT_NUMBER, step.checkpoint, step.rows)
-        self._staged[replica] = count + len(step.rows), memory_bytes
+        self._staged[replica] = _Staged(count + len(step.rows), memory_bytes, claim)
         if self._core.replicas.get(replica.shard) is not replica:  # it was erased, perhaps before these rows came
             await self._change_store(store.unstage, replica.shard, SNAPSHOT_NUMBER)
+
+    async def _give_up(self, replica: Replica) -> None:
+        """Deletes the staged rows, unless they are being installed."""
+        if replica.blank:
+            self._staged.pop(replica, None)
+            self._core.room.reserve_memory(replica.shard, 0)
+            await self._change_store(self._core.store.unstage, replica.shard, SNAPSHOT_NUMBER)
 
     async def _change_store(self, change: Callable[..., None], *arguments: object) -> None:
         self._driver.snapshots_copying += 1

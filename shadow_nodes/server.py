@@ -21,6 +21,7 @@ from aiohttp import web
 from shadow_nodes.catch_up import CatchUp
 from shadow_nodes.catch_up_routes import ReplicaRoutes
 from shadow_nodes.config import NodeSettings
+from shadow_nodes.copy_room import CopyRoom
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.store_interface import Store
@@ -147,9 +148,11 @@ class NodeServer:
         self._resolver = Resolver(tuple(map(str, self.settings.dns_server)))
         self._driver = self._make_driver()
         self._health = NodeHealth(self._driver)
+        copy_room = CopyRoom(self._writable_space)
         self._catch_up = CatchUp(
             self._driver,
             self.metrics,
+            copy_room,
             secret=self._secret,
             tls=self._client_tls,
             resolver=self._resolver,
@@ -165,7 +168,7 @@ class NodeServer:
         app.router.add_get("/inspect", self._inspect)
         app.router.add_get(IDENTITY_PATH, self._identity_page)
         ReplicaRoutes(self._driver).add_to(app)
-        RestoreRoutes(self._driver).add_to(app)
+        RestoreRoutes(self._driver, copy_room).add_to(app)
         self._listener = BoundedRunner(app, self._is_member)
         host, port = self.settings.listen
         self.port = await self._listener.start(host, port, self._server_tls, self.settings.tls_mode)
@@ -395,6 +398,10 @@ class NodeServer:
         if self.settings.store is None:
             return space_of_directory(self.settings.data)
         return space_of_database(self.core.store.size_bytes(), self.settings.store_bytes_max)
+
+    def _writable_space(self) -> DiskSpace:
+        disk = self._disk_space()
+        return DiskSpace(disk.free + self.core.store.reusable_bytes(), disk.total)
 
     def _learn_version(self, cluster_version: int) -> None:
         """Lets the store have its new format, at once or from the next start, when no older release will use it."""

@@ -41,7 +41,7 @@ class RoomKeeper:
         self._to_trim: dict[ShardKey, Replica] = {}
         """Replicas to checkpoint only to free disk space or memory. They come after ``_checkpoints_due``."""
         self._to_show: dict[ShardKey, Replica] = {}
-        """Replicas to checkpoint only because people read their rows. They come last."""
+        """Replicas to checkpoint only because people or other nodes read their rows. They come last."""
         self._not_shown: dict[ShardKey, Replica] | None = None
         """Replicas that have changed since ``checkpoint_all``; None before its first call."""
         self._with_garbage: dict[ShardKey, Replica] = {}
@@ -88,6 +88,11 @@ class RoomKeeper:
         """Every shard that has applied entries since its checkpoint gets another one. Call ``measured`` first."""
         found, self._not_shown = self._replicas if self._not_shown is None else self._not_shown, {}
         self._to_show |= {shard: replica for shard, replica in found.items() if _rows_are_behind(replica)}
+
+    def checkpoint_soon(self, shard: ShardKey) -> None:
+        """The shard gets a checkpoint if it has applied entries since its last one."""
+        if shard in self._replicas:
+            self._to_show[shard] = self._replicas[shard]
 
     def make_checkpoint(self, store: Store) -> None:
         """Makes one checkpoint at most.

@@ -168,10 +168,14 @@ class Store(Protocol):
         It may be read in another thread, while writes continue.
         """
 
+    def snapshot_bytes_min(self, shard: ShardKey) -> int:
+        """What the values of a snapshot take at least, as far as the store knows without reading them."""
+
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
         """Stores a chunk of a copied snapshot under a number. It has no effect until a ShardWrite installs that number.
 
         The first chunk of a number replaces the rest of an interrupted copy. May be called from another thread.
+        It never uses the reserve.
         """
 
     def unstage(self, shard: ShardKey, number: int) -> None:

@@ -26,8 +26,8 @@ from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, UnreadableError
 
 
-def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> tuple[Contents, list[int]]:
-    """Returns the store's contents, and the staged spaces of copies that a restart interrupted.
+def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> Contents:
+    """Returns the store's contents.
 
     Raises CorruptError, UnreadableError, sqlite3.Error, and what decoding raises (see ``tables.sqlite_errors``).
     """
@@ -60,7 +60,7 @@ def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> tuple
     doubtful = live.intersection(staged_spaces) | live.intersection(leftovers.spaces)
     if doubtful or max(live, default=0) >= meta.next_space:
         raise UnreadableError("a space is used twice")
-    return Contents(meta, last_id + 1, shards, {}, leftovers), staged_spaces
+    return Contents(meta, last_id + 1, shards, {}, leftovers, staged_spaces, separate_log)
 
 
 def _load_shard(connection: sqlite3.Connection, space: int, stored: StoredShard, leftovers: Leftovers) -> ShardState:

@@ -3,14 +3,15 @@
 Model: a write is one commit of the segment log: the records and the new entries of its shards. Changes of rows wait in
 memory. Now and then they are *folded*: all of them go into the database, with the records as of the last commit. So a
 row that comes and goes between two folds is never written, and one sync makes a write durable. A message's content is
-not written again: its row *refers* to the segment that has it (``log_part``).
+not written again: its row *refers* to the segment that has it (``log_part``). The contents of a copied snapshot are
+appended to the log, too, by commits that have no shards.
 Invariants:
 - The database is the state after one commit. Later commits are replayed when the store is opened, from their heads.
 - A crash may undo checkpoints and trims since the last fold, together. The log then still has the entries after the
 older checkpoint: segments go only after a fold.
 - A segment stays while a log has an entry in it, while a row in the database refers to it, and while somebody reads who
-began before. A mostly dead one is emptied: its entries are written to the newest segment, then its contents into their
-rows, and then it goes. Each step is durable before the next one.
+began before. A mostly dead one is emptied: its entries are written to the newest segment, then its contents into the
+database, and then it goes. Each step is durable before the next one.
 - Erased shards and installed snapshots are folded at once. If the database has no room for that, the commit is taken
 back. After a crash, a commit that has one and was not folded did not return. It is dropped as a whole.
 """
@@ -28,6 +29,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from shadow_nodes.core.machine.rows import Kind
 from shadow_nodes.core.store_interface import (
     LogEntry,
     ReplicaRecord,
@@ -124,8 +126,8 @@ class LogStore:
         self._unfolded_bytes = 0
         self._entries = SegmentUse()
         """Where the logs are. For the shards of ``_unfolded`` it is outdated until the next fold."""
-        self._deleted = False
-        """Whether rows were deleted, or a log was trimmed, since the last fold."""
+        self._fold_soon = False
+        """Whether rows were deleted, a log was trimmed, or a copy has begun a segment, since the last fold."""
         self._more_to_remove = False
         """Whether another segment may go."""
         self._folded_segment = 0
@@ -247,7 +249,7 @@ class LogStore:
         with self._database.guarding("writing the log"):
             self._log.take_back()
         self._identity = before.identity
-        self._unfolded, self._unfolded_bytes, self._deleted = {}, 0, False
+        self._unfolded, self._unfolded_bytes, self._fold_soon = {}, 0, False
         for key, state in before.shards.items():
             self._shards.pop(key, None)
             if state is not None:
@@ -327,10 +329,10 @@ class LogStore:
             changes = write.checkpoint.changes
             with self._database.guarding("reading the log"):
                 self._unfolded_bytes += unfolded.add(write.checkpoint, self._referring(shard, changes))
-            self._deleted |= bool(changes.deletes or changes.drop)
+            self._fold_soon |= bool(changes.deletes or changes.drop)
         if write.trim is not None:
             shard.places.trim(record.log_start.seq)
-            self._deleted = True
+            self._fold_soon = True
         shard.record = record
         return place
 
@@ -366,7 +368,7 @@ class LogStore:
             shard = self._shards.get(key)
             changes.append(unfolded.projection(key, None if shard is None else shard.record))
         self._database.project(changes, self._identity, self._log.last_commit, log_segments)
-        self._unfolded, self._unfolded_bytes, self._deleted = {}, 0, False
+        self._unfolded, self._unfolded_bytes, self._fold_soon = {}, 0, False
         self._remove_segments()
         self._folded_segment = self._log.newest_segment
 
@@ -397,7 +399,7 @@ class LogStore:
     def _empty(self, segment: int) -> bool:
         """Gives up a mostly dead segment. Returns False if the disk has no room for what still lives in it.
 
-        First its entries are written to the newest segment, then its contents into their rows.
+        First its entries are written to the newest segment, then its contents into the database.
         """
         try:
             self._move_entries(segment)
@@ -440,7 +442,7 @@ class LogStore:
     @property
     def has_space_to_reclaim(self) -> bool:
         return (
-            self._deleted or self._more_to_remove or self._log.may_give_up_more or self._database.has_space_to_reclaim
+            self._fold_soon or self._more_to_remove or self._log.may_give_up_more or self._database.has_space_to_reclaim
         )
 
     def reclaim_space(self) -> bool:
@@ -451,10 +453,29 @@ class LogStore:
             return True
 
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
-        self._database.stage(shard, number, checkpoint, rows)
+        """It holds the lock, so that no segment goes between the contents and the rows that refer to them."""
+        with self._lock, self.reserve.spared():
+            self._database.check_usable()
+            self.start_writing()
+            self._database.stage(shard, number, checkpoint, self._with_contents_in_log(rows))
+
+    def _with_contents_in_log(self, rows: list[Row]) -> list[Row]:
+        """Appends the contents to the log. So a copy is stored as its source is. Raises NoRoomError."""
+        indices = [
+            i for i, (kind, _, value) in enumerate(rows) if kind == Kind.CONTENT and len(value) >= PART_BYTES_MIN
+        ]
+        if not indices:
+            return rows
+        rows, data = list(rows), b"".join(rows[index][2] for index in indices)
+        with self._database.guarding("writing the log"):
+            place = self._log.append(_encode(_CommitHead([], None)), [data])
+        self._fold_soon |= self._folded_segment != self._log.newest_segment  # a start reads all later segments
+        as_parts(rows, indices, data, data_place(place))
+        return rows
 
     def unstage(self, shard: ShardKey, number: int) -> None:
-        self._database.unstage(shard, number)
+        with self._lock:
+            self._database.unstage(shard, number)
 
     # --- reading ---------------------------------------------------------------------------------------------------
 
@@ -532,6 +553,9 @@ class LogStore:
         """Raises KeyError if the store does not have the shard."""
         record, rows = self._scan_rows(shard)
         return record, in_chunks(rows, chunk_bytes)
+
+    def snapshot_bytes_min(self, shard: ShardKey) -> int:
+        return self._database.snapshot_bytes_min(shard)
 
     def _scan_rows(self, shard: ShardKey, without: Collection[int] = ()) -> tuple[ReplicaRecord, Iterator[Row]]:
         """Raises KeyError."""

@@ -257,6 +257,9 @@ class MemoryStore:
         if shard in self._staged and self._staged[shard][0] == number:
             del self._staged[shard]
 
+    def snapshot_bytes_min(self, shard: ShardKey) -> int:
+        return 0
+
     def size_bytes(self) -> int:
         """The bytes of log entries and row values."""
         self._check_usable()

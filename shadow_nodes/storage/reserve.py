@@ -1,6 +1,7 @@
 """A reserve of disk space: a file that is deleted when the disk is full, so that deletes and checkpoints can continue.
 
 Model: the file exists (``held``), or it was given up and is created again once there is room. It has no content.
+A store that is closed without it leaves a small one, so that it can be opened on a disk that is full by then.
 Sources: etcd's space quota, and the ballast files that Kafka's operators create by hand.
 """
 
@@ -8,10 +9,12 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import suppress
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import KIB, MIB
 
 RESERVE = "reserve"
 RESERVE_BYTES_MAX = 32 * MIB
@@ -19,6 +22,8 @@ RESERVE_BYTES_MAX = 32 * MIB
 RESERVE_FRACTION = 0.2
 """The largest part of a small disk that the reserve may take. With a smaller reserve, a checkpoint may not fit, and
 only people could free space."""
+OPENING_BYTES = 32 * KIB
+"""What SQLite's wal-index takes. Closing a store removes that file, and opening needs it."""
 
 
 class Reserve:
@@ -27,27 +32,47 @@ class Reserve:
         self._path = path_dir / RESERVE
         self.size_bytes = min(RESERVE_BYTES_MAX, int(shutil.disk_usage(path_dir).total * RESERVE_FRACTION))
         self.held = self._path.exists() and self._path.stat().st_size >= self.size_bytes
+        self._sparing: list[int] = []
+        """Threads that may not use it."""
 
     def give_up(self) -> bool:
-        """Frees the space. Returns False if it was given up before."""
-        if not self.held:
+        """Frees the space. Returns False if it was given up before, or is spared."""
+        if threading.get_ident() in self._sparing:
             return False
         self.held = False
-        with suppress(FileNotFoundError):
+        try:
             self._path.unlink()
+        except FileNotFoundError:
+            return False
         return True
+
+    @contextmanager
+    def spared(self) -> Iterator[None]:
+        """Meanwhile, what this thread writes has to fit without the reserve."""
+        self._sparing.append(threading.get_ident())
+        try:
+            yield
+        finally:
+            self._sparing.remove(threading.get_ident())
 
     def take_back(self) -> bool:
         """Creates the file again. Returns False if there is no room for it."""
-        if not self.held:
-            try:
-                descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o644)
-                try:
-                    os.posix_fallocate(descriptor, 0, self.size_bytes)
-                finally:
-                    os.close(descriptor)
-                self.held = True
-            except OSError:
-                with suppress(OSError):
-                    self._path.unlink()
+        self.held = self.held or self._allocate(self.size_bytes)
         return self.held
+
+    def keep_room_for_opening(self) -> None:
+        if not self.held:
+            self._allocate(OPENING_BYTES)
+
+    def _allocate(self, size_bytes: int) -> bool:
+        try:
+            descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o644)
+            try:
+                os.posix_fallocate(descriptor, 0, size_bytes)
+            finally:
+                os.close(descriptor)
+        except OSError:
+            with suppress(OSError):
+                self._path.unlink()
+            return False
+        return True

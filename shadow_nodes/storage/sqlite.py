@@ -32,8 +32,8 @@ from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn
 from shadow_nodes.storage.loading import load
 from shadow_nodes.storage.log_part import LogPart
+from shadow_nodes.storage.pieces import InPieces
 from shadow_nodes.storage.reserve import Reserve
-from shadow_nodes.storage.shard_state import ShardState
 from shadow_nodes.storage.tables import (
     ANY_KIND,
     FORMAT_VERSION,
@@ -67,6 +67,10 @@ READ_ENTRIES = 32
 _LOG_ROWS = "SELECT id, previous_id, space, epoch, seq, crc, data FROM log"
 _ALL_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? ORDER BY kind, key"
 _LATER_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? AND kind > ? ORDER BY kind, key"
+_ROW_WITH_PIECES = (
+    "SELECT crc, value, piece FROM rows LEFT JOIN pieces USING (space, kind, key)"
+    " WHERE space = ? AND kind = ? AND key = ? ORDER BY number"
+)
 _INDEX_HEADER_BYTES = 48
 _INDEX_END = struct.Struct("=16xI4xII8s")
 """In the header of SQLite's wal-index: the log's number of frames, the last one's checksum, and the salts."""
@@ -101,28 +105,25 @@ class SqliteStore:
         self._mark_value = MarkValue(LogState.EMPTY)
         self._index_descriptor = -1
         self._writing = False
-        """Whether the writing connection and the mark are open. Then the log was folded into the database before."""
+        """Whether the writing connection and the mark are open. Then all that was read is durable."""
         self.reserve = Reserve(self.path_dir)
         try:
-            self._open_with_reserve(self._open)
+            self._open_with_reserve()
         except BaseException:
             if lock is None:
                 self.directory_lock.release()
             raise
 
-    def _open_with_reserve(self, step: Callable[[], None]) -> None:
-        """Runs a step of opening; if the disk is full, gives up the reserve and tries again.
-
-        Opening needs room for the wal-index, and for folding the log into the database.
-        """
+    def _open_with_reserve(self) -> None:
+        """Opening needs room for the wal-index. If the disk is full, it gives up the reserve and tries again."""
         try:
             with sqlite_errors("opening"):
-                step()
+                self._open()
         except OSError as error:
             if error.errno != ENOSPC or not self.reserve.give_up():
                 raise
             with sqlite_errors("opening"):
-                step()
+                self._open()
 
     def _open(self) -> None:
         version = SEPARATE_LOG_VERSION if self._separate_log else FORMAT_VERSION
@@ -131,10 +132,10 @@ class SqliteStore:
         self._had_log = (self.path_dir / WAL).exists()
         self._reader = sqlite_files.connect(self.path_dir / DATABASE, writing=False)
         try:
-            sqlite_files.refuse_other_tables(self._reader)
+            sqlite_files.refuse_other_tables(self._reader, version)
             self._index_descriptor = os.open(self.path_dir / WAL_INDEX, os.O_RDONLY)
             with self._checking_structure("opening"):
-                self._contents, self._staged_spaces = load(self._reader, separate_log=self._separate_log)
+                self._contents = load(self._reader, separate_log=self._separate_log)
         except BaseException:
             self._close_files()
             raise
@@ -145,15 +146,9 @@ class SqliteStore:
             if self._writing:
                 return
             with self.guarding("opening"):
-                self._open_with_reserve(self._open_writer)
-            if self._staged_spaces:
-                with self._transaction() as transaction:
-                    for space in self._staged_spaces:
-                        transaction.discard_staged("", space)
-
-    def _open_writer(self) -> None:
-        self._writer, self._mark = sqlite_files.open_writer(self.path_dir, *self._examined)
-        self._writing = True
+                opened = sqlite_files.open_writer(self.path_dir, *self._examined, self.reserve.give_up)
+            self._writer, self._mark, self._mark_value = opened
+            self._writing = True
 
     @property
     def identity(self) -> StoreIdentity:
@@ -193,7 +188,7 @@ class SqliteStore:
             self._reclaim(transaction, (time.monotonic() - began) * RECLAIM_SHARE)
 
     def take_in(self, segment: int, read: Callable[[LogPart], bytes]) -> None:
-        """Copies values that are in this segment of the separate log into their rows, so that it can go."""
+        """Copies values that are in this segment of the separate log into the database, so that it can go."""
         self._write_with_reserve(lambda: self._take_in(segment, read))
 
     def _take_in(self, segment: int, read: Callable[[LogPart], bytes]) -> None:
@@ -221,8 +216,8 @@ class SqliteStore:
 
     def staged_position(self, shard: ShardKey, number: int | None) -> Position | None:
         """The checkpoint of the staged snapshot with this number."""
-        _, staged = self._contents.staged.get(shard, (0, None))
-        return staged.checkpoint if staged is not None and staged.number == number else None
+        copy = self._contents.staged.get(shard)
+        return copy.state.record.checkpoint if copy is not None and copy.number == number else None
 
     @property
     def can_be_taken_over(self) -> bool:
@@ -234,7 +229,7 @@ class SqliteStore:
 
     @property
     def has_space_to_reclaim(self) -> bool:
-        return bool(self._contents.leftovers or self._spare_pages)
+        return bool(self._contents.leftovers or self._contents.abandoned or self._spare_pages)
 
     @property
     def reclaiming_waits(self) -> bool:
@@ -273,17 +268,15 @@ class SqliteStore:
             write()
 
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
-        with self._transaction() as transaction:
+        with self.reserve.spared(), self._transaction() as transaction:
             transaction.stage(shard, number, checkpoint, rows)
             transaction.finish(1)
 
     def unstage(self, shard: ShardKey, number: int) -> None:
-        self._write_with_reserve(lambda: self._unstage(shard, number))
-
-    def _unstage(self, shard: ShardKey, number: int) -> None:
-        with self._transaction() as transaction:
-            transaction.unstage(shard, number)
-            transaction.finish(1)
+        """It writes nothing, so it needs no room."""
+        with self._write_lock:
+            self.check_usable()
+            self._contents.abandon(shard, number)
 
     @contextmanager
     def _transaction(self) -> Iterator[StoreTransaction]:
@@ -343,14 +336,8 @@ class SqliteStore:
         """
         if self._frames >= self._checkpoint_at_frames:
             self._checkpoint_at_frames = self._frames + CHECKPOINT_FRAMES
-            try:
-                sqlite_files.fold_frames(self.path_dir, self._writer)
-            except sqlite3.OperationalError as error:
-                if not is_full(error):
-                    raise
-                if self.reserve.give_up():
-                    with suppress(sqlite3.OperationalError):
-                        sqlite_files.fold_frames(self.path_dir, self._writer)
+            with suppress(NoRoomError):
+                sqlite_files.fold_frames(self.path_dir, self._writer, self.reserve.give_up)
 
     # --- reading
 
@@ -433,7 +420,7 @@ class SqliteStore:
             found = self._reader.execute(
                 "SELECT crc, value FROM rows WHERE space = ? AND kind = ? AND key = ?", (state.space, kind, key)
             ).fetchone()
-        return None if found is None else _checked(state, kind, key, *found)
+            return None if found is None else _value(self._reader, state.space, kind, key, *found)
 
     def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
         self.check_usable()
@@ -450,7 +437,7 @@ class SqliteStore:
             self._read_lock,
             closing(self._reader.execute(statement, [state.space, kind, *keys])) as cursor,
         ):
-            values = ((key, _checked(state, kind, key, crc, stored)) for key, crc, stored in cursor)
+            values = ((key, _value(self._reader, state.space, kind, key, crc, stored)) for key, crc, stored in cursor)
             return first_values(((key, value) for key, value in values if key >= below), limit_bytes)
 
     def _refuse_hidden_row(self, shard: ShardKey, kind: int, key: int) -> None:
@@ -481,6 +468,11 @@ class SqliteStore:
         self.check_usable()
         record, rows = self.scan_rows(shard)
         return record, in_chunks(rows, chunk_bytes)
+
+    def snapshot_bytes_min(self, shard: ShardKey) -> int:
+        """It knows only the size of values that are in the separate log."""
+        state = self._contents.shards.get(shard)
+        return 0 if state is None else sum(found.size_bytes for found in state.references.values())
 
     def scan_rows(self, shard: ShardKey, without: Collection[int] = ()) -> tuple[ReplicaRecord, Iterator[Row]]:
         """The shard's record and its rows, from the same state of the database. Raises KeyError."""
@@ -524,6 +516,8 @@ class SqliteStore:
                 while (row := next(rows, None)) is not None:
                     kind, key, crc, stored_value = row
                     value = row_value(space, kind, key, crc, stored_value)
+                    if type(value) is InPieces:
+                        value = _joined(connection, space, kind, key)
                     if value is None or (last is not None and (kind, key) <= last):
                         raise CorruptError(f"shard {stored.shard}: row ({kind}, {key}) is damaged or out of place")
                     last = (kind, key)
@@ -617,14 +611,17 @@ class SqliteStore:
             finally:
                 self._failure = self._failure or OSError("the store is closed")
                 self._close_files()
+                if self._writing:
+                    self.reserve.keep_room_for_opening()
                 if not keeps_lock:
                     self.directory_lock.release()
 
     def _fold(self) -> None:
         for connection in list(self._row_scans):
             self._end_row_scan(connection)
-        with self.guarding("closing"):
-            if sqlite_files.fold(self.path_dir, self._writer, self._mark, self._mark_value, self._mark_value):
+        value = self._mark_value
+        with self.guarding("closing"), suppress(NoRoomError):  # the log stays then
+            if sqlite_files.fold(self.path_dir, self._writer, self._mark, value, value, self.reserve.give_up):
                 self._reader.close()
 
     def _close_files(self) -> None:
@@ -646,12 +643,27 @@ class SqliteStore:
             self._index_descriptor = -1
 
 
-def _checked(state: ShardState, kind: int, key: int, crc: int, stored: bytes) -> bytes:
-    """The value of a row. Raises CorruptError."""
-    value = row_value(state.space, kind, key, crc, stored)
+def _checked(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes:
+    """What a row has. Raises CorruptError."""
+    value = row_value(space, kind, key, crc, stored)
     if value is None:
-        raise CorruptError(f"shard {state.record.shard}: row ({kind}, {key}) is damaged")
+        raise CorruptError(f"row ({kind}, {key}) of space {space} is damaged")
     return value
+
+
+def _value(connection: sqlite3.Connection, space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
+    """The value of a row that was just read. None: it was deleted meanwhile. Raises CorruptError, UnreadableError."""
+    value = _checked(space, kind, key, crc, stored)
+    return _joined(connection, space, kind, key) if type(value) is InPieces else value
+
+
+def _joined(connection: sqlite3.Connection, space: int, kind: int, key: int) -> bytes | None:
+    """Reads a row again, in one statement with its pieces, since another thread may have changed it meanwhile."""
+    found = connection.execute(_ROW_WITH_PIECES, (space, kind, key)).fetchall()
+    if not found:
+        return None
+    value = _checked(space, kind, key, *found[0][:2])
+    return value.joined([piece for _, _, piece in found if piece is not None]) if type(value) is InPieces else value
 
 
 def _rows_of_kind(connection: sqlite3.Connection, space: int, stored: StoredShard, kind: int) -> int:

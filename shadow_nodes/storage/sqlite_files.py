@@ -2,8 +2,8 @@
 
 Model: a store is a database, its write-ahead log, and the mark.
 Invariant: SQLite gets the files only after the log was scanned and compared with the mark. Before the first write, the
-log is folded into the database. So transactions that SQLite's recovery would silently drop are detected, and no frame
-of an abandoned transaction outlives an opening.
+log is folded into the database, or written again. So transactions that SQLite's recovery would silently drop are
+detected, and no frame of an abandoned transaction outlives an opening.
 
 Damage is proven by a checksum, or by SQLite's check of the file's structure. A missing, shortened or unknown file
 proves nothing: another release may have written it, or somebody copied only a part. Such a store is refused and left
@@ -16,8 +16,10 @@ import os
 import secrets
 import sqlite3
 import struct
+from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from errno import EBUSY, ENOTSUP
+from itertools import chain, repeat
 from pathlib import Path
 
 from shadow_nodes.storage.data_directory import (
@@ -35,15 +37,16 @@ from shadow_nodes.storage.tables import (
     FORMAT_VERSION,
     PAGE_BYTES,
     SEPARATE_LOG_VERSION,
-    TABLES,
+    TABLES_OF_FORMAT,
     Meta,
+    is_full,
     seal_meta,
 )
 from shadow_nodes.storage.wal_mark import LogState, MarkValue, WalMark, encode_mark, read_mark, refuse_lost_frames
 from shadow_nodes.storage.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BYTES, WalScan, scan_wal
 from shadow_nodes.storage.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
 from shadow_nodes.storage.witness import overwriting_database
-from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 
 LOCK_PAGE = (1 << 30) // PAGE_BYTES + 1
 """SQLite never writes the page at 1 GiB: it locks the file there."""
@@ -101,7 +104,7 @@ def create(path_dir: Path, format_version: int) -> None:
         connection.execute("BEGIN")
         connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
         connection.execute(f"PRAGMA user_version = {format_version}")
-        for definition in TABLES.values():
+        for definition in TABLES_OF_FORMAT[format_version].values():
             connection.execute(definition)
         connection.execute("INSERT INTO meta VALUES (1, ?)", (seal_meta(Meta(secrets.token_hex(8), 0, 1)),))
         connection.execute("COMMIT")
@@ -155,13 +158,16 @@ def examine(path_dir: Path, format_version: int = FORMAT_VERSION) -> tuple[MarkV
     return value, scan
 
 
-def open_writer(path_dir: Path, value: MarkValue, scan: WalScan) -> tuple[sqlite3.Connection, WalMark]:
-    """Opens the checked store for writing, and makes everything that was read durable.
+def open_writer(
+    path_dir: Path, value: MarkValue, scan: WalScan, make_room: Callable[[], bool]
+) -> tuple[sqlite3.Connection, WalMark, MarkValue]:
+    """Opens the checked store for writing, and makes everything that was read durable. Also returns the mark's value.
 
     The log's data may not be on disk although it can be read. After a failed sync, the kernel may treat pages as clean
     that were never written, and another sync does nothing. So the log is copied into the database, which writes the
     data again, and the database is synced. If the power fails meanwhile, the mark, which was synced before, shows that
-    the log has lost its end. Raises sqlite3.Error, OSError.
+    the log has lost its end. If the database cannot grow, even after ``make_room``, the log is written again in its
+    place. Raises sqlite3.Error, OSError.
     """
     end = MarkValue(LogState.WRITTEN, scan.frames, scan.salts or bytes(8), scan.checksums.get(scan.frames, (0, 0)))
     if value.state is LogState.FOLDING and scan.frames:
@@ -171,10 +177,27 @@ def open_writer(path_dir: Path, value: MarkValue, scan: WalScan) -> tuple[sqlite
         on_failure.callback(connection.close)
         mark = WalMark(path_dir / MARK)
         on_failure.callback(mark.close)
-        if not fold(path_dir, connection, mark, value, end):
-            raise OSError(EBUSY, f"another program reads {DATABASE}")
+        try:
+            if not fold(path_dir, connection, mark, value, end, make_room):
+                raise OSError(EBUSY, f"another program reads {DATABASE}")
+            value = MarkValue(LogState.EMPTY)
+        except NoRoomError:
+            _write_log_again(path_dir, end)
+            mark.write_durably(value := end)
         on_failure.pop_all()
-    return connection, mark
+    return connection, mark, value
+
+
+def _write_log_again(path_dir: Path, end: MarkValue) -> None:
+    """Makes the log durable up to its end, and clears what follows. It needs no room on the disk. Raises OSError."""
+    strike_out_after(path_dir, end.frames, end.salts)
+    with (path_dir / WAL).open("r+b") as file:
+        for size_bytes in chain([WAL_HEADER_BYTES], repeat(FRAME_HEADER_BYTES + PAGE_BYTES, end.frames)):
+            content = file.read(size_bytes)
+            file.seek(-len(content), os.SEEK_CUR)
+            file.write(content)
+        file.flush()
+        os.fsync(file)
 
 
 def strike_out_after(path_dir: Path, frames: int, salts: bytes) -> None:
@@ -193,21 +216,41 @@ def strike_out_after(path_dir: Path, frames: int, salts: bytes) -> None:
             os.pwrite(file.fileno(), bytes(FRAME_HEADER_BYTES), start)
 
 
-def fold_frames(path_dir: Path, connection: sqlite3.Connection) -> None:
-    """Moves the frames that no reader needs into the database. Raises sqlite3.Error."""
-    with overwriting_database(path_dir):
-        connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+def fold_frames(path_dir: Path, connection: sqlite3.Connection, make_room: Callable[[], bool]) -> None:
+    """Moves the frames that no reader needs into the database.
+
+    ``make_room`` is called when the disk is full. It returns whether there may be room now.
+    Raises NoRoomError, and then the log still has all frames; sqlite3.Error.
+    """
+    while True:
+        try:
+            with overwriting_database(path_dir):
+                connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+        except sqlite3.OperationalError as error:
+            if not is_full(error):
+                raise
+            if not make_room():
+                raise NoRoomError("the disk is full") from error
+        else:
+            return
 
 
-def fold(path_dir: Path, connection: sqlite3.Connection, mark: WalMark, value: MarkValue, end: MarkValue) -> bool:
-    """Folds the log: moves it into the database, durably, and empties it. Raises sqlite3.Error, OSError.
+def fold(
+    path_dir: Path,
+    connection: sqlite3.Connection,
+    mark: WalMark,
+    value: MarkValue,
+    end: MarkValue,
+    make_room: Callable[[], bool],
+) -> bool:
+    """Folds the log: moves it into the database, durably, and empties it. Raises as ``fold_frames``, and OSError.
 
     ``value`` is the mark's present value, ``end`` describes the log's end. Returns False if a reader prevented it. Then
     the log stays, until SQLite folds it when the last connection is closed.
     """
     try:
         mark.write_durably(end._replace(state=LogState.FOLDING))
-        fold_frames(path_dir, connection)  # the witness has to know of it before the log is emptied
+        fold_frames(path_dir, connection, make_room)  # the witness has to know of it before the log is emptied
         busy, _, _ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
     except BaseException:
         mark.write(value)  # the log is still needed: if somebody deletes it to free space, the mark must reveal that
@@ -260,12 +303,12 @@ def _refuse_part_of_database(path: Path, scan: WalScan) -> None:
         raise UnreadableError(f"{DATABASE} has {size_bytes} bytes instead of {pages} pages")
 
 
-def refuse_other_tables(connection: sqlite3.Connection) -> None:
+def refuse_other_tables(connection: sqlite3.Connection, format_version: int) -> None:
     """Raises UnreadableError if the tables differ from this release's; sqlite3.Error."""
     connection.execute("PRAGMA writable_schema = ON")  # also returns definitions that this SQLite cannot parse
     found = connection.execute("SELECT name, sql FROM sqlite_schema WHERE type = 'table'").fetchall()
     connection.execute("PRAGMA writable_schema = OFF")
-    if dict(found) != TABLES:
+    if dict(found) != TABLES_OF_FORMAT[format_version]:
         raise UnreadableError(f"the tables in {DATABASE} differ from those that this release creates")
 
 

@@ -24,6 +24,7 @@ import msgspec
 
 from shadow_nodes.core.store_interface import ReplicaRecord, RowKey, StoreIdentity
 from shadow_nodes.storage.log_part import LogPart
+from shadow_nodes.storage.pieces import InPieces
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.protocol.node_messages import FormerStore, Position, StoreAge, Token
 
@@ -32,9 +33,11 @@ APPLICATION_ID = 0x53514E44
 FORMAT_VERSION = 2
 """Format 1 was used by development versions before the first release."""
 SEPARATE_LOG_VERSION = 3
-"""The format of a database without log entries: see ``log_store``. Its rows may have LogParts as values."""
+"""The format of a database without log entries: see ``log_store``. Its rows may have LogParts and InPieces."""
 IN_LOG = 1 << 32
 """Added to the crc32 of a row whose value is a LogPart."""
+IN_PIECES = -1 << 32
+"""The same for InPieces."""
 ANY_KIND = -1
 """Rows that release 0.1 has written are counted under this kind: it knew only their sum."""
 SPAN_ENTRIES_MAX = 100
@@ -67,6 +70,11 @@ TABLES = {
 """``garbage``: spaces whose log and rows are being erased in steps. ``staged``: spaces of snapshots being copied.
 ``outcomes``: the outcomes of the log's operations, in chunks. They are only for people, so their rows are not
 counted."""
+_PIECES = (
+    "CREATE TABLE pieces(space INTEGER NOT NULL, kind INTEGER NOT NULL, key INTEGER NOT NULL,"
+    " number INTEGER NOT NULL, piece BLOB NOT NULL, PRIMARY KEY(space, kind, key, number)) WITHOUT ROWID"
+)
+TABLES_OF_FORMAT = {FORMAT_VERSION: TABLES, SEPARATE_LOG_VERSION: TABLES | {"pieces": _PIECES}}
 
 
 class Meta(msgspec.Struct, array_like=True, frozen=True):
@@ -135,8 +143,6 @@ class Staged(msgspec.Struct, array_like=True, frozen=True):
     shard: str
     number: int
     checkpoint: Position
-    rows: dict[int, int]
-    """How many it has of each kind."""
 
 
 class StoredSpan(NamedTuple):
@@ -209,15 +215,21 @@ def outcome_crc(space: int, seq: int, value: bytes) -> int:
 def row_crc(space: int, kind: int, key: int, value: bytes) -> int:
     if type(value) is LogPart:
         return IN_LOG + crc32(_pack_row_key(space, kind, key) + value, 1)
+    if type(value) is InPieces:
+        return IN_PIECES + crc32(_pack_row_key(space, kind, key) + value, 2)
     return crc32(value, crc32(_pack_row_key(space, kind, key)))
 
 
 def row_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
-    """The value of a row, perhaps a LogPart. None: the row is damaged."""
+    """The value of a row, perhaps a LogPart or InPieces. None: the row is damaged."""
     try:
-        if crc < IN_LOG:
-            return stored if crc == crc32(stored, crc32(_pack_row_key(space, kind, key))) else None
-        return LogPart(stored) if crc == IN_LOG + crc32(stored, crc32(_pack_row_key(space, kind, key), 1)) else None
+        if crc >= IN_LOG:
+            intact = crc == IN_LOG + crc32(stored, crc32(_pack_row_key(space, kind, key), 1))
+            return LogPart(stored) if intact else None
+        if crc < 0:
+            intact = crc == IN_PIECES + crc32(stored, crc32(_pack_row_key(space, kind, key), 2))
+            return InPieces(stored) if intact else None
+        return stored if crc == crc32(stored, crc32(_pack_row_key(space, kind, key))) else None
     except (TypeError, struct.error):
         return None  # a column has a wrong type
 

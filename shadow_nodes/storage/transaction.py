@@ -11,12 +11,12 @@ from __future__ import annotations
 import sqlite3
 from array import array
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import cache
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -32,6 +32,7 @@ from shadow_nodes.core.store_interface import (
     StoreIdentity,
 )
 from shadow_nodes.storage.log_part import LogPart, runs_of, segment_of
+from shadow_nodes.storage.pieces import WASTEFUL_BYTES, cut
 from shadow_nodes.storage.segment_use import SegmentUse
 from shadow_nodes.storage.shard_state import ShardState, Span
 from shadow_nodes.storage.tables import (
@@ -104,6 +105,13 @@ def _drop_last(queue: deque[T]) -> None:
     queue.pop()
 
 
+class Copy(NamedTuple):
+    """A snapshot that is being staged. The record of its state has the shard and the checkpoint."""
+
+    number: int
+    state: ShardState
+
+
 @dataclass
 class Contents:
     """The part of the database's content that is kept in memory."""
@@ -112,35 +120,48 @@ class Contents:
     next_id: int
     """The row id of the next log entry."""
     shards: dict[ShardKey, ShardState]
-    staged: dict[ShardKey, tuple[int, Staged]]
-    """The snapshot being copied for each shard: its space and its record."""
+    staged: dict[ShardKey, Copy]
     leftovers: Leftovers
+    abandoned: list[int]
+    """The spaces of copies that were given up, or interrupted by a restart. The next transaction discards them."""
+    separate_log: bool
 
     def __post_init__(self) -> None:
         self.referred = SegmentUse()
-        """The values that rows have in the separate log."""
-        for shard, state in self.shards.items():
-            self._count_references(shard, state)
+        """The values that rows have in the separate log. Those of a shard's copy count as the shard's."""
+        for shard in self.shards:
+            self._count_references(shard)
 
-    def _count_references(self, shard: ShardKey, state: ShardState | None) -> None:
-        references = {} if state is None else state.references
-        self.referred.count(shard, [(segment, found.size_bytes) for segment, found in references.items()])
+    def _count_references(self, shard: ShardKey) -> None:
+        copy = self.staged.get(shard)
+        states = [state for state in (self.shards.get(shard), copy and copy.state) if state]
+        self.referred.count(
+            shard, [(segment, found.size_bytes) for state in states for segment, found in state.references.items()]
+        )
+
+    def abandon(self, shard: ShardKey, number: int) -> None:
+        copy = self.staged.get(shard)
+        if copy is not None and copy.number == number:
+            del self.staged[shard]
+            self.abandoned.append(copy.state.space)
+            self._count_references(shard)
 
     def adopt(self, transaction: StoreTransaction) -> None:
         """The transaction is committed."""
         self.leftovers.settle()
-        self.meta, self.next_id = transaction.meta, transaction.next_id
-        for shard, state in transaction.shards.items():
-            self._count_references(shard, state)
-            if state is None:
-                self.shards.pop(shard, None)
-            else:
-                self.shards[shard] = state
-        for shard, staged in transaction.staged.items():
-            if staged is None:
-                self.staged.pop(shard, None)
-            else:
-                self.staged[shard] = staged
+        self.meta, self.next_id, self.abandoned = transaction.meta, transaction.next_id, []
+        _update(self.shards, transaction.shards)
+        _update(self.staged, transaction.staged)
+        for shard in (*transaction.shards, *transaction.staged):
+            self._count_references(shard)
+
+
+def _update(present: dict[ShardKey, T], changes: Mapping[ShardKey, T | None]) -> None:
+    for shard, changed in changes.items():
+        if changed is None:
+            present.pop(shard, None)
+        else:
+            present[shard] = changed
 
 
 class Projection(msgspec.Struct):
@@ -169,9 +190,12 @@ class StoreTransaction:
         self._spans_closed = 0
         """How many spans were closed. Erasing each of them will take a step of ``reclaim_space``."""
         self.shards: dict[ShardKey, ShardState | None] = {}
-        self.staged: dict[ShardKey, tuple[int, Staged] | None] = {}
+        self.staged: dict[ShardKey, Copy | None] = {}
         self.meta = contents.meta
         self.next_id = contents.next_id
+        self._has_pieces = contents.separate_log and bool(connection.execute("SELECT 1 FROM pieces LIMIT 1").fetchone())
+        for space in contents.abandoned:
+            self._discard_staged(space)
 
     # --- steps of a write
 
@@ -182,11 +206,11 @@ class StoreTransaction:
             self._erase(write.shard)
             return
         state = self._state(write.shard) or self._create(write.shard)
-        space, staged = self._staged(write.shard)
-        position = staged.checkpoint if staged is not None and staged.number == write.install else None
+        copy = self._copy(write.shard)
+        position = copy.state.record.checkpoint if copy is not None and copy.number == write.install else None
         record = after_write(state.record, write, state.position_at, position)
-        if write.install is not None and staged is not None:
-            state = self._install(state, space, staged)
+        if write.install is not None and copy is not None:
+            state = self._install(state, copy)
         if write.cut_after is not None and write.cut_after < state.record.last.seq:
             state = self._cut(state, write.cut_after)
         spans, tail = state.spans, state.tail
@@ -208,9 +232,9 @@ class StoreTransaction:
         if change.record is None:
             return
         state = self._state(change.shard) or self._create(change.shard)
-        space, staged = self._staged(change.shard)
-        if change.install is not None and staged is not None:
-            state = self._install(state, space, staged)
+        copy = self._copy(change.shard)
+        if change.install is not None and copy is not None:
+            state = self._install(state, copy)
         state = self._change_rows(state, change.changes)
         self._insert_outcomes(state.space, change.outcomes)
         log_start = change.record.log_start.seq
@@ -224,9 +248,8 @@ class StoreTransaction:
     def _state(self, shard: ShardKey) -> ShardState | None:
         return self.shards[shard] if shard in self.shards else self._contents.shards.get(shard)
 
-    def _staged(self, shard: ShardKey) -> tuple[int, Staged | None]:
-        staged = self.staged[shard] if shard in self.staged else self._contents.staged.get(shard)
-        return staged if staged is not None else (0, None)
+    def _copy(self, shard: ShardKey) -> Copy | None:
+        return self.staged[shard] if shard in self.staged else self._contents.staged.get(shard)
 
     def _new_space(self, shards: int) -> int:
         space = self.meta.next_space
@@ -237,7 +260,7 @@ class StoreTransaction:
         return ShardState(self._new_space(1), ReplicaRecord(shard), [], None, {}, {})
 
     def _erase(self, shard: ShardKey) -> None:
-        self.unstage(shard)
+        self._unstage(shard)
         state = self._state(shard)
         if state is None:
             return
@@ -259,11 +282,11 @@ class StoreTransaction:
         self._connection.execute("INSERT INTO garbage VALUES (?, ?)", (space, seal("garbage", space, b"")))
         self._leftovers.add(self._leftovers.spaces, space)
 
-    def _install(self, state: ShardState, space: int, staged: Staged) -> ShardState:
+    def _install(self, state: ShardState, copy: Copy) -> ShardState:
         self._retire(state)
-        self._connection.execute("DELETE FROM staged WHERE space = ?", (space,))
-        self.staged[staged.shard] = None
-        return ShardState(space, state.record, [], None, staged.rows, {})
+        self._connection.execute("DELETE FROM staged WHERE space = ?", (copy.state.space,))
+        self.staged[state.record.shard] = None
+        return replace(copy.state, record=state.record)
 
     def _cut(self, state: ShardState, after_seq: int) -> ShardState:
         self._flush()
@@ -344,9 +367,7 @@ class StoreTransaction:
             hidden = {kind for kind, key, _ in changes.puts if key < drops.get(kind, key)}
             for kind in hidden:  # a new row below that key must not be erased with the old ones
                 drops = dict(drops)
-                rows[kind] -= self._connection.execute(
-                    "DELETE FROM rows WHERE space = ? AND kind = ? AND key < ?", (state.space, kind, drops.pop(kind))
-                ).rowcount
+                rows[kind] -= self._delete("space = ? AND kind = ? AND key < ?", (state.space, kind, drops.pop(kind)))
         puts: dict[RowKey, bytes] = {(kind, key): value for kind, key, value in changes.puts}
         for row_key in changes.deletes:
             puts.pop(row_key, None)
@@ -360,18 +381,35 @@ class StoreTransaction:
         return replace(state, rows=dict(rows), drops=drops, references=references)
 
     def take_in(self, shard: ShardKey, segment: int, read: Callable[[LogPart], bytes]) -> None:
-        """Copies the values that the shard's rows have in this segment of the log into the rows."""
-        state = self._state(shard)
-        if state is None or segment not in state.references:
-            return
+        """Copies the values that the shard and its copy have in this segment of the log into the database."""
+        state, copy = self._state(shard), self._copy(shard)
+        if state is not None and segment in state.references:
+            self.shards[shard] = self._taken_in(state, segment, read)
+        if copy is not None and segment in copy.state.references:
+            self.staged[shard] = Copy(copy.number, self._taken_in(copy.state, segment, read))
+
+    def _taken_in(self, state: ShardState, segment: int, read: Callable[[LogPart], bytes]) -> ShardState:
         references = dict(state.references)
         found = references.pop(segment)
         condition = "space = ? AND (kind, key) >= (?, ?) AND (kind, key) <= (?, ?)"
         parts = self._parts(condition, (state.space, *found.first, *found.last), state.drops)
         values = {row_key: read(part) for row_key, part in parts.items() if part.segment == segment}
         self._delete_rows(state.space, list(values))
-        self._insert_rows(state.space, values)
-        self.shards[shard] = replace(state, references=references)
+        self._insert_rows(state.space, values | self._insert_pieces(state.space, values))
+        return replace(state, references=references)
+
+    def _insert_pieces(self, space: int, values: dict[RowKey, bytes]) -> dict[RowKey, bytes]:
+        """Cuts the values that would waste room in their rows. Returns what these rows get instead."""
+        rows: dict[RowKey, bytes] = {}
+        parameters: list[Any] = []
+        for row_key, value in values.items():
+            if len(value) in WASTEFUL_BYTES:
+                self._has_pieces = True
+                rows[row_key], pieces = cut(value)
+                for number, piece in enumerate(pieces):
+                    parameters += (*row_key, number, piece)
+        insert(self._connection, "INSERT OR FAIL INTO pieces VALUES ", 4, parameters, shared=(space,))
+        return rows
 
     def _parts(self, condition: str, parameters: Sequence[int], drops: dict[int, int]) -> dict[RowKey, LogPart]:
         """The rows of a space that refer to the log, except dropped ones. Raises CorruptError."""
@@ -422,9 +460,16 @@ class StoreTransaction:
         deleted: Counter[int] = Counter()
         for kind, numbers in _by_kind(keys):
             placeholders = ",".join("?" * len(numbers))
-            statement = f"DELETE FROM rows WHERE space = ? AND kind = ? AND key IN ({placeholders})"
-            deleted[kind] += self._connection.execute(statement, [space, kind, *numbers]).rowcount
+            deleted[kind] += self._delete(
+                f"space = ? AND kind = ? AND key IN ({placeholders})", [space, kind, *numbers]
+            )
         return deleted
+
+    def _delete(self, condition: str, parameters: Sequence[int]) -> int:
+        """Deletes rows, with their pieces. Returns how many rows there were."""
+        if self._has_pieces:
+            self._connection.execute(f"DELETE FROM pieces WHERE {condition}", parameters)
+        return self._connection.execute(f"DELETE FROM rows WHERE {condition}", parameters).rowcount
 
     def _insert_rows(self, space: int, rows: dict[RowKey, bytes]) -> None:
         """Binding a parameter costs as much as SQLite's work for a row. So space and kind are bound only once."""
@@ -442,27 +487,23 @@ class StoreTransaction:
         insert(self._connection, "INSERT OR REPLACE INTO outcomes VALUES ", 4, parameters)
 
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
-        space, staged = self._staged(shard)
-        if staged is None or staged.number != number:
-            self.unstage(shard)
-            space, staged = self._new_space(0), Staged(shard, number, checkpoint, {})
-        chunk = {(kind, key): value for kind, key, value in rows}
-        replaced = self._delete_rows(space, self._perhaps_stored(space, list(chunk)))
-        self._insert_rows(space, chunk)
-        counts = Counter(staged.rows) + Counter(kind for kind, _ in chunk) - replaced
-        staged = Staged(shard, number, checkpoint, dict(counts))
-        self._connection.execute("INSERT OR REPLACE INTO staged VALUES (?, ?)", (space, seal_staged(space, staged)))
-        self.staged[shard] = (space, staged)
+        copy = self._copy(shard)
+        if copy is None or copy.number != number:
+            self._unstage(shard)
+            space = self._new_space(0)
+            sealed = seal_staged(space, Staged(shard, number, checkpoint))
+            self._connection.execute("INSERT INTO staged VALUES (?, ?)", (space, sealed))
+            copy = Copy(number, ShardState(space, ReplicaRecord(shard, checkpoint=checkpoint), [], None, {}, {}))
+        self.staged[shard] = Copy(number, self._change_rows(copy.state, RowChanges(rows)))
 
-    def unstage(self, shard: ShardKey, number: int | None = None) -> None:
-        """``number`` None: drops any snapshot that is staged for the shard."""
-        space, staged = self._staged(shard)
-        if staged is not None and number in {None, staged.number}:
-            self.discard_staged(shard, space)
+    def _unstage(self, shard: ShardKey) -> None:
+        copy = self._copy(shard)
+        if copy is not None:
+            self.staged[shard] = None
+            self._discard_staged(copy.state.space)
 
-    def discard_staged(self, shard: ShardKey, space: int) -> None:
+    def _discard_staged(self, space: int) -> None:
         self._connection.execute("DELETE FROM staged WHERE space = ?", (space,))
-        self.staged[shard] = None
         self._discard(space)
 
     # --- writing to the database
@@ -524,10 +565,10 @@ class StoreTransaction:
             connection.execute("SELECT length(value), kind, key FROM rows WHERE space = ? ORDER BY kind, key", (space,))
         )
         if end is None:
-            connection.execute("DELETE FROM rows WHERE space = ?", (space,))
+            self._delete("space = ?", (space,))
             connection.execute("DELETE FROM outcomes WHERE space = ?", (space,))
             return True
-        connection.execute("DELETE FROM rows WHERE space = ? AND (kind, key) < (?, ?)", (space, *end))
+        self._delete("space = ? AND (kind, key) < (?, ?)", (space, *end))
         return False
 
     def _drop_some(self, shard: ShardKey) -> None:
@@ -542,10 +583,9 @@ class StoreTransaction:
                 (state.space, kind, below),
             )
         )
-        deleted = self._connection.execute(
-            "DELETE FROM rows WHERE space = ? AND kind = ? AND key < ?",
-            (state.space, kind, below if end is None else end[0]),
-        ).rowcount
+        deleted = self._delete(
+            "space = ? AND kind = ? AND key < ?", (state.space, kind, below if end is None else end[0])
+        )
         drops = state.drops
         if end is None:
             drops = {other: mark for other, mark in drops.items() if other != kind}

@@ -35,11 +35,15 @@ class BrokenStreamError(ShadowQError):
 
 
 class SnapshotHead(Value, frozen=True, tag=1):
-    """``rows_version``: a node copies only rows of its own release's version. With others it could not start again."""
+    """``rows_version``: a node copies only rows of its own release's version. With others it could not start again.
+
+    ``bytes_min``: what the values of the rows take at least.
+    """
 
     shard: ShardKey
     checkpoint: Position
     rows_version: int = 1
+    bytes_min: int = 0
 
 
 class SnapshotRows(Value, frozen=True, tag=2):

@@ -230,6 +230,9 @@ class PostgresStore:
                     changes.reclaim(garbage._replace(first=first), last + 1)
         return True
 
+    def snapshot_bytes_min(self, shard: ShardKey) -> int:
+        return 0
+
     def size_bytes(self) -> int:
         """Of the values that are not deleted yet. The database's files are larger by what waits for a vacuum."""
         return self._size_bytes

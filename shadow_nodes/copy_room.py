@@ -1,0 +1,65 @@
+"""How much of the disk a copy of a queue may take, from another node or from a backup.
+
+Model: a copy may go on until half as much is free as on a nearly full disk. So a queue that has filled its disks still
+fits onto another one of that size. If less is free at its beginning, it may take half of that. A small copy is always
+tried: it may replace the very backlog that fills the disk.
+Invariant: the disk is measured before each chunk, since other queues write, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from shadow_nodes.core.store_interface import Row
+from shadow_nodes.load_meter import DiskSpace, low_bytes
+from shadowq.protocol.errors import NoRoomError
+from shadowq.protocol.limits import MIB
+
+SMALL_COPY_BYTES_MAX = 1 * MIB
+ROW_DISK_BYTES = 30
+"""What a row takes on the disk besides its value, about."""
+
+
+@dataclass(eq=False)
+class Claim:
+    """One copy's part of the disk. ``bytes_min``: what it will take at least. ``floor_bytes``: what it leaves free."""
+
+    bytes_min: int
+    floor_bytes: int
+    taken_bytes: int = 0
+
+
+class CopyRoom:
+    def __init__(self, disk_space: Callable[[], DiskSpace]) -> None:
+        """``disk_space``: with what the store can write as free, without its reserve."""
+        self._disk_space = disk_space
+        self._announced: set[Claim] = set()
+        """Running copies that know what they will take at least."""
+
+    def claim(self, bytes_min: int = 0) -> Claim:
+        """A copy begins. Raises NoRoomError if so much does not fit, besides what other copies will still take."""
+        disk = self._disk_space()
+        floor_bytes = max(0, min(low_bytes(disk.total), disk.free)) // 2
+        promised_bytes = sum(max(0, other.bytes_min - other.taken_bytes) for other in self._announced)
+        room_bytes = max(0, disk.free - floor_bytes - promised_bytes)
+        if bytes_min > max(room_bytes, SMALL_COPY_BYTES_MAX):
+            raise NoRoomError(
+                f"the queue needs {bytes_min // MIB} MiB or more, and there is room for {room_bytes // MIB}"
+            )
+        claim = Claim(bytes_min, floor_bytes)
+        if bytes_min:
+            self._announced.add(claim)
+        return claim
+
+    def take(self, claim: Claim, rows: list[Row]) -> None:
+        """Call it before these rows are staged. Raises NoRoomError."""
+        size_bytes = sum(ROW_DISK_BYTES + len(value) for _, _, value in rows)
+        is_small = claim.taken_bytes + size_bytes <= SMALL_COPY_BYTES_MAX
+        if not is_small and self._disk_space().free - size_bytes < claim.floor_bytes:
+            raise NoRoomError(f"the queue needs more than the {claim.taken_bytes // MIB} MiB that there is room for")
+        claim.taken_bytes += size_bytes
+
+    def end(self, claim: Claim) -> None:
+        """Call it for a claim that had ``bytes_min``."""
+        self._announced.discard(claim)
