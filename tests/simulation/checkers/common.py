@@ -11,9 +11,10 @@ LOST_MS_MAX = 5_000
 """A shard may lose this much time at a takeover, if the old owner's last messages had waited in a broken connection."""
 
 
-def shard_lost_ms(history: History) -> int:
-    """How much longer than asked for a shard's periods may last."""
-    return LOST_MS_MAX if history.cut else 0
+def shard_lost_ms(history: History, since_us: int, until_us: int) -> int:
+    """How much longer than asked for a shard's periods may last. Each cut within this time may add its own loss."""
+    cuts = sum(since_us <= cut_us < until_us for cut_us in history.cuts_us)
+    return LOST_MS_MAX * max(1, cuts) if history.cuts_us else 0
 
 
 def receipts(history: History) -> Iterator[tuple[Op, GotMessage]]:

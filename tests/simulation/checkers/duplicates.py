@@ -41,7 +41,7 @@ def _check_answers(history: History) -> list[tuple[str, str]]:
                 if message.dedup and message.message_id is not None:
                     answers.setdefault((op.queue, message.dedup), []).append((op, message.message_id))
     slack_us = (history.skew_ms + ALLOWANCE_MS) * MS
-    oldest_us = (history.window_ms + history.lost_ms + shard_lost_ms(history)) * MS + slack_us
+    oldest_us = (history.window_ms + history.lost_ms) * MS + slack_us
     found = []
     for (queue, dedup), items in answers.items():
         purges = cleared(history, queue)
@@ -51,7 +51,8 @@ def _check_answers(history: History) -> list[tuple[str, str]]:
                 assert other.completed_us is not None
                 assert op.completed_us is not None
                 if message_id == other_id:
-                    if other.invoked_us - op.completed_us > oldest_us and _made(op, message_id):
+                    lost_us = shard_lost_ms(history, op.completed_us, other.invoked_us) * MS
+                    if other.invoked_us - op.completed_us > oldest_us + lost_us and _made(op, message_id):
                         found.append(("deduplication", f"{dedup}: op {other.number} was given a message too old"))
                 elif (
                     _made(op, message_id)

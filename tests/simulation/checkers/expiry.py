@@ -22,18 +22,14 @@ def check_expiry(history: History) -> list[tuple[str, str]]:
 
 
 def _check_late(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
-    late_ms = shard_lost_ms(history) + ALLOWANCE_MS
-    lasts_us = (facts.retention_ms + history.skew_ms + late_ms) * MS
-    ends = {
-        (op.queue, message_id): op.completed_us + lasts_us
-        for op, message_id, _ in acknowledged(history)
-        if op.completed_us is not None
-    }
-    return [
-        ("expiry", f"{got.body} came in op {op.number} after its retention")
-        for op, got in receipts(history)
-        if op.queue == facts.queue and op.invoked_us > ends.get((op.queue, got.message_id), op.invoked_us)
-    ]
+    acked = {message_id: op.completed_us for op, message_id, _ in acknowledged(history) if op.queue == facts.queue}
+    found = []
+    for op, got in receipts(history):
+        if op.queue == facts.queue and (since_us := acked.get(got.message_id)) is not None:
+            late_ms = history.skew_ms + shard_lost_ms(history, since_us, op.invoked_us) + ALLOWANCE_MS
+            if op.invoked_us > since_us + (facts.retention_ms + late_ms) * MS:
+                found.append(("expiry", f"{got.body} came in op {op.number} after its retention"))
+    return found
 
 
 def _check_early(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
