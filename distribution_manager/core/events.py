@@ -47,6 +47,12 @@ class RecordRestored(msgspec.Struct, frozen=True):
     record: ShardRecord
 
 
+class TombstoneMet(msgspec.Struct, frozen=True):
+    """A takeover still waits for a quorum of a replica set that a member has left."""
+
+    shard: ShardKey
+
+
 class ReplicaUnusable(msgspec.Struct, frozen=True):
     """The node's replica is quarantined."""
 
@@ -82,6 +88,17 @@ class PrimaryMove(msgspec.Struct, frozen=True):
 
     shard: ShardKey
     node: str
+    cause: str
+    why: str
+    stage: MoveStage
+
+
+class ReplicaMove(msgspec.Struct, frozen=True):
+    """A manager moves a replica of one of its shards to another node of the same region."""
+
+    shard: ShardKey
+    source: str
+    target: str
     cause: str
     why: str
     stage: MoveStage
@@ -128,13 +145,22 @@ class LayoutChanged(msgspec.Struct, frozen=True):
 
 
 OwnerEvent = (
-    RecordIdle | Serving | ShardLost | RecordChanged | RecordRestored | ReplicaUnusable | ReplicaForgot | OutboxRead
+    RecordIdle
+    | Serving
+    | ShardLost
+    | RecordChanged
+    | RecordRestored
+    | ReplicaUnusable
+    | ReplicaForgot
+    | OutboxRead
+    | TombstoneMet
 )
 """Reported by a shard's owner: the core acts on them at the end of the turn."""
 Event = (
     OwnerEvent
     | ReplicasMissing
     | PrimaryMove
+    | ReplicaMove
     | ReadabilityChanged
     | StoreSetBack
     | QueueRecordRestored

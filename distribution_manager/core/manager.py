@@ -20,6 +20,7 @@ from distribution_manager.core.cluster.manager_messages import (
     Forward,
     Greeting,
     Handoff,
+    ManagerLoad,
     ManagerMessage,
     ManagerPing,
     ManagerPong,
@@ -43,8 +44,9 @@ from distribution_manager.core.events import (
     ReplicaUnusable,
     Serving,
     ShardLost,
+    TombstoneMet,
 )
-from distribution_manager.core.limits import HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
+from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.outbox_delivery import deliver
 from distribution_manager.core.owner_search import OwnerSearch
 from distribution_manager.core.ownership import Ownership
@@ -52,6 +54,7 @@ from distribution_manager.core.placement.growth import Growth
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.latency_report import LatencyReport
 from distribution_manager.core.placement.neighbours import Neighbours
+from distribution_manager.core.placement.node_balance import NodeBalance
 from distribution_manager.core.placement.promoter import Promoter, PromotionConfig
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
@@ -60,9 +63,10 @@ from distribution_manager.core.restored.gone_sources import GoneSources
 from distribution_manager.core.restored.queue_records import INSPECT_REQUEST, QueueRecords
 from distribution_manager.core.restored.shard_lists import ShardLists
 from distribution_manager.core.restored.store_ages import StoreAges
-from distribution_manager.core.restored.strays import Strays
+from distribution_manager.core.restored.strays import STRAYS_REQUEST, Strays
 from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
+from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
 from distribution_manager.core.sharding.dispatcher import Dispatchers
 from distribution_manager.core.sharding.keeper import Keeper
@@ -97,6 +101,8 @@ class CoreConfig(msgspec.Struct, frozen=True):
     heal_after_ms: int = HEAL_AFTER_MS_DEFAULT
     """How long a replica's node may be out of reach before another node takes its place; 0: for ever."""
     shares_port: bool = False
+    balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
+    """How long a region's nodes may be unevenly loaded before replicas move. 0: they never do, nor do owners."""
 
 
 class ManagerCore:
@@ -107,14 +113,24 @@ class ManagerCore:
         me = ManagerProcess(manager=config.manager, process_id=config.process_id)
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
-        self.router = Router(env, self.ownership.own)
+        self.router = Router(env, self.ownership.own, self.ownership.disowned)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(config.manager, config.region, self.directory, env.links)
         self.handoffs = Handoffs(env, self.ownership)
         self.promoter = Promoter(env, self.ownership, self.handoffs, self.topology, config.promotion)
         self.repair = Repair(env, self.ownership, self.topology, config.heal_after_ms)
         self.growth = Growth(env, self.ownership, self.topology)
-        self._neighbours = Neighbours(env, self.ownership, self.handoffs, shares_port=config.shares_port)
+        self.node_balance = NodeBalance(
+            env,
+            self.ownership,
+            self.topology,
+            self.repair,
+            after_ms=config.balance_after_ms,
+            rest_ms=config.promotion.cooldown_ms,
+        )
+        self._neighbours = Neighbours(
+            env, self.ownership, self.handoffs, shares_port=config.shares_port, moves=config.balance_after_ms > 0
+        )
         self.planner = Planner(env, self.topology, self.handoffs)
         self._keeper = Keeper(env, self.router, self.ownership, self.planner, config.promotion)
         self._near_shards = NearShards(env, self.router)
@@ -210,6 +226,7 @@ class ManagerCore:
         self.promoter.tick()
         self.repair.tick()
         self.growth.tick()
+        self.node_balance.tick()
         self._neighbours.tick()
         self._keeper.tick()
         self._near_shards.forget()
@@ -306,6 +323,8 @@ class ManagerCore:
         """The node says what it holds."""
         if isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
             self._queue_records.hear(message)
+        elif isinstance(message, Inspected) and message.request == STRAYS_REQUEST:
+            self._strays.inspected(message)
         elif isinstance(message, Shards):
             self._listed(node, message)
         elif isinstance(message, Sources):
@@ -370,7 +389,8 @@ class ManagerCore:
             elif isinstance(message, WhoOwns):
                 self._owner_search.asked(connection, message)
             elif isinstance(message, ManagerPing):
-                self.env.reply(connection, ManagerPong(message.sent_at, self._neighbours.load))
+                load = ManagerLoad(self._neighbours.load, dict(self.node_balance.rates.own))
+                self.env.reply(connection, ManagerPong(message.sent_at, load))
 
     def manager_hung_up(self, connection: ConnectionId) -> None:
         """A connection has ended over which another manager asked."""
@@ -415,21 +435,24 @@ class ManagerCore:
     # --- what owners report ----------------------------------------------------------------------------------------
 
     def _handle(self, event: OwnerEvent) -> None:
-        """Passes the event to the parts that it concerns. The owner may have lost its shard in the meantime."""
-        shard = event.shard
+        """The owner may have lost its shard in the meantime."""
         if isinstance(event, ShardLost):
             self._dismiss(event)
-            return
-        owner = self.ownership.owners.get(shard)
-        if owner is None:
-            return
-        leader = owner.leader
+        elif (owner := self.ownership.owners.get(event.shard)) is not None:
+            self._pass_on(event, owner)
+            if not isinstance(event, RecordIdle | OutboxRead | TombstoneMet):
+                self.env.log(event)
+
+    def _pass_on(self, event: OwnerEvent, owner: ShardOwner) -> None:
+        """To the parts that it concerns."""
+        shard, leader = event.shard, owner.leader
         match event:
             case RecordIdle() if leader is not None:
                 failed = leader.failed_primary
                 if failed is not None:
                     self.promoter.replace_primary(leader, *failed)
-                self.repair.advance(leader)
+                if not self.node_balance.moves.advance(leader):
+                    self.repair.advance(leader)
             case OutboxRead() if leader is not None:
                 deliver(self.env, self.router, self.unlisted, leader, event)
             case Serving():
@@ -447,8 +470,8 @@ class ManagerCore:
             case ReplicaForgot():
                 self.store_ages.forgot(event.node)
                 self.node_down(event.node)
-        if not isinstance(event, RecordIdle | OutboxRead):
-            self.env.log(event)
+            case TombstoneMet():
+                self._strays.ask(shard)
 
     def _dismiss(self, event: ShardLost) -> None:
         """Requests that the owner has handed back are routed to the new one."""

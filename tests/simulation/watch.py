@@ -14,6 +14,7 @@ Invariants checked here:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -28,6 +29,7 @@ from distribution_manager.core.cluster.records import ReplicaId as ReplicaName
 from distribution_manager.core.cluster.records import ShardRecord, decode_record, queue_id_of, shard_record_key
 from distribution_manager.core.cluster.transactions import Transaction
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.shard.change_reasons import BUSIER_NODE, FULLER_NODE
 from distribution_manager.core.shard.membership import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
@@ -95,6 +97,7 @@ class Watch:
         self.confirmed_us: dict[tuple[int, str], int] = {}
         """By session and queue id: when a quorum last stood behind one of its receives or questions."""
         self.entries = 0
+        self.replica_moves = Counter[str]()
         self.digests_checked = 0
 
     def violation(self, check: str, text: str) -> None:
@@ -383,6 +386,8 @@ class WatchedMembership(Membership):
     def _begin(self, wanted: RecordChange) -> Transaction:
         if not self.busy and Watch.current is not None:
             Watch.current.on_change(self._replication, self.record, wanted.record)
+            if wanted.cause in {BUSIER_NODE, FULLER_NODE}:
+                Watch.current.replica_moves[wanted.cause] += 1
         return super()._begin(wanted)
 
 

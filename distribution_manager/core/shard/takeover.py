@@ -32,7 +32,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.events import RecordRestored
+from distribution_manager.core.events import RecordRestored, TombstoneMet
 from distribution_manager.core.limits import TAKEOVER_RETRY_MS
 from distribution_manager.core.shard.logged_members import corrected, members_of
 from distribution_manager.core.shard.replication import WindowEntry
@@ -206,6 +206,16 @@ class Takeover:
         if not self._answers_missing() or (self.time.clocks_agree() and not self._is_empty()):
             self._choose()
 
+    @property
+    def has_met_tombstone(self) -> bool:
+        """Whether it waits for a quorum of a set that a member has left."""
+        return self.step is Step.FENCE and any(answer.retired for answer in self.fenced.values())
+
+    def hear_of_set(self, known: ReplicaSet) -> None:
+        """A replica outside the record's set has applied this one: see restored/strays.py."""
+        if known.version > self.record.version:
+            self._correct_record(known)
+
     def _correct_record(self, known: ReplicaSet) -> bool:
         """If the record is older than the ``known`` set, etcd was restored: takes the lock again with the newer set."""
         record = corrected(self.record, known)
@@ -359,6 +369,8 @@ class Takeover:
             self._asked_ms = self._env.now.monotonic_ms
             for replica in self.record.replicas:
                 self.link_up(replica.node)
+            if self.has_met_tombstone:
+                self._env.report(TombstoneMet(self.shard))
         elif self.step is Step.FETCH:
             if self._env.linked(self._log_source):
                 self._fetch()
