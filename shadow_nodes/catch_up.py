@@ -20,7 +20,7 @@ from typing import Any
 
 import aiohttp
 
-from shadow_nodes.copy_room import Claim, CopyRoom
+from shadow_nodes.copy_room import Claim, CopyRoom, Rests
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.machine.rows import check_version
 from shadow_nodes.core.memory_room import needed_bytes
@@ -47,14 +47,8 @@ PULLS_MAX = 4
 CONNECT_SECONDS_MAX = 5.0
 STALL_SECONDS_MAX = 15.0
 """A copy fails if its source sends nothing for this long."""
-REST_PER_ATTEMPT = 9
-"""After a snapshot that did not fit, the next one waits so many times as long as that took, within these bounds."""
-REST_SECONDS_MIN = 5.0
-REST_SECONDS_MAX = 600.0
-FORGET_SECONDS = 60.0
-"""If nobody asks for the snapshot so long after the rest, the shard is no longer known to lack room."""
 
-NO_ROOM = "the copy does not fit on the disk: %s; delete messages, or enlarge the disk: it is tried again by itself"
+NO_ROOM = "the copy does not fit (%s): delete messages, or enlarge the disk; the node tries again by itself"
 NO_MEMORY = "this node has too little memory for the copy: delete messages, or give it more memory"
 
 log = logging.getLogger(__name__)
@@ -75,8 +69,7 @@ class CatchUp:
         self._driver = driver
         self._metrics = metrics
         self._room = room
-        self._rest_until_s: dict[ShardKey, float] = {}
-        """For shards whose last snapshot did not fit."""
+        self._rests = Rests()
         self._secret = secret
         self._tls = tls
         self._resolver = resolver
@@ -167,7 +160,7 @@ class CatchUp:
             if response.status != 410:
                 raise BrokenStreamError(f"{response.status}: {(await response.text()).strip()}")
         began_s = time.monotonic()
-        if began_s < self._rest_until_s.get(pull.shard, began_s):
+        if self._rests.is_resting(pull.shard, began_s):
             return "no_room"
         async with self._session.get(f"{url}/snapshot", **security) as response:
             if response.status != 200:
@@ -175,19 +168,9 @@ class CatchUp:
             try:
                 return await self._take_snapshot(pull, response.content)
             except NoRoomError as error:
-                self._rest(pull, began_s, error)
+                if self._rests.begin(pull.shard, began_s, time.monotonic()):
+                    log.warning("cannot copy from %s: %s", pull.source, NO_ROOM % error, extra={"shard": pull.shard})
                 return "no_room"
-
-    def _rest(self, pull: Pull, began_s: float, error: NoRoomError) -> None:
-        """A snapshot did not fit. Only the first of several such attempts is logged."""
-        now_s = time.monotonic()
-        resting = {
-            shard: until_s for shard, until_s in self._rest_until_s.items() if began_s < until_s + FORGET_SECONDS
-        }
-        if pull.shard not in resting:
-            log.warning("cannot copy from %s: %s", pull.source, NO_ROOM % error, extra={"shard": pull.shard})
-        rest_s = min(max((now_s - began_s) * REST_PER_ATTEMPT, REST_SECONDS_MIN), REST_SECONDS_MAX)
-        self._rest_until_s = resting | {pull.shard: now_s + rest_s}
 
     async def _next_part(self, stream: aiohttp.StreamReader) -> tuple[int, bytes]:
         part = await read_part(stream)

@@ -10,15 +10,24 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import takewhile
+from math import inf
 
 from shadow_nodes.core.store_interface import Row
 from shadow_nodes.load_meter import DiskSpace, low_bytes
+from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
 
 SMALL_COPY_BYTES_MAX = 1 * MIB
 ROW_DISK_BYTES = 30
 """What a row takes on the disk besides its value, about."""
+REST_PER_ATTEMPT = 9
+"""After a copy that did not fit, the next one waits so many times as long as that took, within these bounds."""
+REST_SECONDS_MIN = 5.0
+REST_SECONDS_MAX = 600.0
+FORGET_SECONDS = 60.0
+"""If no copy of the shard begins so long after its rest, it is no longer known to lack room."""
 
 
 @dataclass(eq=False)
@@ -45,7 +54,7 @@ class CopyRoom:
         room_bytes = max(0, disk.free - floor_bytes - promised_bytes)
         if bytes_min > max(room_bytes, SMALL_COPY_BYTES_MAX):
             raise NoRoomError(
-                f"the queue needs {bytes_min // MIB} MiB or more, and there is room for {room_bytes // MIB}"
+                f"the queue needs {bytes_min // MIB} MiB or more, the disk has room for {room_bytes // MIB} MiB"
             )
         claim = Claim(bytes_min, floor_bytes)
         if bytes_min:
@@ -57,9 +66,29 @@ class CopyRoom:
         size_bytes = sum(ROW_DISK_BYTES + len(value) for _, _, value in rows)
         is_small = claim.taken_bytes + size_bytes <= SMALL_COPY_BYTES_MAX
         if not is_small and self._disk_space().free - size_bytes < claim.floor_bytes:
-            raise NoRoomError(f"the queue needs more than the {claim.taken_bytes // MIB} MiB that there is room for")
+            raise NoRoomError(f"the disk had room for only {claim.taken_bytes // MIB} MiB of the queue")
         claim.taken_bytes += size_bytes
 
     def end(self, claim: Claim) -> None:
         """Call it for a claim that had ``bytes_min``."""
         self._announced.discard(claim)
+
+
+class Rests:
+    """Shards whose last copy did not fit. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._until_s: dict[ShardKey, float] = {}
+        """In the order in which the rests began."""
+
+    def is_resting(self, shard: ShardKey, now_s: float) -> bool:
+        return now_s < self._until_s.get(shard, now_s)
+
+    def begin(self, shard: ShardKey, began_s: float, now_s: float) -> bool:
+        """The copy from ``began_s`` until now did not fit. Returns whether that is news."""
+        is_news = began_s >= self._until_s.pop(shard, -inf) + FORGET_SECONDS
+        for old in list(takewhile(lambda old: now_s >= self._until_s[old] + FORGET_SECONDS, self._until_s)):
+            del self._until_s[old]
+        rest_s = min(max((now_s - began_s) * REST_PER_ATTEMPT, REST_SECONDS_MIN), REST_SECONDS_MAX)
+        self._until_s[shard] = now_s + rest_s
+        return is_news

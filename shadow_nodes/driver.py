@@ -3,8 +3,8 @@
 Model: every input schedules a turn at the end of the event loop's turn. A turn sends what may be sent at once. Unless a
 write is in progress, it then takes a batch, writes it in one transaction, and sends its answers. Input that arrives
 while the writer's thread is busy goes into the next batch (group commit). When there is nothing to write, the store
-reclaims space: without a pause if the node is idle or its disk nearly full, otherwise one step now and then. What a step
-leaves is a *backlog*. That gets a share of the time, before any batch.
+reclaims space: without a pause if the node is idle or its disk nearly full, otherwise one step now and then. What a
+step leaves is a *backlog*. That gets a share of the time, even if batches wait.
 Invariants: a batch's answers are sent only after its write has returned. If the disk has no room for a batch, the same
 batch is tried again until it has; no other is written before. After any other error of core or store nothing is sent
 any more, and ``on_fatal`` is called once, to end the process.
@@ -267,10 +267,10 @@ class NodeDriver:
         if error is not None and not isinstance(error, NoRoomError):
             self.fail(error)
         elif error is None and done.result():
-            if self.core.store.has_space_to_reclaim:
+            self.wake()  # first, so that a batch comes between two steps, however short the pause is
+            if self.core.store.has_space_to_reclaim and not self.core.store.reclaims_by_itself:
                 pause_seconds = step_seconds * (1 - BACKLOG_SHARE) / BACKLOG_SHARE
                 self._backlog_timer = self._loop.call_later(pause_seconds, self._resume_backlog)
-            self.wake()
         elif self.core.room.load.disk_has_room:
             self._idle_from_s = self._loop.time() + IDLE_SECONDS
             self.wake()

@@ -135,6 +135,10 @@ class Store(Protocol):
     def has_space_to_reclaim(self) -> bool:
         """Whether deleted data still takes space."""
 
+    @property
+    def reclaims_by_itself(self) -> bool:
+        """Whether a thread of the store does that, so that writes need not make way for it."""
+
     def reclaim_space(self) -> bool:
         """Reclaims some of that space, as every write does. Writes wait meanwhile. False: it is impossible just now."""
 

@@ -60,7 +60,8 @@ def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> Conte
     doubtful = live.intersection(staged_spaces) | live.intersection(leftovers.spaces)
     if doubtful or max(live, default=0) >= meta.next_space:
         raise UnreadableError("a space is used twice")
-    return Contents(meta, last_id + 1, shards, {}, leftovers, staged_spaces, separate_log)
+    has_pieces = connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'pieces'").fetchone() is not None
+    return Contents(meta, last_id + 1, shards, {}, leftovers, staged_spaces, has_pieces)
 
 
 def _load_shard(connection: sqlite3.Connection, space: int, stored: StoredShard, leftovers: Leftovers) -> ShardState:

@@ -445,6 +445,10 @@ class LogStore:
             self._fold_soon or self._more_to_remove or self._log.may_give_up_more or self._database.has_space_to_reclaim
         )
 
+    @property
+    def reclaims_by_itself(self) -> bool:
+        return False
+
     def reclaim_space(self) -> bool:
         with self._lock:
             if self._database.reclaiming_waits:

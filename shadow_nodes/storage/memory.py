@@ -174,6 +174,10 @@ class MemoryStore:
     def has_space_to_reclaim(self) -> bool:
         return False
 
+    @property
+    def reclaims_by_itself(self) -> bool:
+        return False
+
     def reclaim_space(self) -> bool:
         self._check_usable()
         return True

@@ -128,6 +128,7 @@ def _copy(store: SqliteStore, path_dir: Path) -> None:
     try:
         with closing(LogStore(copy_dir)) as copy:
             copy_store(store, copy)
+            copy.reclaim_space()  # it folds: closing would leave the last checkpoints out if they find no room
     except BaseException:
         shutil.rmtree(copy_dir, ignore_errors=True)
         raise

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -32,12 +31,11 @@ class Reserve:
         self._path = path_dir / RESERVE
         self.size_bytes = min(RESERVE_BYTES_MAX, int(shutil.disk_usage(path_dir).total * RESERVE_FRACTION))
         self.held = self._path.exists() and self._path.stat().st_size >= self.size_bytes
-        self._sparing: list[int] = []
-        """Threads that may not use it."""
+        self._is_spared = False
 
     def give_up(self) -> bool:
         """Frees the space. Returns False if it was given up before, or is spared."""
-        if threading.get_ident() in self._sparing:
+        if self._is_spared:
             return False
         self.held = False
         try:
@@ -48,12 +46,12 @@ class Reserve:
 
     @contextmanager
     def spared(self) -> Iterator[None]:
-        """Meanwhile, what this thread writes has to fit without the reserve."""
-        self._sparing.append(threading.get_ident())
+        """Meanwhile, writes have to fit without the reserve. The caller keeps other threads from writing."""
+        before, self._is_spared = self._is_spared, True
         try:
             yield
         finally:
-            self._sparing.remove(threading.get_ident())
+            self._is_spared = before
 
     def take_back(self) -> bool:
         """Creates the file again. Returns False if there is no room for it."""

@@ -132,7 +132,7 @@ class SqliteStore:
         self._had_log = (self.path_dir / WAL).exists()
         self._reader = sqlite_files.connect(self.path_dir / DATABASE, writing=False)
         try:
-            sqlite_files.refuse_other_tables(self._reader, version)
+            sqlite_files.refuse_other_tables(self._reader)
             self._index_descriptor = os.open(self.path_dir / WAL_INDEX, os.O_RDONLY)
             with self._checking_structure("opening"):
                 self._contents = load(self._reader, separate_log=self._separate_log)
@@ -232,6 +232,10 @@ class SqliteStore:
         return bool(self._contents.leftovers or self._contents.abandoned or self._spare_pages)
 
     @property
+    def reclaims_by_itself(self) -> bool:
+        return False
+
+    @property
     def reclaiming_waits(self) -> bool:
         """Whether a snapshot has to be read first."""
         return bool(self._row_scans) and self._frames >= RECLAIM_FRAMES_MAX
@@ -268,7 +272,7 @@ class SqliteStore:
             write()
 
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
-        with self.reserve.spared(), self._transaction() as transaction:
+        with self._write_lock, self.reserve.spared(), self._transaction() as transaction:
             transaction.stage(shard, number, checkpoint, rows)
             transaction.finish(1)
 
@@ -336,8 +340,11 @@ class SqliteStore:
         """
         if self._frames >= self._checkpoint_at_frames:
             self._checkpoint_at_frames = self._frames + CHECKPOINT_FRAMES
-            with suppress(NoRoomError):
+            try:
                 sqlite_files.fold_frames(self.path_dir, self._writer, self.reserve.give_up)
+            except sqlite3.OperationalError as error:
+                if not is_full(error):
+                    raise
 
     # --- reading
 
@@ -620,7 +627,7 @@ class SqliteStore:
         for connection in list(self._row_scans):
             self._end_row_scan(connection)
         value = self._mark_value
-        with self.guarding("closing"), suppress(NoRoomError):  # the log stays then
+        with self.guarding("closing"):
             if sqlite_files.fold(self.path_dir, self._writer, self._mark, value, value, self.reserve.give_up):
                 self._reader.close()
 

@@ -19,7 +19,6 @@ import struct
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from errno import EBUSY, ENOTSUP
-from itertools import chain, repeat
 from pathlib import Path
 
 from shadow_nodes.storage.data_directory import (
@@ -36,8 +35,9 @@ from shadow_nodes.storage.tables import (
     APPLICATION_ID,
     FORMAT_VERSION,
     PAGE_BYTES,
+    PIECES_TABLE,
     SEPARATE_LOG_VERSION,
-    TABLES_OF_FORMAT,
+    TABLES,
     Meta,
     is_full,
     seal_meta,
@@ -46,7 +46,7 @@ from shadow_nodes.storage.wal_mark import LogState, MarkValue, WalMark, encode_m
 from shadow_nodes.storage.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BYTES, WalScan, scan_wal
 from shadow_nodes.storage.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
 from shadow_nodes.storage.witness import overwriting_database
-from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
+from shadowq.protocol.errors import CorruptError, UnreadableError
 
 LOCK_PAGE = (1 << 30) // PAGE_BYTES + 1
 """SQLite never writes the page at 1 GiB: it locks the file there."""
@@ -104,7 +104,7 @@ def create(path_dir: Path, format_version: int) -> None:
         connection.execute("BEGIN")
         connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
         connection.execute(f"PRAGMA user_version = {format_version}")
-        for definition in TABLES_OF_FORMAT[format_version].values():
+        for definition in TABLES.values():
             connection.execute(definition)
         connection.execute("INSERT INTO meta VALUES (1, ?)", (seal_meta(Meta(secrets.token_hex(8), 0, 1)),))
         connection.execute("COMMIT")
@@ -181,7 +181,9 @@ def open_writer(
             if not fold(path_dir, connection, mark, value, end, make_room):
                 raise OSError(EBUSY, f"another program reads {DATABASE}")
             value = MarkValue(LogState.EMPTY)
-        except NoRoomError:
+        except sqlite3.OperationalError as error:
+            if not is_full(error):
+                raise
             _write_log_again(path_dir, end)
             mark.write_durably(value := end)
         on_failure.pop_all()
@@ -189,11 +191,10 @@ def open_writer(
 
 
 def _write_log_again(path_dir: Path, end: MarkValue) -> None:
-    """Makes the log durable up to its end, and clears what follows. It needs no room on the disk. Raises OSError."""
-    strike_out_after(path_dir, end.frames, end.salts)
+    """Makes the log durable up to its end, and removes what follows. It needs no room on the disk. Raises OSError."""
     with (path_dir / WAL).open("r+b") as file:
-        for size_bytes in chain([WAL_HEADER_BYTES], repeat(FRAME_HEADER_BYTES + PAGE_BYTES, end.frames)):
-            content = file.read(size_bytes)
+        file.truncate(WAL_HEADER_BYTES + end.frames * (FRAME_HEADER_BYTES + PAGE_BYTES))
+        while content := file.read(PAGE_BYTES):
             file.seek(-len(content), os.SEEK_CUR)
             file.write(content)
         file.flush()
@@ -217,22 +218,18 @@ def strike_out_after(path_dir: Path, frames: int, salts: bytes) -> None:
 
 
 def fold_frames(path_dir: Path, connection: sqlite3.Connection, make_room: Callable[[], bool]) -> None:
-    """Moves the frames that no reader needs into the database.
+    """Moves the frames that no reader needs into the database. Raises sqlite3.Error.
 
     ``make_room`` is called when the disk is full. It returns whether there may be room now.
-    Raises NoRoomError, and then the log still has all frames; sqlite3.Error.
     """
     while True:
         try:
             with overwriting_database(path_dir):
                 connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
-        except sqlite3.OperationalError as error:
-            if not is_full(error):
-                raise
-            if not make_room():
-                raise NoRoomError("the disk is full") from error
-        else:
             return
+        except sqlite3.OperationalError as error:
+            if not (is_full(error) and make_room()):
+                raise
 
 
 def fold(
@@ -243,7 +240,7 @@ def fold(
     end: MarkValue,
     make_room: Callable[[], bool],
 ) -> bool:
-    """Folds the log: moves it into the database, durably, and empties it. Raises as ``fold_frames``, and OSError.
+    """Folds the log: moves it into the database, durably, and empties it. Raises sqlite3.Error, OSError.
 
     ``value`` is the mark's present value, ``end`` describes the log's end. Returns False if a reader prevented it. Then
     the log stays, until SQLite folds it when the last connection is closed.
@@ -303,12 +300,12 @@ def _refuse_part_of_database(path: Path, scan: WalScan) -> None:
         raise UnreadableError(f"{DATABASE} has {size_bytes} bytes instead of {pages} pages")
 
 
-def refuse_other_tables(connection: sqlite3.Connection, format_version: int) -> None:
+def refuse_other_tables(connection: sqlite3.Connection) -> None:
     """Raises UnreadableError if the tables differ from this release's; sqlite3.Error."""
     connection.execute("PRAGMA writable_schema = ON")  # also returns definitions that this SQLite cannot parse
     found = connection.execute("SELECT name, sql FROM sqlite_schema WHERE type = 'table'").fetchall()
     connection.execute("PRAGMA writable_schema = OFF")
-    if dict(found) != TABLES_OF_FORMAT[format_version]:
+    if dict(found) not in (TABLES, TABLES | {"pieces": PIECES_TABLE}):
         raise UnreadableError(f"the tables in {DATABASE} differ from those that this release creates")
 
 

@@ -70,11 +70,11 @@ TABLES = {
 """``garbage``: spaces whose log and rows are being erased in steps. ``staged``: spaces of snapshots being copied.
 ``outcomes``: the outcomes of the log's operations, in chunks. They are only for people, so their rows are not
 counted."""
-_PIECES = (
+PIECES_TABLE = (
     "CREATE TABLE pieces(space INTEGER NOT NULL, kind INTEGER NOT NULL, key INTEGER NOT NULL,"
     " number INTEGER NOT NULL, piece BLOB NOT NULL, PRIMARY KEY(space, kind, key, number)) WITHOUT ROWID"
 )
-TABLES_OF_FORMAT = {FORMAT_VERSION: TABLES, SEPARATE_LOG_VERSION: TABLES | {"pieces": _PIECES}}
+"""A database without log entries gets it with its first piece. Release 0.1 would refuse it."""
 
 
 class Meta(msgspec.Struct, array_like=True, frozen=True):

@@ -37,6 +37,7 @@ from shadow_nodes.storage.segment_use import SegmentUse
 from shadow_nodes.storage.shard_state import ShardState, Span
 from shadow_nodes.storage.tables import (
     IN_LOG,
+    PIECES_TABLE,
     SPAN_BYTES_MAX,
     SPAN_ENTRIES_MAX,
     Meta,
@@ -124,7 +125,8 @@ class Contents:
     leftovers: Leftovers
     abandoned: list[int]
     """The spaces of copies that were given up, or interrupted by a restart. The next transaction discards them."""
-    separate_log: bool
+    has_pieces: bool
+    """Whether the table ``pieces`` exists."""
 
     def __post_init__(self) -> None:
         self.referred = SegmentUse()
@@ -149,7 +151,8 @@ class Contents:
     def adopt(self, transaction: StoreTransaction) -> None:
         """The transaction is committed."""
         self.leftovers.settle()
-        self.meta, self.next_id, self.abandoned = transaction.meta, transaction.next_id, []
+        self.meta, self.next_id, self.has_pieces = transaction.meta, transaction.next_id, transaction.has_pieces
+        self.abandoned = []
         _update(self.shards, transaction.shards)
         _update(self.staged, transaction.staged)
         for shard in (*transaction.shards, *transaction.staged):
@@ -193,7 +196,7 @@ class StoreTransaction:
         self.staged: dict[ShardKey, Copy | None] = {}
         self.meta = contents.meta
         self.next_id = contents.next_id
-        self._has_pieces = contents.separate_log and bool(connection.execute("SELECT 1 FROM pieces LIMIT 1").fetchone())
+        self.has_pieces = contents.has_pieces
         for space in contents.abandoned:
             self._discard_staged(space)
 
@@ -404,10 +407,12 @@ class StoreTransaction:
         parameters: list[Any] = []
         for row_key, value in values.items():
             if len(value) in WASTEFUL_BYTES:
-                self._has_pieces = True
                 rows[row_key], pieces = cut(value)
                 for number, piece in enumerate(pieces):
                     parameters += (*row_key, number, piece)
+        if rows and not self.has_pieces:
+            self._connection.execute(PIECES_TABLE)
+            self.has_pieces = True
         insert(self._connection, "INSERT OR FAIL INTO pieces VALUES ", 4, parameters, shared=(space,))
         return rows
 
@@ -467,7 +472,7 @@ class StoreTransaction:
 
     def _delete(self, condition: str, parameters: Sequence[int]) -> int:
         """Deletes rows, with their pieces. Returns how many rows there were."""
-        if self._has_pieces:
+        if self.has_pieces:
             self._connection.execute(f"DELETE FROM pieces WHERE {condition}", parameters)
         return self._connection.execute(f"DELETE FROM rows WHERE {condition}", parameters).rowcount
 

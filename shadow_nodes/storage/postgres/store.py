@@ -206,6 +206,10 @@ class PostgresStore:
     def has_space_to_reclaim(self) -> bool:
         return bool(self._catalog.garbage)
 
+    @property
+    def reclaims_by_itself(self) -> bool:
+        return True
+
     def reclaim_space(self) -> bool:
         """Writes do not wait while it looks for the next page, which may lie behind millions of dead rows."""
         ranges = self._catalog.garbage

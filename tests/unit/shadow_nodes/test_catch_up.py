@@ -6,12 +6,16 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 
+from shadow_nodes import catch_up
+from shadow_nodes.copy_room import REST_SECONDS_MIN, CopyRoom
 from shadow_nodes.core.memory_room import MemoryRoom
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, Store, StoreIdentity
+from shadow_nodes.load_meter import DiskSpace
 from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.memory import MemoryStore
@@ -306,6 +310,58 @@ async def test_a_snapshot_is_not_installed_if_it_does_not_fit_into_memory(
     assert "too little memory for the copy" in caplog.text
     assert not any(write.install for writes in store.batches for write in writes)
     assert not store._staged
+
+
+LARGE_ROWS = b"".join(pack(SnapshotRows([(6, key, bytes(MIB // 2))])) for key in range(4))
+
+
+@pytest.mark.parametrize(
+    ("broken_source", "reason"),
+    [
+        (HEAD + LARGE_ROWS + pack(SnapshotEnd(4)), "the disk had room for only"),
+        (pack(SnapshotHead(SHARD, Position(1, 9, 0), bytes_min=2 * MIB)), "the queue needs 2 MiB or more"),
+    ],
+    indirect=["broken_source"],
+    ids=["of unknown size", "announced"],
+)
+async def test_a_snapshot_that_does_not_fit_on_the_disk_is_given_up_and_rests(  # noqa: PLR0917
+    start_node, connect, broken_source: str, reason: str, caplog: pytest.LogCaptureFixture, monkeypatch
+) -> None:
+    store = DecidedStore()
+    server = await start_node(store)
+    server._disk_space = lambda: DiskSpace(MIB // 2, 100 * MIB)
+    manager = await connect(server)
+    await manager.fence()
+    attempts: list[int] = []
+    claim = CopyRoom.claim
+    monkeypatch.setattr(CopyRoom, "claim", lambda *arguments: attempts.append(1) or claim(*arguments))
+    monkeypatch.setattr(catch_up, "time", SimpleNamespace(monotonic=lambda: now_s))
+    for pulls, now_s in enumerate([0, REST_SECONDS_MIN - 1, REST_SECONDS_MIN], 1):  # noqa: B007
+        await manager.send(Learn(SHARD, TOKEN, broken_source))
+        await until(lambda pulls=pulls: server.metrics.pulls.total() == pulls)
+        assert not store._staged
+    assert (server.metrics.pulls, len(attempts), caplog.text.count(reason)) == ({"no_room": 3}, 2, 1)
+    assert await manager.append(1, sends_entry(1)) == 1
+
+
+async def test_a_source_says_how_large_its_snapshot_is_and_makes_a_newer_one(
+    start_node, connect, session, tmp_path: Path
+) -> None:
+    """Messages may have been deleted since the checkpoint. Then the next snapshot may fit where this one did not."""
+
+    async def head() -> SnapshotHead:
+        async with session.get(f"http://127.0.0.1:{server.port}/replica/{SHARD}/snapshot") as response:
+            found = unpack_snapshot(await part_of(await response.read()))
+        assert isinstance(found, SnapshotHead)
+        return found
+
+    server = await start_node(LogStore(tmp_path))
+    manager = await connect(server)
+    await manager.fence()
+    await manager.append(1, sends_entry(1, messages=10, body="x" * 1_000), commit=1)
+    assert (await head()).bytes_min == 0
+    await until(lambda: server.core.store.read_records()[0].checkpoint.seq == 1)
+    assert 10_000 < (await head()).bytes_min < 11_000
 
 
 async def test_an_unreachable_source_fails_the_pull(start_node, connect) -> None:

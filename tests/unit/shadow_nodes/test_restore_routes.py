@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from io import BytesIO
 from pathlib import Path
 
 import aiohttp
 
 from distribution_manager.backup.messages import LoadAnswer, decode
 from distribution_manager.backup.restore import restore_entry
+from shadow_nodes.load_meter import DiskSpace
 from shadow_nodes.storage.log_store import LogStore
+from shadow_nodes.storage.memory import MemoryStore
 from shadowq.now import Now
 from shadowq.protocol.commands import Restore, Upgrade, encode, shard_key
 from shadowq.protocol.copies import ApplyEntries, InstallRows, LogEntry, StageRows, StepAnswer
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Fence, Token
 from tests.unit.shadow_nodes.conftest import StartNode
 from tests.unit.shadow_nodes.core.machine.machine_driver import START_MS, Shard
@@ -56,3 +60,26 @@ async def test_steps_in_order_until_an_owner_has_fenced_the_replica(
     replica.fence(Fence(SHARD, Token(3, 1)), "", now)
     for step in steps:
         assert b"is in use" in await post(step, 409)
+
+
+async def test_a_restore_that_does_not_fit_on_the_disk_gives_its_space_back(
+    start_node: StartNode, session: aiohttp.ClientSession
+) -> None:
+    async def post(step: object) -> tuple[int, bytes]:
+        url = f"http://127.0.0.1:{node.port}/replica/{SHARD}/restore"
+        async with session.post(url, data=BytesIO(encode(step))) as response:
+            return response.status, await response.read()
+
+    store, origin = MemoryStore("a"), Shard()
+    node = await start_node(store)
+    node._disk_space = lambda: DiskSpace(MIB, 100 * MIB)  # type: ignore[method-assign]
+    origin.send("a")
+    origin.checkpoint()
+    rows, position = origin.store.sorted_rows(), origin.store.position
+    assert (await post(StageRows(position, 0, rows)))[0] == 200
+    assert store._staged
+    status, text = await post(StageRows(position, len(rows), [(6, 99, bytes(MIB))]))
+    assert (status, b"the disk had room for only" in text, store._staged) == (409, True, {})
+    assert b"lacks an earlier part" in (await post(InstallRows(position, len(rows))))[1]
+    for step in (StageRows(position, 0, rows), InstallRows(position, len(rows))):
+        assert (await post(step))[0] == 200

@@ -9,6 +9,7 @@ import threading
 import aiohttp
 import pytest
 
+from shadow_nodes import driver
 from shadow_nodes.driver import INLINE_AGAIN_SECONDS, INLINE_WRITE_SECONDS_MAX, WriteScheduler
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.errors import NoRoomError
@@ -389,6 +390,35 @@ async def test_a_nearly_full_disk_is_reclaimed_while_nothing_is_written(start_no
     assert "writer" in store.threads
     assert not server.core.out_of_room
     assert await manager.append(1, sends_entry(1)) == 1
+
+
+@pytest.mark.parametrize("by_itself", [False, True])
+async def test_a_backlog_is_reclaimed_while_the_node_is_in_use(
+    start_node, connect, by_itself: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only one step is due by the clock, and the node never counts as idle."""
+
+    class Store(UntidyStore):
+        reclaims_by_itself = by_itself
+
+        def reclaim_space(self) -> bool:
+            self.left -= 1
+            return True
+
+    monkeypatch.setattr(driver, "IDLE_SECONDS", 1e6)
+    monkeypatch.setattr(driver, "RECLAIM_INTERVAL_SECONDS", 1e6)
+    monkeypatch.setattr(driver, "BACKLOG_SHARE", 1)
+    store = Store()
+    server = await start_node(store)
+    manager = await connect(server)
+    await manager.fence()
+    store.left = 1_000_000
+    server.driver.wake()
+    await until(lambda: store.left < 1_000_000)
+    for seq in range(1, 21):
+        assert await manager.append(seq, sends_entry(seq)) == seq
+    steps = 1_000_000 - store.left
+    assert steps == 1 if by_itself else steps >= 20
 
 
 async def test_a_full_disk_during_a_write_in_the_thread(start_node, connect) -> None:

@@ -7,7 +7,16 @@ from collections.abc import Iterator
 
 import pytest
 
-from shadow_nodes.storage import log_places, log_store, segments, shard_state, sqlite_files, transaction, unfolded
+from shadow_nodes.storage import (
+    log_places,
+    log_store,
+    pieces,
+    segments,
+    shard_state,
+    sqlite_files,
+    transaction,
+    unfolded,
+)
 from shadow_nodes.storage.postgres import store as postgres_store
 from shadow_nodes.storage.postgres import tables as postgres_tables
 
@@ -37,6 +46,8 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_places, "RUN_ENTRIES_MAX", 5)
     monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", 20 * unfolded.CHANGE_BYTES)
     monkeypatch.setattr(log_store, "PART_BYTES_MIN", 4)
+    monkeypatch.setattr(pieces, "PIECE_BYTES", 5)
+    monkeypatch.setattr(transaction, "WASTEFUL_BYTES", range(8, 25))
     monkeypatch.setattr(log_store, "DEAD_BYTES_MAX", 2 * 5 * segments.BLOCK_BYTES)
     monkeypatch.setattr(sqlite_files, "FREE_PAGES_KEPT", 0)
     monkeypatch.setattr(segments, "OPEN_FILES_MAX", 1)

@@ -45,6 +45,7 @@ class DisturbedDisk:
             (SegmentLog, "take_back", None),
             (SegmentLog, "_write_file", partial(OSError, ENOSPC, "full")),
             (SqliteStore, "project", partial(NoRoomError, "full")),
+            (SqliteStore, "stage", partial(NoRoomError, "full")),
             (SqliteStore, "take_in", partial(NoRoomError, "full")),
             (Path, "rename", None),
             (Path, "unlink", None),

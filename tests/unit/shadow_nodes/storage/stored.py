@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.log_part import LogPart
 from shadow_nodes.storage.log_store import LogStore
@@ -24,9 +26,14 @@ def contents(store: Store) -> Contents:
 
 
 def assert_references_are_right(store: LogStore) -> None:
-    """A segment may go when no row refers to it. If one is forgotten, a content is lost."""
+    """A segment may go when no row refers to it. If one is forgotten, a content is lost.
+
+    Nor may a piece outlive its row.
+    """
     database = store._database
-    for state in database._contents.shards.values():
+    held = database._contents
+    referred: Counter[int] = Counter()
+    for state in [*held.shards.values(), *(copy.state for copy in held.staged.values())]:
         parameters = (state.space, IN_LOG)
         rows = database._reader.execute("SELECT kind, key, value FROM rows WHERE space = ? AND crc >= ?", parameters)
         counted: dict[int, int] = {}
@@ -37,6 +44,11 @@ def assert_references_are_right(store: LogStore) -> None:
             counted[part.segment] = counted.get(part.segment, 0) + part.size_bytes
             assert state.references[part.segment].first <= (kind, key) <= state.references[part.segment].last
         assert {segment: found.size_bytes for segment, found in state.references.items()} == counted
+        referred.update(counted)
+    assert database.referred_bytes() == referred
+    if held.has_pieces:
+        cut = database._reader.execute("SELECT space, kind, key FROM rows WHERE crc < 0").fetchall()
+        assert set(database._reader.execute("SELECT space, kind, key FROM pieces")) == set(cut)
 
 
 def write_some(store: Store, round_: int) -> None:

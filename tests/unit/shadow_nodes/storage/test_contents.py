@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import shutil
+import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -38,7 +39,8 @@ def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def content(key: int) -> bytes:
-    return b"%d:" % key + random.Random(key).randbytes(600)
+    """SQLite would give a row of this size a page of its own."""
+    return b"%d:" % key + random.Random(key).randbytes(1_050)
 
 
 def rows(keys: range | set[int]) -> list[Row]:
@@ -99,6 +101,11 @@ def segment_bytes(path_dir: Path) -> int:
     return sum(path.stat().st_size for path in path_dir.glob(SEGMENTS))
 
 
+def reclaim_all(store: LogStore) -> None:
+    while store.has_space_to_reclaim:
+        assert store.reclaim_space()
+
+
 def test_a_content_is_written_once_and_its_segment_stays_as_long_as_it(tmp_path: Path) -> None:
     queue = Queue(LogStore(tmp_path))
     queue.send_many(100)
@@ -119,15 +126,14 @@ def test_a_content_is_written_once_and_its_segment_stays_as_long_as_it(tmp_path:
     queue.store.close()
 
 
-def test_contents_that_stay_behind_move_to_their_rows(tmp_path: Path) -> None:
+def test_contents_that_stay_behind_move_to_the_database(tmp_path: Path) -> None:
     """One message of each entry stays. It may not keep what was written beside it."""
     queue = Queue(LogStore(tmp_path))
     for _ in range(30):
         queue.send_many(10)
         queue.delete({key for key in queue.alive if key % PER_ENTRY})
         queue.checkpoint()
-    while queue.store.has_space_to_reclaim:
-        queue.store.reclaim_space()
+    reclaim_all(queue.store)
     assert len(queue.alive) == 300
     assert segment_bytes(tmp_path) < 300 * len(content(1)) * 3
     for _ in range(2):
@@ -135,6 +141,70 @@ def test_contents_that_stay_behind_move_to_their_rows(tmp_path: Path) -> None:
         queue.store.close()
         queue.store = LogStore(tmp_path)
     queue.store.close()
+    assert (tmp_path / DATABASE).stat().st_size < 300 * len(content(1)) * 1.7
+
+
+@pytest.mark.parametrize(
+    ("statement", "error"),
+    [
+        ("UPDATE pieces SET piece = zeroblob(length(piece)) WHERE key = 10 AND number = 1", CorruptError),
+        ("UPDATE pieces SET number = 2 WHERE key = 10 AND number = 0", CorruptError),
+        ("UPDATE rows SET value = zeroblob(8) WHERE key = 10", CorruptError),
+        ("DELETE FROM pieces WHERE key = 10 AND number = 1", UnreadableError),
+        ("DROP TABLE pieces", UnreadableError),
+    ],
+)
+def test_a_damaged_or_missing_piece_is_noticed(tmp_path: Path, statement: str, error: type[Exception]) -> None:
+    queue = Queue(LogStore(tmp_path))
+    queue.send_many(20)
+    queue.delete(queue.alive - {10})
+    queue.checkpoint()
+    reclaim_all(queue.store)
+    queue.store.close()
+    with closing(sqlite3.connect(tmp_path / DATABASE, isolation_level=None)) as connection:
+        connection.execute(statement)
+    with closing(LogStore(tmp_path)) as store, pytest.raises(error):
+        store.read_row(A, CONTENT, 10)
+
+
+def stage_many(store: LogStore, keys: range) -> None:
+    for first in keys[::20]:
+        store.stage(B, 1, Position(1, 1, 0), rows(range(first, first + 20)))
+
+
+def test_a_copy_takes_hardly_more_room_than_its_contents(tmp_path: Path) -> None:
+    """Segments come and go while it is staged."""
+    queue = Queue(LogStore(tmp_path))
+    for first in range(0, 1_000, 500):
+        stage_many(queue.store, range(first, first + 500))
+        queue.send_many(10)
+        queue.purge()
+        reclaim_all(queue.store)
+    queue.store.write([ShardWrite(B, install=1)])
+    queue.store.close()
+    with closing(LogStore(tmp_path)) as store:
+        assert list(store.read_rows(B)) == rows(range(1_000))
+        contents_bytes = sum(len(content(key)) for key in range(1_000))
+        assert store.size_bytes() < 1.8 * contents_bytes
+        assert store.snapshot_bytes_min(B) == contents_bytes
+
+
+@pytest.mark.parametrize("end", ["given up", "killed"])
+def test_a_copy_that_is_not_installed_gives_its_segments_back(tmp_path: Path, end: str) -> None:
+    path_dir = tmp_path / "data"
+    store = LogStore(path_dir)
+    stage_many(store, range(500))
+    reclaim_all(store)
+    assert segment_bytes(path_dir) > 500 * len(content(1))
+    if end == "given up":
+        store.unstage(B, 1)
+    else:
+        path_dir = shutil.copytree(path_dir, tmp_path / "killed")
+        store.close()
+        store = LogStore(path_dir)
+    reclaim_all(store)
+    assert segment_bytes(path_dir) == 16 * BLOCK_BYTES
+    store.close()
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -185,8 +255,7 @@ def test_a_purged_or_replaced_queue_gives_its_segments_back(tmp_path: Path, remo
     else:
         queue.store.stage(A, 1, Position(2, 100, 0), rows({1}))
         queue.store.write([ShardWrite(A, install=1)])
-    while queue.store.has_space_to_reclaim:
-        queue.store.reclaim_space()
+    reclaim_all(queue.store)
     assert segment_bytes(tmp_path) == 16 * BLOCK_BYTES
     assert list(queue.store.read_rows(A)) == (rows({1}) if remove == "install" else [])
     queue.store.close()
@@ -246,6 +315,7 @@ def test_a_crash_at_any_step_loses_no_content(tmp_path: Path, monkeypatch: pytes
             patch.setattr(kind, name, with_copies(name, getattr(kind, name)))
         for _ in range(3):
             queue.send_many(10)
+            queue.send()  # ``at`` knows one checkpoint for each seq
             queue.delete({key for key in queue.alive if key % PER_ENTRY})
             queue.checkpoint()
             queue.store.reclaim_space()
@@ -278,8 +348,7 @@ def test_a_snapshot_is_complete_although_its_messages_are_deleted_meanwhile(tmp_
         found += chunk
     assert found == rows(sent)
     assert segment_bytes(tmp_path) > full_bytes
-    while queue.store.has_space_to_reclaim:
-        queue.store.reclaim_space()
+    reclaim_all(queue.store)
     assert segment_bytes(tmp_path) < full_bytes / 2
     queue.store.close()
 
@@ -393,8 +462,7 @@ def test_messages_deleted_at_random_make_room_on_a_nearly_full_disk(
     full_bytes = segment_bytes(tmp_path)
     monkeypatch.setattr(segments, "THRIFTY_BYTES", 1 << 60)
     queue.store.write([ShardWrite(A, commit_seq=queue.seq, trim=Position(1, queue.seq, 0))])
-    while queue.store.has_space_to_reclaim:
-        queue.store.reclaim_space()
+    reclaim_all(queue.store)
     assert segment_bytes(tmp_path) < full_bytes / 5
     assert list(queue.store.read_rows(A)) == rows(queue.alive)
     queue.store.close()
@@ -411,25 +479,24 @@ def test_a_backlog_of_many_segments_needs_few_open_files(tmp_path: Path, monkeyp
     for _ in range(2):
         assert 0 < open_segments() <= 3
         assert list(queue.store.read_rows(A)) == rows(queue.alive)
-        assert queue.store.read_ahead(A, CONTENT, [1, 10, 500, 900], 700) == {10: content(10), 500: content(500)}
+        assert queue.store.read_ahead(A, CONTENT, [1, 10, 500, 900], 1_200) == {10: content(10), 500: content(500)}
         assert open_segments() <= 3
         queue.store.close()
         queue.store = LogStore(tmp_path)
     queue.store.close()
 
 
-def test_the_database_shrinks_when_a_copied_backlog_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_database_shrinks_when_a_backlog_in_it_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite_files, "FREE_PAGES_KEPT", 10)
     store = LogStore(tmp_path)
-    for shard, keys in ((A, range(8_000)), (B, range(50))):
-        store.stage(shard, 1, Position(1, 1, 0), rows(keys))
-        store.write([ShardWrite(shard, install=1)])
+    for shard, keys in ((A, range(1_500)), (B, range(20))):
+        store.write([ShardWrite(shard, checkpoint=Checkpoint(Position(0, 0, 0), RowChanges(rows(keys))))])
+    store.reclaim_space()
     assert (tmp_path / DATABASE).stat().st_size > 4 * MIB
     store.write([ShardWrite(A, erase=True)])
-    while store.has_space_to_reclaim:
-        assert store.reclaim_space()
+    reclaim_all(store)
     assert (tmp_path / DATABASE).stat().st_size < MIB / 4
     store.close()
     store = LogStore(tmp_path)
-    assert list(store.read_rows(B)) == rows(range(50))
+    assert list(store.read_rows(B)) == rows(range(20))
     store.close()

@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from shadow_nodes.core.machine.rows import Kind
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, Row, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.memory import MemoryStore
@@ -25,6 +26,7 @@ from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 
 SHARDS = ["00000000000000aa/0", "00000000000000bb/0", "00000000000000bb/1"]
 KINDS = ["memory", "sqlite", "log", "postgres"]
+ROW_KINDS = [0, 1, 2, 3, Kind.CONTENT]
 
 
 class Restartable:
@@ -82,6 +84,13 @@ class Model:
         other = Model(self.record.shard)
         other.record, other.checkpoints = self.record, list(self.checkpoints)
         other.log, other.all_entries, other.rows = dict(self.log), dict(self.all_entries), dict(self.rows)
+        return other
+
+    def installed(self, position: Position, rows: list[Row]) -> Model:
+        """The shard after a snapshot was installed."""
+        other, commit_seq = Model(self.record.shard), max(self.record.commit_seq, position.seq)
+        other.record = ReplicaRecord(self.record.shard, self.record.promised, commit_seq, position, position, position)
+        other.rows = {(kind, key): value for kind, key, value in rows}
         return other
 
     def remember(self) -> None:
@@ -194,15 +203,11 @@ def make_write(  # noqa: PLR0911 - one for each kind of step
     model = models.setdefault(shard, Model(shard))
     record = model.record
     if name == "install":
-        model = models[shard] = Model(shard)
         position = Position(record.last.epoch + 1, record.last.seq + a, 0)
-        rows = [(kind, key, b"snapshot") for kind in range(2) for key in range(b)]
+        rows = [(kind, key, b"copy %d" % key * (key % 5)) for kind in (0, Kind.CONTENT) for key in range(b)]
         store.stage(shard, number, position, rows[: a + 1])
         store.stage(shard, number, position, rows[a + 1 :])
-        model.rows = {(kind, key): value for kind, key, value in rows}
-        model.record = ReplicaRecord(
-            shard, record.promised, max(record.commit_seq, position.seq), position, position, position
-        )
+        models[shard] = model.installed(position, rows)
         return ShardWrite(shard, install=number)
     if name == "promise":
         model.update(promised=Token(a, (1 << 63) + b))
@@ -217,8 +222,8 @@ def make_write(  # noqa: PLR0911 - one for each kind of step
         known = [entry for seq, entry in model.log.items() if seq <= position.seq and len(entry.data) > 4]
         contents = [(3, entry.seq, entry.data[entry.seq % 2 :]) for entry in known[: a // 2]]
         in_log = {(3, entry.seq): entry.seq for entry in known}
-        deletes = [(b % 4, key) for key in range(a, a + b)]
-        changes = RowChanges(puts + contents, deletes, [(a % 4, b)] if name == "drop" else [], in_log)
+        deletes = [(ROW_KINDS[b % 5], key) for key in range(a, a + b)]
+        changes = RowChanges(puts + contents, deletes, [(ROW_KINDS[a % 5], b)] if name == "drop" else [], in_log)
         model.change(changes)
         model.update(checkpoint=position)
         return ShardWrite(shard, checkpoint=Checkpoint(position, changes))

@@ -15,11 +15,12 @@ import pytest
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
 from shadow_nodes.load_meter import DISK_ROOM_FACTOR, disk_has_room
 from shadow_nodes.storage import segments
-from shadow_nodes.storage.data_directory import DATABASE, MARK, WAL
+from shadow_nodes.storage.data_directory import DATABASE, LOCK, MARK, WAL
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import allow_new_format, open_or_replace
 from shadow_nodes.storage.sqlite import CHECKPOINT_FRAMES, SqliteStore
 from shadow_nodes.storage.tables import PAGE_BYTES
+from shadow_nodes.storage.transaction import Projection
 from shadow_nodes.storage.wal_scan import FRAME_HEADER_BYTES, HEADER_BYTES
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
@@ -46,8 +47,8 @@ def fill(disk: Path, left_bytes: int = 0) -> Path:
     """Fills the disk with another file, except ``left_bytes``."""
     ballast = disk / "ballast"
     with ballast.open("ab") as file:
-        free = shutil.disk_usage(disk).free - left_bytes
-        os.posix_fallocate(file.fileno(), file.tell(), free // PAGE_BYTES * PAGE_BYTES)
+        if free := shutil.disk_usage(disk).free - left_bytes:
+            os.posix_fallocate(file.fileno(), file.tell(), free // PAGE_BYTES * PAGE_BYTES)
     return ballast
 
 
@@ -198,6 +199,27 @@ def test_a_store_keeps_its_former_format_on_a_full_disk(disk: Path, left_bytes: 
     again.close()
 
 
+def test_a_store_keeps_its_former_format_if_the_last_checkpoint_of_its_copy_finds_no_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without that checkpoint, the entries before it would be applied again."""
+    project, position = SqliteStore.project, Position(1, 5, 0)
+
+    def find_no_room(self: SqliteStore, changes: list[Projection], *arguments: object) -> None:
+        if any(change.record and change.record.checkpoint == position for change in changes):
+            raise NoRoomError("the disk is full")
+        project(self, changes, *arguments)  # type: ignore[arg-type]
+
+    with closing(SqliteStore(tmp_path)) as store:
+        checkpoint = Checkpoint(position, RowChanges([(1, 1, b"row")]))
+        store.write([ShardWrite(A, entries=entries(1, 5), commit_seq=5, checkpoint=checkpoint)])
+        before = contents(store)
+    allow_new_format(tmp_path)
+    monkeypatch.setattr(SqliteStore, "project", find_no_room)
+    with closing(open_or_replace(tmp_path)[0]) as again:
+        assert contents(again) == before
+
+
 @pytest.mark.parametrize("change", ["install", "erase"])
 def test_a_shard_that_the_database_has_no_room_to_change_can_be_changed_later(
     disk: Path, change: str, monkeypatch: pytest.MonkeyPatch
@@ -247,6 +269,63 @@ def test_a_log_store_opens_again_without_room_for_another_segment(disk: Path, mo
         assert seqs(store, A) == list(range(1, last + 1))
         store.write([ShardWrite(A, entries=entries(last + 1, last + 1))])
         store.close()
+
+
+def test_a_copy_leaves_the_reserve_and_gives_its_space_back(disk: Path, kind: type[SqliteStore | LogStore]) -> None:
+    store = kind(disk / "data")
+    store.make_reserve()
+    with suppress(NoRoomError):
+        for first in range(0, 10_000, 10):
+            store.stage(B, 1, Position(1, 1, 0), [(6, key, bytes(20_000)) for key in range(first, first + 10)])
+    assert shutil.disk_usage(disk).free < MIB
+    assert store.reserve.held
+    store.unstage(B, 1)
+    while store.has_space_to_reclaim:
+        store.reclaim_space()
+    for first in range(1, 400, 10):
+        store.write([ShardWrite(A, entries=entries(first, first + 9))])
+    store.close()
+
+
+def test_a_store_opens_on_a_full_disk_although_its_database_has_to_grow(
+    disk: Path, tmp_path: Path, kind: type[SqliteStore | LogStore]
+) -> None:
+    """The write-ahead log has rows that the database has no room for, and after them a frame of no transaction."""
+    rows = [(1, key, bytes(20_000)) for key in range(100)]
+    with closing(kind(tmp_path / "killed")) as store:
+        store.stage(A, 1, Position(1, 9, 0), rows)
+        store.write([ShardWrite(A, install=1, entries=entries(10, 12))])
+        path_dir = shutil.copytree(tmp_path / "killed", disk / "data")
+    log = (path_dir / WAL).read_bytes()
+    (path_dir / WAL).write_bytes(log + bytes(FRAME_BYTES) + log[-FRAME_BYTES:])
+    for is_last in (False, True):
+        ballast = fill(disk)
+        store = kind(path_dir)
+        store.start_writing()
+        assert (list(store.read_rows(A)), seqs(store, A)) == (rows, [10, 11, 12])
+        if not is_last:
+            assert (path_dir / WAL).read_bytes() == log
+            with pytest.raises(OSError, match="full"):
+                store.close()
+    ballast.unlink()
+    store.stage(B, 1, Position(1, 9, 0), rows)
+    store.write([ShardWrite(A, entries=entries(13, 13)), ShardWrite(B, install=1)])
+    with closing(kind(shutil.copytree(path_dir, tmp_path / "later"))) as later:
+        assert contents(later) == contents(store)
+    store.close()
+
+
+def test_a_store_opens_on_a_disk_that_was_filled_while_it_was_closed(
+    disk: Path, kind: type[SqliteStore | LogStore]
+) -> None:
+    """It had no reserve."""
+    with closing(kind(disk / "data")) as store:
+        store.write([ShardWrite(A, entries=entries(1, 5))])
+    (disk / "data" / LOCK).unlink()
+    fill(disk)
+    with closing(kind(disk / "data")) as store:
+        store.start_writing()
+        assert seqs(store, A) == [1, 2, 3, 4, 5]
 
 
 def test_the_reserve_is_used_for_a_write_and_allocated_again(disk: Path) -> None:

@@ -9,18 +9,22 @@ One seed always gives one history. To replay one: ``pytest tests/unit/shadow_nod
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
+from typing import NamedTuple
 
 import pytest
 
+from shadow_nodes.core.machine.rows import Kind
 from shadow_nodes.core.store_interface import Row, ShardWrite
 from shadow_nodes.storage import log_store, segments, sqlite, unfolded
 from shadow_nodes.storage.log_store import LogStore
 from shadowq.protocol.errors import NoRoomError
+from shadowq.protocol.node_messages import Position
 from tests.unit.shadow_nodes.storage.disturbed_disk import DisturbedDisk
 from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 from tests.unit.shadow_nodes.storage.test_contract import SHARDS, Model, assert_same, make_write
@@ -36,7 +40,7 @@ SNAPSHOTS_MAX = 2
 WRITES = ["append"] * 5 + ["checkpoint"] * 3 + ["trim"] * 2 + ["cut", "drop", "promise"]
 RARE_WRITES = ["erase", "install"]
 """They empty a shard. Some histories have none, so that their shards grow."""
-OTHER_STEPS = ["reclaim_space", "reclaim_space", "write_two", "restart", "begin_snapshot", "read"]
+OTHER_STEPS = ["reclaim_space", "reclaim_space", "write_two", "restart", "begin_snapshot", "read", *["stage"] * 3]
 
 Models = dict[str, Model]
 
@@ -52,6 +56,14 @@ def go_back(models: Models, store: LogStore) -> None:
         model.go_back(store)
 
 
+class Copy(NamedTuple):
+    """A snapshot that is staged while the history goes on."""
+
+    shard: str
+    number: int
+    rows: list[Row]
+
+
 class History:
     """``models`` say what the store has to return."""
 
@@ -61,6 +73,7 @@ class History:
         self.models: Models = {}
         self.snapshots: list[tuple[list[Row], Iterator[list[Row]]]] = []
         """The rows that each one has, and the rest of it."""
+        self.copy: Copy | None = None
         self.steps = WRITES + OTHER_STEPS + RARE_WRITES * chance.randrange(2)
         self.number = 0
 
@@ -86,10 +99,12 @@ class History:
     def write(self, steps: list[tuple[str, int]]) -> None:
         """One write, of the named kind for each numbered shard."""
         before = copied(self.models)
-        self.change(before, [self.make_write(name, which) for name, which in steps])
+        self.change(before, partial(self.store.write, [self.make_write(name, which) for name, which in steps]))
 
     def make_write(self, name: str, which: int) -> ShardWrite:
         step = (name, which, self.chance.randrange(31), self.chance.randrange(31))
+        if name in RARE_WRITES and self.copy is not None and self.copy.shard == SHARDS[which]:
+            self.give_up_copy()
         write = make_write(self.store, self.models, self.number, step)
         if name == "checkpoint" and self.chance.random() < 0.5:  # as nodes do
             model = self.models[write.shard]
@@ -97,21 +112,42 @@ class History:
             model.trim(write.trim)
         return write
 
-    def reclaim_space(self) -> None:
-        self.change(copied(self.models), [])
+    def stage(self) -> None:
+        """Stages a chunk of the copy. Now and then, the copy is installed or given up instead."""
+        copy = self.copy = self.copy or Copy(self.chance.choice(SHARDS), self.number, [])
+        position, before = Position(1_000 * copy.number, 10_000 * copy.number, 0), copied(self.models)
+        if copy.rows and self.chance.random() < 0.25:
+            if self.chance.random() < 0.7:
+                self.models[copy.shard] = before.get(copy.shard, Model(copy.shard)).installed(position, copy.rows)
+                self.change(before, partial(self.store.write, [ShardWrite(copy.shard, install=copy.number)]))
+            self.give_up_copy()
+            return
+        keys = range(len(copy.rows), len(copy.rows) + self.chance.randrange(1, 20))
+        rows: list[Row] = [(Kind.CONTENT, key, self.chance.randbytes(self.chance.randrange(40))) for key in keys]
 
-    def change(self, before: Models, writes: list[ShardWrite]) -> None:
-        """Writes, or reclaims space if there is nothing to write. A write that finds no room changes nothing."""
+        def stage_rows() -> None:
+            self.store.stage(copy.shard, copy.number, position, rows)
+            copy.rows.extend(rows)
+
+        self.change(before, stage_rows)
+
+    def give_up_copy(self) -> None:
+        if self.copy is not None:
+            self.store.unstage(self.copy.shard, self.copy.number)
+            self.copy = None
+
+    def reclaim_space(self) -> None:
+        self.change(copied(self.models), self.store.reclaim_space)
+
+    def change(self, before: Models, call: Callable[[], object]) -> None:
+        """A call that finds no room changes nothing."""
         after = self.models
         for model in after.values():
             model.remember()
         with self.disk.disturbing():
             try:
                 self.store.start_writing()
-                if writes:
-                    self.store.write(writes)
-                else:
-                    self.store.reclaim_space()
+                call()
             except NoRoomError:
                 self.models = before
         if self.disk.crashed_dir is not None:
@@ -124,7 +160,7 @@ class History:
             self.snapshots.clear()
             self.store.close()
             self.disk.go_on_after_crash()
-            self.store, self.models = crashed, models
+            self.store, self.models, self.copy = crashed, models, None
         else:
             crashed.close()
             self.disk.forget_crash()
@@ -145,6 +181,7 @@ class History:
     def restart(self) -> None:
         """The store is closed, or killed: before that, or meanwhile."""
         self.snapshots.clear()
+        self.copy = None
         if self.chance.random() < 0.5:
             self.disk.crash("before closing")
         else:
