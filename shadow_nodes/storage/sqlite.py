@@ -427,7 +427,12 @@ class SqliteStore:
             found = self._reader.execute(
                 "SELECT crc, value FROM rows WHERE space = ? AND kind = ? AND key = ?", (state.space, kind, key)
             ).fetchone()
-            return None if found is None else _value(self._reader, state.space, kind, key, *found)
+            return None if found is None else self._value(state.space, kind, key, *found)
+
+    def _value(self, space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
+        """The value of a row that was just read, under the lock for reading. None: it was deleted meanwhile."""
+        value = _checked(space, kind, key, crc, stored)
+        return _joined(self._reader, space, kind, key) if type(value) is InPieces else value
 
     def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
         self.check_usable()
@@ -444,7 +449,7 @@ class SqliteStore:
             self._read_lock,
             closing(self._reader.execute(statement, [state.space, kind, *keys])) as cursor,
         ):
-            values = ((key, _value(self._reader, state.space, kind, key, crc, stored)) for key, crc, stored in cursor)
+            values = ((key, self._value(state.space, kind, key, crc, stored)) for key, crc, stored in cursor)
             return first_values(((key, value) for key, value in values if key >= below), limit_bytes)
 
     def _refuse_hidden_row(self, shard: ShardKey, kind: int, key: int) -> None:
@@ -628,7 +633,7 @@ class SqliteStore:
             self._end_row_scan(connection)
         value = self._mark_value
         with self.guarding("closing"):
-            if sqlite_files.fold(self.path_dir, self._writer, self._mark, value, value, self.reserve.give_up):
+            if sqlite_files.fold(self.path_dir, self._writer, self._mark, value, value, make_room=self.reserve.give_up):
                 self._reader.close()
 
     def _close_files(self) -> None:
@@ -651,21 +656,18 @@ class SqliteStore:
 
 
 def _checked(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes:
-    """What a row has. Raises CorruptError."""
+    """What a row has: its value, a LogPart or InPieces. Raises CorruptError."""
     value = row_value(space, kind, key, crc, stored)
     if value is None:
         raise CorruptError(f"row ({kind}, {key}) of space {space} is damaged")
     return value
 
 
-def _value(connection: sqlite3.Connection, space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
-    """The value of a row that was just read. None: it was deleted meanwhile. Raises CorruptError, UnreadableError."""
-    value = _checked(space, kind, key, crc, stored)
-    return _joined(connection, space, kind, key) if type(value) is InPieces else value
-
-
 def _joined(connection: sqlite3.Connection, space: int, kind: int, key: int) -> bytes | None:
-    """Reads a row again, in one statement with its pieces, since another thread may have changed it meanwhile."""
+    """Reads a row again, in one statement with its pieces, since another thread may have changed it meanwhile.
+
+    None: it was deleted. Raises CorruptError, UnreadableError.
+    """
     found = connection.execute(_ROW_WITH_PIECES, (space, kind, key)).fetchall()
     if not found:
         return None

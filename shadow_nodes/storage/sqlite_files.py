@@ -178,7 +178,7 @@ def open_writer(
         mark = WalMark(path_dir / MARK)
         on_failure.callback(mark.close)
         try:
-            if not fold(path_dir, connection, mark, value, end, make_room):
+            if not fold(path_dir, connection, mark, value, end, make_room=make_room):
                 raise OSError(EBUSY, f"another program reads {DATABASE}")
             value = MarkValue(LogState.EMPTY)
         except sqlite3.OperationalError as error:
@@ -238,6 +238,7 @@ def fold(
     mark: WalMark,
     value: MarkValue,
     end: MarkValue,
+    *,
     make_room: Callable[[], bool],
 ) -> bool:
     """Folds the log: moves it into the database, durably, and empties it. Raises sqlite3.Error, OSError.
