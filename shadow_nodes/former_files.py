@@ -43,6 +43,8 @@ def refuse_unmarked_copy(data: Path) -> None:
             return
         mark_ns, wal_ns = ((data / name).stat().st_mtime_ns for name in (MARK, WAL))
         mark_born_ns, wal_born_ns = _born_ns(data / MARK), _born_ns(data / WAL)
+        if (data / MARK).stat().st_ctime_ns < mark_born_ns:
+            return  # the clock was set back since, so the times say nothing
         if min(mark_ns, wal_ns) <= max(mark_born_ns, wal_born_ns) and mark_ns < mark_born_ns + MARK_COPIED_NS_MAX:
             raise ConfigError(
                 f"data: the files in {data} may not fit together: they were copied from a node that had not stopped; "

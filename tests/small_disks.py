@@ -16,13 +16,22 @@ DISK_BYTES = 128 * MIB
 
 
 @contextlib.contextmanager
+def mounted(path: Path, file_system: str = "tmpfs", size_bytes: int = DISK_BYTES) -> Iterator[Path]:
+    """Skips the test if this user may not mount it."""
+    path.mkdir(parents=True)
+    command = ["mount", "-t", file_system, "-o", f"size={size_bytes}", "none", str(path)]
+    if os.getuid() != 0 or subprocess.run(command, capture_output=True, check=False).returncode != 0:
+        pytest.skip(f"this user may not mount a {file_system}")
+    try:
+        yield path
+    finally:
+        subprocess.run(["umount", "--lazy", str(path)], check=True)
+
+
+@contextlib.contextmanager
 def small_disks(*paths: Path) -> Iterator[None]:
-    """One at each path. Skips the test if this user may not mount any."""
+    """One at each path."""
     with contextlib.ExitStack() as stack:
         for path in paths:
-            path.mkdir(parents=True)
-            command = ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "none", str(path)]
-            if os.getuid() != 0 or subprocess.run(command, capture_output=True, check=False).returncode != 0:
-                pytest.skip("this user may not mount a tmpfs")
-            stack.callback(subprocess.run, ["umount", "--lazy", str(path)], check=True)
+            stack.enter_context(mounted(path))
         yield

@@ -54,6 +54,24 @@ class DirectoryLock:
             self._descriptor = -1
 
 
+class OpenFile:
+    """It is closed when nobody refers to it any more. So a thread that is reading never finds another file under the
+    same descriptor.
+    """
+
+    descriptor = -1
+
+    def __init__(self, path: Path) -> None:
+        self.descriptor = os.open(path, os.O_RDWR)
+
+    def read(self, size_bytes: int, offset: int) -> bytes:
+        return os.pread(self.descriptor, size_bytes, offset)
+
+    def __del__(self) -> None:
+        if self.descriptor >= 0:
+            os.close(self.descriptor)
+
+
 def sync_directory(path_dir: Path) -> None:
     """Makes created, renamed and removed names in a directory durable. Raises OSError."""
     descriptor = os.open(path_dir, os.O_RDONLY | os.O_DIRECTORY)

@@ -23,6 +23,8 @@ _PART = struct.Struct("<QII")
 _SEGMENT_AND_SIZE = struct.Struct("<4xII4x")
 _SEARCHED_BYTES = 64
 """``bytes.find`` takes 10 ns per byte of a long value, so only the first bytes are searched for."""
+_FALSE_FINDS_MAX = 32
+"""Then the whole value is searched for. A sender can put its first bytes into a message 100,000 times."""
 
 Place = int
 """The segment's number and the offset in its file."""
@@ -70,10 +72,11 @@ def as_parts(rows: list[Row], indices: list[int], data: bytes, data_place: Place
     end = 0
     for index in indices:
         kind, key, value = rows[index]
-        head = value[:_SEARCHED_BYTES]
+        head, false_finds = value[:_SEARCHED_BYTES], 0
         start = data.find(head, end)
         while start >= 0 and not data.startswith(value, start):
-            start = data.find(head, start + 1)
+            false_finds += 1
+            start = data.find(head if false_finds < _FALSE_FINDS_MAX else value, start + 1)
         if start < 0:  # the manager that has encoded the entry is of another release
             return
         end = start + len(value)

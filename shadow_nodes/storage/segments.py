@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
-from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, sync_directory
+from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, OpenFile, sync_directory
 from shadow_nodes.storage.log_part import LogPart, Place, offset_of, place_at, segment_of
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import KIB, MIB
@@ -78,24 +78,6 @@ def data_place(place: Place) -> Place:
     return place + _ENTRY_HEAD.size
 
 
-class _File:
-    """It is closed when nobody refers to it any more. So a thread that is reading never finds another file under the
-    same descriptor.
-    """
-
-    descriptor = -1
-
-    def __init__(self, path: Path) -> None:
-        self.descriptor = os.open(path, os.O_RDWR)
-
-    def read(self, size_bytes: int, offset: int) -> bytes:
-        return os.pread(self.descriptor, size_bytes, offset)
-
-    def __del__(self) -> None:
-        if self.descriptor >= 0:
-            os.close(self.descriptor)
-
-
 class _Segment:
     """``end``: the offset of the next commit. ``file``: None while it is not open.
 
@@ -105,7 +87,7 @@ class _Segment:
     def __init__(self, path: Path) -> None:
         """Raises CorruptError, UnreadableError, OSError."""
         self.path = path
-        self.file: _File | None = None
+        self.file: OpenFile | None = None
         self.size_bytes = os.fstat(self.descriptor).st_size
         packed = os.pread(self.descriptor, _SEGMENT_HEAD.size, 0)
         if len(packed) < _SEGMENT_HEAD.size or not packed.startswith(_MAGIC):
@@ -122,7 +104,7 @@ class _Segment:
     @property
     def descriptor(self) -> int:
         """Opens the file. Only for the newest segment, and while the log is opened: nobody closes it then."""
-        self.file = self.file or _File(self.path)
+        self.file = self.file or OpenFile(self.path)
         return self.file.descriptor
 
     def commits(self, *, check_data: bool) -> Iterator[Commit]:
@@ -338,10 +320,10 @@ class SegmentLog:
             raise CorruptError(f"a content in {segment.path.name} is damaged")
         return value
 
-    def _open(self, segment: _Segment) -> _File:
+    def _open(self, segment: _Segment) -> OpenFile:
         file = segment.file
         if file is None:
-            file = segment.file = _File(segment.path)
+            file = segment.file = OpenFile(segment.path)
             self._close_later(segment.number)
         return file
 

@@ -63,9 +63,9 @@ class RequestReader:
 
     def whole(self, data: bytes) -> HttpRequest | None:
         """The usual case: the data is one request, like the last one. None: nothing was read, ``feed`` the data."""
-        if self._shape is not None and self._between_requests and len(data) <= self._body_bytes_max:
-            return self._shape.read(data)
-        return None
+        if self._shape is None or not self._between_requests or self.barren_bytes or len(data) > self._body_bytes_max:
+            return None
+        return self._shape.read(data)
 
     def feed(self, data: bytes | memoryview) -> None:
         """``data``: at most HEAD_BYTES_MAX. After a request that ends the connection, nothing more is read.

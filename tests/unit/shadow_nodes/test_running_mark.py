@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import count, product
@@ -17,11 +19,13 @@ from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, 
 from shadow_nodes.running_mark import RunningMark, refuse_live_copy
 from shadow_nodes.storage import witness
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, MARK, RUNNING, WAL
+from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import COPYING, adopt_copy
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.storage.witness import overwriting_database, renew_witness
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.node_messages import Position
+from tests.small_disks import mounted
 from tests.unit.shadow_nodes.node_harness import SHARD
 from tests.unit.shadow_nodes.storage.stored import contents
 
@@ -162,9 +166,14 @@ def test_a_store_that_is_too_large_to_seal(node: Node, tmp_path: Path, monkeypat
     assert [is_accepted(copy(node.data, tmp_path / "kept")), is_accepted(node.data)] == [False, True]
 
 
+def chown(data: Path) -> Path:
+    subprocess.run(["chown", "-R", str(os.getuid()), data], check=True)
+    return data
+
+
 def test_originals_after_a_chown_and_a_rename(node: Node, tmp_path: Path) -> None:
     node.write()
-    subprocess.run(["chown", "-R", str(os.getuid()), node.data], check=True)
+    chown(node.data)
     assert is_accepted(node.data.rename(tmp_path / "renamed"))
 
 
@@ -273,9 +282,77 @@ def test_originals_of_the_former_release_after_a_crash_and_a_chown(writer: Write
     while (writer.data / WAL).stat().st_mtime_ns <= former_files._born_ns(writer.data / WAL):
         writer.write(0)  # a node takes longer than a tick of the kernel's clock to start
     writer.crash()
-    subprocess.run(["chown", "-R", str(os.getuid()), writer.data], check=True)
-    assert is_accepted(writer.data)
+    assert is_accepted(chown(writer.data))
     assert not (writer.data / CONDEMNED).exists()
+
+
+def test_originals_of_the_former_release_whose_clock_was_ahead_at_first(
+    writer: Writer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer.crash()
+    monkeypatch.setattr(former_files, "_born_ns", lambda _: time.time_ns() + 3_600 * 10**9)
+    assert is_accepted(writer.data)
+
+
+@pytest.mark.parametrize("folds", [False, True])
+def test_originals_after_a_power_loss_and_a_chown(writer: Writer, monkeypatch: pytest.MonkeyPatch, folds: bool) -> None:
+    """On btrfs, and on XFS with lazytime, the witness may keep its last name while files lose their last times."""
+    writer.mark()
+    files = [writer.data / name for name in (DATABASE, WAL, MARK)]
+    durable_ns = {path.stat().st_ino: path.stat().st_mtime_ns for path in files}
+    monkeypatch.setattr(
+        os, "fsync", lambda file: durable_ns.update({os.fstat(file).st_ino: os.fstat(file).st_mtime_ns})
+    )
+    writer.write(folds=True)
+    writer.write(folds=folds)
+    renew_witness(writer.data)
+    writer.crash()
+    for path in files:
+        os.utime(path, ns=(0, durable_ns[path.stat().st_ino]))
+    assert is_accepted(chown(writer.data))
+
+
+def test_the_witness_leaves_sqlite_its_lock(writer: Writer) -> None:
+    """Without the lock, a program that has looked into the database would remove the write-ahead log."""
+    writer.mark()
+    writer.write(folds=True)
+    writer.write()
+    look = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); c.execute('PRAGMA user_version'); c.close()"
+    subprocess.run([sys.executable, "-c", look, writer.data / DATABASE], check=True)
+    assert (writer.data / WAL).exists()
+
+
+@pytest.fixture
+def coarse_disk(tmp_path: Path) -> Iterator[Path]:
+    """On a ramfs, writes within one tick share their time, as on all disks before Linux 6.13."""
+    with mounted(tmp_path / "disk", "ramfs") as path:
+        yield path
+
+
+@pytest.mark.parametrize("new_format", [False, True])
+def test_originals_that_were_written_in_the_tick_of_a_fold(coarse_disk: Path, new_format: bool) -> None:
+    for attempt in range(10):
+        writer = Writer(coarse_disk / str(attempt))
+        writer.mark()
+        writer.write(folds=True)
+        writer.write()
+        if new_format:
+            (writer.data / COPYING).mkdir()
+            LogStore(writer.data / COPYING).close()
+            writer.store.close()
+            adopt_copy(writer.data)
+        writer.crash()
+        assert is_accepted(chown(writer.data))
+
+
+def test_a_fold_outdates_copies_of_its_own_tick(coarse_disk: Path) -> None:
+    node = Node(coarse_disk / "data")
+    node.crash()
+    for _ in range(10):
+        with overwriting_database(node.data):
+            (node.data / DATABASE).write_text("torn")
+            noted_ns = (node.data / DATABASE).stat().st_mtime_ns
+        assert witness.witnesses(node.data)[0].written_ns[DATABASE] > noted_ns
 
 
 @pytest.mark.parametrize("has_mark", [False, True], ids=["never upgraded", "rolled back"])

@@ -15,6 +15,7 @@ import pytest
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, Row, RowChanges, ShardWrite
 from shadow_nodes.storage import log_store, segments, sqlite_files, transaction
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, SEGMENTS
+from shadow_nodes.storage.log_part import LogPart, as_parts
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import open_or_replace
 from shadow_nodes.storage.segments import BLOCK_BYTES, SegmentLog
@@ -23,6 +24,7 @@ from shadow_nodes.storage.tables import row_value
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
+from tests.counting import lines_run
 from tests.unit.shadow_nodes.storage.stored import SHARDS, assert_references_are_right
 
 A, B = SHARDS[:2]
@@ -378,6 +380,14 @@ def test_values_that_are_not_in_the_entry_are_stored_in_their_rows(tmp_path: Pat
     store.write([ShardWrite(A, checkpoint=Checkpoint(Position(1, 1, 0), changes))])
     assert list(store.read_rows(A)) == rows({1, 2, 3})
     store.close()
+
+
+def test_a_content_that_imitates_the_next_one_does_not_stall_the_store() -> None:
+    """Each false find compares much of the content. With a million bytes, that took seconds on all replicas."""
+    deleted, value = b"head" * 10_000, b"head" * 1_000 + b"!"
+    found: list[Row] = [(CONTENT, 1, value)]
+    assert lines_run(lambda: as_parts(found, [0], deleted + b"," + value, 0)) < 200
+    assert LogPart(found[0][2]).unpacked()[:2] == (len(deleted) + 1, len(value))
 
 
 def test_messages_deleted_at_random_make_room_on_a_nearly_full_disk(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import random
 import shutil
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
@@ -24,6 +23,7 @@ from shadow_nodes.storage.wal_scan import FRAME_HEADER_BYTES, HEADER_BYTES
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position, Token
+from tests.small_disks import mounted
 from tests.unit.shadow_nodes.storage.stored import contents
 
 A, B = "00000000000000aa/0", "00000000000000bb/0"
@@ -33,13 +33,8 @@ FRAME_BYTES = FRAME_HEADER_BYTES + PAGE_BYTES
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[Path]:
-    path = tmp_path / "disk"
-    path.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "none", str(path)]
-    if os.getuid() != 0 or subprocess.run(command, capture_output=True, check=False).returncode != 0:
-        pytest.skip("may not mount a tmpfs")
-    yield path
-    subprocess.run(["umount", "--lazy", str(path)], check=True)
+    with mounted(tmp_path / "disk", size_bytes=DISK_BYTES) as path:
+        yield path
 
 
 def fill(disk: Path, left_bytes: int = 0) -> Path:

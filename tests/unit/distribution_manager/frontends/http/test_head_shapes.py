@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import astuple
 
 from distribution_manager.frontends.http import head_shapes
-from distribution_manager.frontends.http.reader import RequestReader
+from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX, RequestReader
 
 USUAL = b"POST /0/q HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\nX-A: b c\r\nContent-Length: 4\r\n\r\nbody"
 
@@ -42,6 +42,14 @@ def test_only_where_a_request_may_begin(before: bytes) -> None:
 def test_heads_without_a_shape(field: bytes) -> None:
     data = USUAL.replace(b"X-A", field + b"\r\nX-A")
     assert after(data).whole(data) is None
+
+
+def test_empty_lines_between_requests_do_not_add_up_to_a_long_head() -> None:
+    reader = after(USUAL)
+    for data in [b"\r\n" * (HEAD_BYTES_MAX // 4), USUAL] * 3:
+        if reader.whole(data) is None:
+            reader.feed(data)
+    assert reader.whole(USUAL) is not None
 
 
 def test_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
