@@ -43,9 +43,11 @@ OPEN_FILES_MAX = 64
 """Segments that stay open, besides the newest. A deep queue has thousands."""
 BLOCK_BYTES = 4096
 SMALL_COMMIT_BYTES_MAX = 64 * KIB
+SMALL_COMMITS_MIN = 32
 ZEROS_AHEAD_BYTES = 512 * KIB
-"""A small commit that reaches blocks which were never written fills so many with zeros. The next syncs then need not
-change the file system's own records, which halves their time. Large commits would only be written twice."""
+"""After so many small commits in a row, one that reaches blocks which were never written fills so many with zeros. The
+next syncs then need not change the file system's own records, which halves their time. Large commits would only be
+written twice."""
 _CREATING = "creating-segment"
 _SPARE = "spare"
 _SEGMENT_HEAD = struct.Struct("<8sQ8sI")
@@ -168,6 +170,8 @@ class SegmentLog:
         self._durable = 0
         """The number that the mark had when the log was opened."""
         self._dropped = False
+        self._small_commits = 0
+        """How many have come since the last large one."""
         self._closed = False
         self._readers: list[int] = []
         """For each reader, the number of the newest segment that it may need."""
@@ -275,7 +279,8 @@ class SegmentLog:
         packed = _COMMIT_HEAD.pack(segment.salt, number, len(head), data_bytes, 0)[:-4]
         parts[0] = packed + crc32(head, crc32(packed)).to_bytes(4, "little")
         end = segment.end + commit_bytes
-        if commit_bytes <= SMALL_COMMIT_BYTES_MAX and end > segment.zeroed:
+        self._small_commits = self._small_commits + 1 if commit_bytes <= SMALL_COMMIT_BYTES_MAX else 0
+        if self._small_commits >= SMALL_COMMITS_MIN and end > segment.zeroed:
             segment.zeroed = min(_next_block(end) + ZEROS_AHEAD_BYTES, segment.size_bytes)
             parts.append(bytes(segment.zeroed - end))
         _write_all(segment.descriptor, b"".join(parts), segment.end)

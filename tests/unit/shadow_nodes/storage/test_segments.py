@@ -26,6 +26,7 @@ Commits = dict[int, tuple[bytes, bytes]]
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segments, "SEGMENT_BYTES", 8 * BLOCK_BYTES)
     monkeypatch.setattr(segments, "SMALL_COMMIT_BYTES_MAX", BLOCK_BYTES)
+    monkeypatch.setattr(segments, "SMALL_COMMITS_MIN", 1)
     monkeypatch.setattr(segments, "ZEROS_AHEAD_BYTES", 2 * BLOCK_BYTES)
     monkeypatch.setattr(segments, "THRIFTY_BYTES", 0)
 
@@ -140,3 +141,24 @@ def test_every_byte_of_a_commit_has_a_checksum(tmp_path: Path) -> None:
             segment.write_bytes(whole[:at] + bytes([whole[at] ^ 1 << at % 8]) + whole[at + 1 :])
             with pytest.raises((CorruptError, UnreadableError)):
                 opened(tmp_path)
+
+
+@pytest.mark.parametrize(("sizes", "has_zeros"), [([1, 9_000] * 3, False), ([9_000, 1, 1], True)])
+def test_zeros_are_written_only_ahead_of_several_small_commits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sizes: list[int], has_zeros: bool
+) -> None:
+    monkeypatch.setattr(segments, "SMALL_COMMITS_MIN", 2)
+    log, _ = opened(tmp_path)
+    with closing(log):
+        log.start_writing()
+        written: list[bytes] = []
+        pwrite = os.pwrite
+
+        def write(descriptor: int, content: bytes, offset: int) -> int:
+            written.append(bytes(content))
+            return pwrite(descriptor, content, offset)
+
+        monkeypatch.setattr(os, "pwrite", write)
+        for size in sizes:
+            log.append(b"head", [b"e" * size])
+    assert any(content.endswith(bytes(BLOCK_BYTES)) for content in written) == has_zeros
