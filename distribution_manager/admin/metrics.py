@@ -86,7 +86,7 @@ class Metrics(Collector):
         for operation, times in list(self._seconds.items()):
             seconds.add_metric([operation or "unknown"], times.buckets(), times.sum)
         yield seconds
-        yield self._batch.family("shadowq_entry_operations", "Operations per committed entry")
+        yield self._batch.family("shadowq_entry_operations", "Operations per committed entry; a bundle is one")
         yield self._quorum.family("shadowq_quorum_wait_seconds", "Time from an entry's sequencing to its commit")
         for name, text, read in self._counters:
             yield CounterMetricFamily(name, text, read())
@@ -122,7 +122,8 @@ class _CoreCollector(Collector):
         repair = core.repair
         yield CounterMetricFamily("shadowq_learners_begun", "Nodes that began to copy a shard", repair.begun)
         yield CounterMetricFamily("shadowq_learners_admitted", "Nodes that joined a replica set", repair.finished)
-        yield GaugeMetricFamily("shadowq_queues_owned", "Queues owned by this manager", len(core.ownership.owners))
+        owned = len(core.ownership.owners)
+        yield GaugeMetricFamily("shadowq_queues_owned", "Queues owned by this manager; each shard counts", owned)
         yield GaugeMetricFamily("shadowq_queues", "Queues known", len(core.directory.queues))
         text = "Keys in etcd whose values this manager cannot read: its log and shadowq status name them"
         yield GaugeMetricFamily("shadowq_etcd_keys_unreadable", text, len(core.directory.unreadable))

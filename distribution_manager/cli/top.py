@@ -122,7 +122,7 @@ def render(report: Record, order: str, width: int = sys.maxsize) -> str:
     blocks = [
         f"{report['queue_count']:,} queues; per second: {operations} operations, {failed} failed, "
         f"{sent} bytes in, {received} out",
-        table(["MANAGER", "STATE", "CPU", "QUEUES", *RATES.values()], managers, numbers_from=2),
+        table(["MANAGER", "STATE", "CPU", "SHARDS", *RATES.values()], managers, numbers_from=2),
         table(["NODE", "STATE", "CPU", "MEMORY", "DISK FREE"], list(map(_node, report["nodes"])), numbers_from=2),
         _queues(sorted(report["queues"], key=ORDERS[order], reverse=True), width),
     ]

@@ -1,7 +1,8 @@
 """One client's connection: requests are answered one at a time, in the order in which they came.
 
-Model: received bytes become turns in a queue. A turn is a request, or the answer to a request that was refused. Each
-connection has one timer, and no task. The timer checks the deadline when it fires, so a later deadline costs nothing.
+Model: received bytes become *exchanges* in a queue. An exchange is a request, or the answer to a request that was
+refused. Each connection has one timer, and no task. The timer checks the deadline when it fires, so a later deadline
+costs nothing.
 Invariants: a connection without progress ends, whatever its client does. When a client hangs up, its request is
 cancelled: a long poll then ends within a second, and takes no messages (core/routing/long_poll.py). What is read
 ahead has a limit, and so has what all connections hold together (byte_budget.py).
@@ -27,8 +28,8 @@ PIPELINED_MAX = 16
 """Reading pauses when this many requests wait. The requests of the last piece may exceed it."""
 PIECE_BYTES_MAX = 4096
 """How much is parsed at a time. The smallest requests have 25 bytes."""
-TURN_BYTES = 1024
-"""What a turn that waits needs in memory, beside the bytes that came."""
+EXCHANGE_BYTES = 1024
+"""What an exchange that waits needs in memory, beside the bytes that came."""
 UNCOUNTED_BYTES_MAX = 4096
 """A connection may hold as much of requests, and as much of answers, before the budget for unchecked bytes counts it.
 Small requests that come in two parts are no slower for that."""
@@ -48,10 +49,10 @@ _log = logging.getLogger(__name__)
 assert PIECE_BYTES_MAX <= HEAD_BYTES_MAX, "the reader accepts no more at a time"
 
 
-class _Turn(NamedTuple):
+class _Exchange(NamedTuple):
     """``request``: None if its head could not be read. Without request and response, the connection ends.
 
-    ``last``: nothing after this turn can be read.
+    ``last``: nothing after this exchange can be read.
     """
 
     request: HttpRequest | None
@@ -69,7 +70,7 @@ class HttpConnection(asyncio.Protocol):
         self._reader = RequestReader(server.application.body_bytes_max)
         self._unread = memoryview(b"")
         """Received, but not parsed yet."""
-        self._turns: deque[_Turn] = deque()
+        self._exchanges: deque[_Exchange] = deque()
         self._running: HttpRequest | None = None
         self._work: Later[None] | None = None
         self._partial: HttpRequest | None = None
@@ -102,8 +103,8 @@ class HttpConnection(asyncio.Protocol):
 
     @property
     def waiting(self) -> int:
-        """How many turns wait behind the current one."""
-        return len(self._turns)
+        """How many exchanges wait behind the current one."""
+        return len(self._exchanges)
 
     # --- the transport's callbacks ---------------------------------------------------------------------------------
 
@@ -127,7 +128,7 @@ class HttpConnection(asyncio.Protocol):
         self._server.forget(self)
         self.transport = None
         self._ending = True
-        self._turns.clear()
+        self._exchanges.clear()
         self._stop_reading()
         if self._held:
             self._server.unchecked.report(self, 0)
@@ -156,7 +157,7 @@ class HttpConnection(asyncio.Protocol):
         reader = self._reader
         if (
             self._held
-            or self._turns
+            or self._exchanges
             or reader.more_body
             or reader.barren_bytes > UNCOUNTED_BYTES_MAX
             or len(data) > PIECE_BYTES_MAX
@@ -179,7 +180,7 @@ class HttpConnection(asyncio.Protocol):
 
     def close_when_idle(self) -> None:
         """For a shutdown: the current request is answered, those that wait are not."""
-        self._turns.clear()
+        self._exchanges.clear()
         self._unread = memoryview(b"")
         if self._running is None:
             self._end()
@@ -187,7 +188,7 @@ class HttpConnection(asyncio.Protocol):
     # --- reading ---------------------------------------------------------------------------------------------------
 
     def _parse(self, data: bytes | memoryview) -> None:
-        """Makes turns of the data."""
+        """Makes exchanges of the data."""
         reader = self._reader
         bad: BadRequestError | None = None
         try:
@@ -214,12 +215,12 @@ class HttpConnection(asyncio.Protocol):
         else:
             self._introduce(request)
         if request.problem is None:
-            if self._running is None and not self._turns and not self._writing_paused:
-                self._start(request)  # the usual case: no turn is needed
+            if self._running is None and not self._exchanges and not self._writing_paused:
+                self._start(request)  # the usual case: no exchange is needed
             else:
-                self._turns.append(_Turn(request))
+                self._exchanges.append(_Exchange(request))
         else:
-            self._turns.append(_Turn(request, self._problem_response(request, request.problem)))
+            self._exchanges.append(_Exchange(request, self._problem_response(request, request.problem)))
 
     def _introduce(self, request: HttpRequest) -> None:
         request.connection, request.remote = self, self._remote
@@ -248,28 +249,28 @@ class HttpConnection(asyncio.Protocol):
         """Answers a request whose body has not arrived yet."""
         self._refused = True
         self._reader.drop_body()
-        self._turns.append(_Turn(request, response, last))
+        self._exchanges.append(_Exchange(request, response, last))
 
     def _give_up(self, error: BadRequestError) -> None:
         self._stop_reading()
         if self._refused:
-            self._turns.append(_Turn(None))
+            self._exchanges.append(_Exchange(None))
         else:
             response = self._problem_response(error.request, error.problem)
-            self._turns.append(_Turn(error.request, response, last=True))
+            self._exchanges.append(_Exchange(error.request, response, last=True))
 
     # --- the budget for unchecked bytes ----------------------------------------------------------------------------
 
     def _report(self) -> None:
         """Tells the budget what this connection holds. It may have to give way at once.
 
-        Called when bytes have come that may stay, and when no turn waits any more.
+        Called when bytes have come that may stay, and when no exchange waits any more.
         """
         if self.transport is None:
             return
         held = self._reader.bytes_held + len(self._unread) + self._refusals_unread
-        for request, response, _ in self._turns:
-            held += TURN_BYTES
+        for request, response, _ in self._exchanges:
+            held += EXCHANGE_BYTES
             if request is not None:
                 held += request.size
             if response is not None:
@@ -288,15 +289,15 @@ class HttpConnection(asyncio.Protocol):
         if self._ending or self._broken or self._refusals_unread:
             self.cut_off()  # the client does not read its refusal
             return
-        request = self._turns[0].request if self._turns else self._partial
-        answered = self._refused and not self._turns
-        self._turns.clear()
+        request = self._exchanges[0].request if self._exchanges else self._partial
+        answered = self._refused and not self._exchanges
+        self._exchanges.clear()
         self._stop_reading()
         if answered:
-            self._turns.append(_Turn(None))
+            self._exchanges.append(_Exchange(None))
         else:
             busy = Problem(503, "This manager has too many unfinished requests; repeat the request.")
-            self._turns.append(_Turn(None, self._problem_response(request, busy), last=True))
+            self._exchanges.append(_Exchange(None, self._problem_response(request, busy), last=True))
         self._go_on()
 
     def _stop_reading(self) -> None:
@@ -309,21 +310,21 @@ class HttpConnection(asyncio.Protocol):
     # --- answering -------------------------------------------------------------------------------------------------
 
     def _go_on(self) -> None:
-        """Takes turns and parses unread data, as far as that is possible now."""
+        """Takes exchanges and parses unread data, as far as that is possible now."""
         while not self._ending:
-            if self._turns and self._running is None and not self._writing_paused:
-                self._take(self._turns.popleft())
-            elif self._unread and len(self._turns) < PIPELINED_MAX:
+            if self._exchanges and self._running is None and not self._writing_paused:
+                self._take(self._exchanges.popleft())
+            elif self._unread and len(self._exchanges) < PIPELINED_MAX:
                 piece, self._unread = self._unread[:PIECE_BYTES_MAX], self._unread[PIECE_BYTES_MAX:]
                 self._parse(piece)
             else:
                 break
         if self._ending or self.transport is None:
             return
-        if self._continue and not self._refused and self._running is None and not self._turns:
+        if self._continue and not self._refused and self._running is None and not self._exchanges:
             self._continue = False
             self.transport.write(_CONTINUE)
-        full = bool(self._unread) or len(self._turns) >= PIPELINED_MAX
+        full = bool(self._unread) or len(self._exchanges) >= PIPELINED_MAX
         if full is not self.reading_paused:
             self.reading_paused = full
             if full:
@@ -331,11 +332,11 @@ class HttpConnection(asyncio.Protocol):
             else:
                 self.transport.resume_reading()
 
-    def _take(self, turn: _Turn) -> None:
-        if turn.response is not None:
-            self._write(turn.request, turn.response, last=turn.last)
-        elif turn.request is not None:
-            self._start(turn.request)
+    def _take(self, exchange: _Exchange) -> None:
+        if exchange.response is not None:
+            self._write(exchange.request, exchange.response, last=exchange.last)
+        elif exchange.request is not None:
+            self._start(exchange.request)
         else:
             self._end()
 
@@ -363,14 +364,14 @@ class HttpConnection(asyncio.Protocol):
             return
         request, self._running, self._work = self._running, None, None
         self._write(request, outcome)
-        if self._turns or self._unread or self._continue or self.reading_paused:
+        if self._exchanges or self._unread or self._continue or self.reading_paused:
             self._go_on()
-        if self._held and not self._turns:
+        if self._held and not self._exchanges:
             self._report()
 
     def _write(self, request: HttpRequest | None, response: HttpResponse, *, last: bool = False) -> None:
         transport = self.transport
-        assert transport is not None, "a connection that is lost has no turns"
+        assert transport is not None, "a connection that is lost has no exchanges"
         stays = request is not None and request.keep_alive and not last and not self._server.ending
         method, version = ("", "") if request is None else (request.method, request.version)
         self._last_status = response.status
@@ -393,7 +394,7 @@ class HttpConnection(asyncio.Protocol):
             self._due_in(self._server.bounds.idle_seconds)  # to read the answer
             transport.close()
             return
-        self._turns.clear()
+        self._exchanges.clear()
         self._stop_reading()
         self._report()
         if self.reading_paused:
@@ -424,7 +425,7 @@ class HttpConnection(asyncio.Protocol):
             return
         if self._ending or self.transport is None or (self._writing_paused and self._running is None):
             self.cut_off()  # the client has not read the last answer in all this time
-        elif self.reading_paused or (self._partial is None and (self._running is not None or self._turns)):
+        elif self.reading_paused or (self._partial is None and (self._running is not None or self._exchanges)):
             self._set_clock(now_s + self._server.bounds.idle_seconds)  # the client is not the slow one
         elif self._partial is not None and not self._refused:
             self._due_in(LINGER_SECONDS)

@@ -99,7 +99,7 @@ class Served:
             held += len(reader.more_body) + len(connection._unread)
             held += 0 if transport is None else transport.get_write_buffer_size()
             held += sum(len(part) for field in reader._fields for part in field)
-            waiting = [turn.request for turn in connection._turns]
+            waiting = [exchange.request for exchange in connection._exchanges]
             held += sum(len(request.body) for request in (reader.partial, *waiting) if request is not None)
         return held
 
