@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import NamedTuple
 from zlib import crc32
 
-from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, sync_directory
+from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, OpenFile, sync_directory
 from shadow_nodes.storage.log_part import LogPart, Place, offset_of, place_at, segment_of
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import KIB, MIB
@@ -43,9 +43,11 @@ OPEN_FILES_MAX = 64
 """Segments that stay open, besides the newest. A deep queue has thousands."""
 BLOCK_BYTES = 4096
 SMALL_COMMIT_BYTES_MAX = 64 * KIB
+SMALL_COMMITS_MIN = 32
 ZEROS_AHEAD_BYTES = 512 * KIB
-"""A small commit that reaches blocks which were never written fills so many with zeros. The next syncs then need not
-change the file system's own records, which halves their time. Large commits would only be written twice."""
+"""After so many small commits in a row, one that reaches blocks which were never written fills so many with zeros. The
+next syncs then need not change the file system's own records, which halves their time. Large commits would only be
+written twice."""
 _CREATING = "creating-segment"
 _SPARE = "spare"
 _SEGMENT_HEAD = struct.Struct("<8sQ8sI")
@@ -78,24 +80,6 @@ def data_place(place: Place) -> Place:
     return place + _ENTRY_HEAD.size
 
 
-class _File:
-    """It is closed when nobody refers to it any more. So a thread that is reading never finds another file under the
-    same descriptor.
-    """
-
-    descriptor = -1
-
-    def __init__(self, path: Path) -> None:
-        self.descriptor = os.open(path, os.O_RDWR)
-
-    def read(self, size_bytes: int, offset: int) -> bytes:
-        return os.pread(self.descriptor, size_bytes, offset)
-
-    def __del__(self) -> None:
-        if self.descriptor >= 0:
-            os.close(self.descriptor)
-
-
 class _Segment:
     """``end``: the offset of the next commit. ``file``: None while it is not open.
 
@@ -105,7 +89,7 @@ class _Segment:
     def __init__(self, path: Path) -> None:
         """Raises CorruptError, UnreadableError, OSError."""
         self.path = path
-        self.file: _File | None = None
+        self.file: OpenFile | None = None
         self.size_bytes = os.fstat(self.descriptor).st_size
         packed = os.pread(self.descriptor, _SEGMENT_HEAD.size, 0)
         if len(packed) < _SEGMENT_HEAD.size or not packed.startswith(_MAGIC):
@@ -122,7 +106,7 @@ class _Segment:
     @property
     def descriptor(self) -> int:
         """Opens the file. Only for the newest segment, and while the log is opened: nobody closes it then."""
-        self.file = self.file or _File(self.path)
+        self.file = self.file or OpenFile(self.path)
         return self.file.descriptor
 
     def commits(self, *, check_data: bool) -> Iterator[Commit]:
@@ -186,6 +170,8 @@ class SegmentLog:
         self._durable = 0
         """The number that the mark had when the log was opened."""
         self._dropped = False
+        self._small_commits = 0
+        """How many have come since the last large one."""
         self._closed = False
         self._readers: list[int] = []
         """For each reader, the number of the newest segment that it may need."""
@@ -293,7 +279,8 @@ class SegmentLog:
         packed = _COMMIT_HEAD.pack(segment.salt, number, len(head), data_bytes, 0)[:-4]
         parts[0] = packed + crc32(head, crc32(packed)).to_bytes(4, "little")
         end = segment.end + commit_bytes
-        if commit_bytes <= SMALL_COMMIT_BYTES_MAX and end > segment.zeroed:
+        self._small_commits = self._small_commits + 1 if commit_bytes <= SMALL_COMMIT_BYTES_MAX else 0
+        if self._small_commits >= SMALL_COMMITS_MIN and end > segment.zeroed:
             segment.zeroed = min(_next_block(end) + ZEROS_AHEAD_BYTES, segment.size_bytes)
             parts.append(bytes(segment.zeroed - end))
         _write_all(segment.descriptor, b"".join(parts), segment.end)
@@ -338,10 +325,10 @@ class SegmentLog:
             raise CorruptError(f"a content in {segment.path.name} is damaged")
         return value
 
-    def _open(self, segment: _Segment) -> _File:
+    def _open(self, segment: _Segment) -> OpenFile:
         file = segment.file
         if file is None:
-            file = segment.file = _File(segment.path)
+            file = segment.file = OpenFile(segment.path)
             self._close_later(segment.number)
         return file
 
