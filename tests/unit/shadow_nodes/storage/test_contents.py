@@ -32,11 +32,12 @@ A, B = SHARDS[:2]
 CONTENT = 6
 """The kind of the rows. Their keys are numbers of messages."""
 PER_ENTRY = 10
+SEGMENT_BYTES = 25 * BLOCK_BYTES
 
 
 @pytest.fixture(autouse=True)
 def small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(segments, "SEGMENT_BYTES", 16 * BLOCK_BYTES)
+    monkeypatch.setattr(segments, "SEGMENT_BYTES", SEGMENT_BYTES)
     monkeypatch.setattr(log_store, "DEAD_BYTES_MAX", 0)
 
 
@@ -205,7 +206,7 @@ def test_a_copy_that_is_not_installed_gives_its_segments_back(tmp_path: Path, en
         store.close()
         store = LogStore(path_dir)
     reclaim_all(store)
-    assert segment_bytes(path_dir) == 16 * BLOCK_BYTES
+    assert segment_bytes(path_dir) == SEGMENT_BYTES
     store.close()
 
 
@@ -258,7 +259,7 @@ def test_a_purged_or_replaced_queue_gives_its_segments_back(tmp_path: Path, remo
         queue.store.stage(A, 1, Position(2, 100, 0), rows({1}))
         queue.store.write([ShardWrite(A, install=1)])
     reclaim_all(queue.store)
-    assert segment_bytes(tmp_path) == 16 * BLOCK_BYTES
+    assert segment_bytes(tmp_path) == SEGMENT_BYTES
     assert list(queue.store.read_rows(A)) == (rows({1}) if remove == "install" else [])
     queue.store.close()
 
