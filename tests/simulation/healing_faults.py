@@ -101,6 +101,8 @@ class HealingFaults(FaultBase):
         if node.lost or node.corrupted or self._changing or self.world.creating() or self.etcd_is_outdated():
             return False
         queues = self.world.metadata()
+        if self.world.plan.shards and not self._new_shards_bear_a_loss():
+            return False
         planned = {  # shards whose records the keeper has still to write
             shard: ShardRecord(primary=place.replicas[0].node, replicas=place.replicas)
             for queue in queues.values()
@@ -117,6 +119,11 @@ class HealingFaults(FaultBase):
             if node.name in lost or len(lost) + 1 > queue.shadow_factor // 2:
                 return False
         return True
+
+    def _new_shards_bear_a_loss(self) -> bool:
+        """A keeper may place a shard on any nodes, also on those whose loss it has not noticed yet."""
+        lost = sum(node.lost or bool(node.corrupted) for node in self.world.node_list)
+        return all(lost + 1 <= queue.shadow_factor // 2 for queue in self.world.metadata().values())
 
     def _damaged(self) -> set[str]:
         """Nodes with damage. They may join any replica set before the damage is noticed."""
