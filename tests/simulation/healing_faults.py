@@ -122,7 +122,7 @@ class HealingFaults(FaultBase):
 
     def _new_shards_bear_a_loss(self) -> bool:
         """A keeper may place a shard on any nodes, also on those whose loss it has not noticed yet."""
-        lost = sum(node.lost or bool(node.corrupted) for node in self.world.node_list)
+        lost = sum(node.lost or node.corrupted for node in self.world.node_list)
         return all(lost + 1 <= queue.shadow_factor // 2 for queue in self.world.metadata().values())
 
     def _damaged(self) -> set[str]:
