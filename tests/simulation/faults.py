@@ -268,7 +268,6 @@ class Faults(RareFaults, ShardFaults):
 
     def _owner_cut(self, random: Random, fault: Fault) -> bool | None:
         """An owner reaches only its clients, for so long that it is replaced. It may not notice that."""
-        self.world.history.cuts_us.append(self.world.loop.now_us)
         owners = [manager for manager in self.world.manager_list if manager.alive and manager.owners]
         if not owners:
             return False
@@ -277,7 +276,6 @@ class Faults(RareFaults, ShardFaults):
 
     def _region_cut(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         """An owner reaches only its own region."""
-        self.world.history.cuts_us.append(self.world.loop.now_us)
         regions = [manager.region for manager in self.world.manager_list if manager.alive and manager.owners]
         if not regions:
             return False

@@ -92,8 +92,8 @@ class History(msgspec.Struct):
     window_ms: int = 300_000
     drained: bool = False
     may_fall_short: bool = False
-    cuts_us: list[int] = []
-    """When connections of owners were cut. Then periods may last longer: see checkers/common.py."""
+    hold_ups: list[tuple[int, int]] = []
+    """From when to when messages for a node have waited. Then periods may last longer: see checkers/common.py."""
     evicted: set[str] = set()
     """The bodies of the messages that a full shard has made dead letters."""
 

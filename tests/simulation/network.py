@@ -31,7 +31,7 @@ SWEEP_US = 1 * SECOND
 class Pipe:
     """One direction. ``arrived``: messages that cannot be delivered yet, by their place in the order."""
 
-    __slots__ = ("arrived", "connection", "last_us", "next", "recovering", "sent", "source", "target")
+    __slots__ = ("arrived", "connection", "held_since_us", "last_us", "next", "sent", "source", "target")
 
     def __init__(self, connection: TcpConnection, source: Process, target: Process) -> None:
         self.connection = connection
@@ -41,8 +41,8 @@ class Pipe:
         self.sent = 0
         self.next = 0
         self.arrived: dict[int, Any] = {}
-        self.recovering = False
-        """A message was held up. Nothing is delivered until TCP has retransmitted it."""
+        self.held_since_us: int | None = None
+        """When a message was held up. Nothing is delivered until TCP has retransmitted it."""
 
     def send(self, payload: Any) -> None:
         network = self.connection.network
@@ -56,20 +56,24 @@ class Pipe:
 
     def _arrive(self, place: int, payload: Any) -> None:
         self.arrived[place] = payload
-        if self._stuck():
-            self.recovering = True
-        elif not self.recovering:
-            self._hand_over()
+        if self.held_since_us is None:
+            if self._stuck():
+                self.held_since_us = self.connection.network.world.loop.now_us
+            else:
+                self._hand_over()
 
     def release(self) -> None:
         """The stall or cut has ended. The waiting messages are delivered when TCP retransmits."""
-        if self.recovering and not self._stuck():
+        if self.held_since_us is not None and not self._stuck():
             network = self.connection.network
             network.world.loop.later(network.world.random.expovariate(1 / (200 * MS)), self._recover)
 
     def _recover(self) -> None:
-        if self.recovering and not self._stuck():
-            self.recovering = False
+        if self.held_since_us is not None and not self._stuck():
+            network = self.connection.network
+            if isinstance(self.target, Node) and not self.connection.broken:
+                network.hold_ups.append((self.held_since_us, network.world.loop.now_us))
+            self.held_since_us = None
             self._hand_over()
 
     def _hand_over(self) -> None:
@@ -133,6 +137,8 @@ class Network:
         self.connections: dict[int, TcpConnection] = {}
         self.slow: dict[tuple[str, str], float] = {}
         """How many times slower than usual messages are, by (sender, receiver)."""
+        self.hold_ups: list[tuple[int, int]] = []
+        """From when to when messages for a node have waited in a connection, before they were delivered."""
         self._cuts: dict[tuple[str, str], int] = {}
         self._number = 0
         world.loop.later(SWEEP_US, self._sweep)

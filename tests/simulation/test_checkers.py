@@ -246,6 +246,27 @@ def test_after_the_window_a_send_creates_a_new_message() -> None:
     assert story.found() == []
 
 
+@pytest.mark.parametrize(
+    ("hold_ups_ms", "found"),
+    [
+        ([(200, 1_700)], []),
+        ([(200, 900), (1_000, 1_700)], []),
+        ([(200, 900), (300, 1_000)], ["deduplication"]),
+        ([(200, 3_000)], ["deduplication"]),
+        ([], ["deduplication"]),
+    ],
+)
+def test_a_window_lasts_longer_only_by_the_time_that_messages_for_nodes_have_waited(
+    hold_ups_ms: list[tuple[int, int]], found: list[str]
+) -> None:
+    story = Story(window_ms=1_000, hold_ups=[(began * 1_000, ended * 1_000) for began, ended in hold_ups_ms])
+    story.send(F, "a", 1, at=(0, 100), dedup="x")
+    story.send(F, "a2", 1, at=(2_400, 2_500), dedup="x", message_id=(1, 1, 0))
+    story.receive(F, ("a", 1, 1, 1))
+    story.delete(F, 1, 1)
+    assert story.found() == found
+
+
 def test_one_message_id_with_two_keys() -> None:
     story = Story()
     story.send(S, "a", 1)

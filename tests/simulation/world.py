@@ -272,6 +272,7 @@ class World(Chance):
     # --- the verdict -----------------------------------------------------------------------------------------------
 
     def _report(self) -> Report:
+        self.history.hold_ups = self.network.hold_ups
         if self.losses:
             self.losses.judge()
         violations = list(self.watch.violations)

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from tests.cluster.loop import MS
 from tests.simulation.history import GotMessage, History, MessageId, Op
 
 NEVER_US = 1 << 62
-LOST_MS_MAX = 5_000
-"""A shard may lose this much time at a takeover, if the old owner's last messages had waited in a broken connection."""
 
 
 def shard_lost_ms(history: History, since_us: int, until_us: int) -> int:
-    """How much longer than asked for a shard's periods may last. Each cut within this time may add its own loss."""
-    cuts = sum(since_us <= cut_us < until_us for cut_us in history.cuts_us)
-    return LOST_MS_MAX * max(1, cuts) if history.cuts_us else 0
+    """How much longer than asked for a shard's period may last, if it runs between these times.
+
+    A replica that gets an Append late takes its time for the present one. A new owner may then go on from there.
+    """
+    lost_us = counted_until_us = 0
+    for began_us, ended_us in sorted(history.hold_ups):
+        if since_us <= ended_us <= until_us:
+            lost_us += max(0, ended_us - max(began_us, counted_until_us))
+            counted_until_us = max(counted_until_us, ended_us)
+    return lost_us // MS
 
 
 def receipts(history: History) -> Iterator[tuple[Op, GotMessage]]:
