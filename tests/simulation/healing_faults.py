@@ -122,12 +122,12 @@ class HealingFaults(FaultBase):
 
     def _new_shards_bear_a_loss(self) -> bool:
         """A keeper may place a shard on any nodes, also on those whose loss it has not noticed yet."""
-        lost = sum(node.lost or node.corrupted for node in self.world.node_list)
+        lost = sum(node.lost or node.corrupted or node.seems_set_back for node in self.world.node_list)
         return all(lost + 1 <= queue.shadow_factor // 2 for queue in self.world.metadata().values())
 
     def _damaged(self) -> set[str]:
         """Nodes with damage. They may join any replica set before the damage is noticed."""
-        return {node.name for node in self.world.node_list if node.corrupted}
+        return {node.name for node in self.world.node_list if node.corrupted or node.seems_set_back}
 
     def etcd_is_outdated(self) -> bool:
         """Whether a restored etcd still has an older replica set than before the restore."""

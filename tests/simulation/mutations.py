@@ -259,8 +259,8 @@ MUTATIONS = (
     Mutation(
         "a takeover makes up for the time that clocks have lost",
         f"{MANAGER}/shard/shard_time.py",
-        "        if self._env.version > 1 and answer.time_ms:\n",
-        "        if False:\n",
+        " if self._env.version > 1 and answer.time_ms else 0",
+        " if False else 0",
         "time",
     ),
     Mutation(

@@ -35,12 +35,18 @@ class NodeProcess(Node):
 
         self.forgetful = ""
         """The incarnation of a store that was set back to an older state."""
+        self._replaced_written_ms = 0
         self.room = NodeMemory()
 
     @property
     def corrupted(self) -> bool:
         """Whether a part of the store is damaged or forgotten, even if nobody has noticed it yet."""
         return self.store.damaged or self.incarnation == self.forgetful
+
+    @property
+    def seems_set_back(self) -> bool:
+        """Whether its new store will lose its vote once: by the node's clock, it is older than the former store."""
+        return (self.store.identity.written_ms or self.now().clock_ms) < self._replaced_written_ms
 
     def set_back(self, store: MemoryStore) -> None:
         """Starts with an older state of its own store."""
@@ -51,6 +57,8 @@ class NodeProcess(Node):
         self.start()
 
     def new_store(self) -> MemoryStore:
+        if self.stores:
+            self._replaced_written_ms = self.store.identity.written_ms
         self.stores += 1
         return MemoryStore(f"{self.name}.{self.stores}")
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, PeerClock, agreed_offset
+from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, agreed_offset
 from distribution_manager.core.environment import Environment
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Fenced
@@ -31,11 +31,12 @@ class ShardTime:
     def hear(self, node: str, answer: Fenced, asked_ms: int) -> None:
         """In version 1 a shard's time is Unix time. Since version 2 each replica says how it has followed it. Without a
         log it has followed nothing, and says what its Unix clock shows.
+
+        A slow answer says little about when it was given. But it has the node's Unix clock, too, which pings measure.
         """
-        view = self._env.hear_clock(node, answer.clock_ms, asked_ms)
-        if self._env.version > 1 and answer.time_ms:
-            view = PeerClock().heard(answer.shard_ms, asked_ms, self._env.now.monotonic_ms)
-        self._views[node] = view
+        least, greatest = self._env.hear_clock(node, answer.clock_ms, asked_ms)
+        ahead_ms = answer.shard_ms - answer.clock_ms if self._env.version > 1 and answer.time_ms else 0
+        self._views[node] = least + ahead_ms, greatest + ahead_ms
 
     def clocks_agree(self) -> bool:
         """Whether the clocks heard so far agree. If not, more answers are needed to find out which clock is wrong."""
