@@ -186,6 +186,17 @@ def test_an_answer_that_was_overtaken_takes_no_shard_away() -> None:
     assert directory.hinted_shards(queue) == {2}
 
 
+def test_only_the_process_that_a_hint_names_can_refute_it() -> None:
+    directory, record = Directory(), ShardRecord(epoch=1, replicas=(ReplicaId(node="a", incarnation="1"),))
+    named, other = (ManagerProcess(manager=name, process_id=1) for name in ("m1", "m2"))
+    directory.hint(SHARD, 7, named)
+    directory.refute_hint(SHARD, other, 1)
+    directory.refute_hint(SHARD, named, 7)
+    assert directory.epoch_and_owner(SHARD) == (7, named)
+    directory.refute_hint(SHARD, named, 1)
+    assert directory.epoch_and_owner(SHARD)[0] < 7
+
+
 def test_a_record_that_is_written_anew_after_a_restore_replaces_a_hint() -> None:
     directory, record = Directory(), ShardRecord(epoch=1, replicas=(ReplicaId(node="a", incarnation="1"),))
     directory.hint(SHARD, 7, ManagerProcess(manager="m1", process_id=1))
