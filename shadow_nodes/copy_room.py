@@ -1,8 +1,8 @@
 """How much of the disk a copy of a queue may take, from another node or from a backup.
 
-Model: a copy may go on until half as much is free as on a nearly full disk. So a queue that has filled its disks still
-fits onto another one of that size. If less is free at its beginning, it may take half of that. A small copy is always
-tried: it may replace the very backlog that fills the disk.
+Model: a disk is nearly full below a limit of free space (load_meter.py). A copy stops at half that limit. So a queue
+that has filled its disks still fits onto another disk of that size. On a disk that is nearly full already, a copy may
+take half of what is free. A small copy is always tried: it may replace the very backlog that fills the disk.
 Invariant: the disk is measured before each chunk, since other queues write, too.
 """
 

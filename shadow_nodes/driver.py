@@ -3,8 +3,8 @@
 Model: every input schedules a turn at the end of the event loop's turn. A turn sends what may be sent at once. Unless a
 write is in progress, it then takes a batch, writes it in one transaction, and sends its answers. Input that arrives
 while the writer's thread is busy goes into the next batch (group commit). When there is nothing to write, the store
-reclaims space: without a pause if the node is idle or its disk nearly full, otherwise one step now and then. What a
-step leaves is a *backlog*. That gets a share of the time, even if batches wait.
+reclaims space: without a pause if the node is idle or its disk nearly full, otherwise one step now and then. If a
+step leaves more to reclaim, further steps get a share of the time, even if batches wait.
 Invariants: a batch's answers are sent only after its write has returned. If the disk has no room for a batch, the same
 batch is tried again until it has; no other is written before. After any other error of core or store nothing is sent
 any more, and ``on_fatal`` is called once, to end the process.
@@ -47,8 +47,8 @@ IDLE_SECONDS = 0.5
 """After so long without a write, the node is idle."""
 RECLAIM_INTERVAL_SECONDS = 1.0
 """Between the steps in which a node that is in use reclaims space, on average. Nodes should not pause together."""
-BACKLOG_SHARE = 0.2
-"""The part of its time in which a node that is in use reclaims a backlog."""
+RECLAIM_SHARE = 0.2
+"""The part of its time in which a node that is in use reclaims space, while one step is not enough."""
 ROOM_RETRY_SECONDS = 0.25
 """If the disk had no room for a batch, it is tried again after this time."""
 
@@ -122,8 +122,8 @@ class NodeDriver:
         self._write_is_long = False
         """The time of such a write says nothing about the disk."""
         self._idle_from_s = self._next_reclaim_s = 0.0
-        self._backlog_is_due = False
-        self._backlog_timer: asyncio.TimerHandle | None = None
+        self._reclaim_is_due = False
+        self._reclaim_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
         self._stopped = False
         self._tick_timer = self._loop.call_later(HEARTBEAT_INTERVAL_MS / 1000, self._tick)
@@ -203,7 +203,7 @@ class NodeDriver:
     def _begin_batch(self) -> None:
         for pull in {pull.shard: pull for pull in self.core.copies.take_pulls()}.values():
             self._on_pull(pull)
-        if self._backlog_is_due:
+        if self._reclaim_is_due:
             self._reclaim_space()
         else:
             self._write(self.core.take_batch())
@@ -247,14 +247,14 @@ class NodeDriver:
         self._retry_timer = self._loop.call_later(ROOM_RETRY_SECONDS, self.guard, self._write, batch)
 
     def _reclaim_space(self) -> None:
-        self._backlog_is_due = False
-        if self._backlog_timer is not None:
-            self._backlog_timer.cancel()
+        self._reclaim_is_due = False
+        if self._reclaim_timer is not None:
+            self._reclaim_timer.cancel()
         self._next_reclaim_s = self._loop.time() + RECLAIM_INTERVAL_SECONDS * random.uniform(0.5, 1.5)
         self._begin_write(self.core.store.reclaim_space).add_done_callback(self._space_reclaimed)
 
-    def _resume_backlog(self) -> None:
-        self._backlog_is_due = True
+    def _resume_reclaiming(self) -> None:
+        self._reclaim_is_due = True
         self.wake()
 
     def _space_reclaimed(self, done: asyncio.Future[bool]) -> None:
@@ -269,8 +269,8 @@ class NodeDriver:
         elif error is None and done.result():
             self.wake()  # first, so that a batch comes between two steps, however short the pause is
             if self.core.store.has_space_to_reclaim and not self.core.store.reclaims_by_itself:
-                pause_seconds = step_seconds * (1 - BACKLOG_SHARE) / BACKLOG_SHARE
-                self._backlog_timer = self._loop.call_later(pause_seconds, self._resume_backlog)
+                pause_seconds = step_seconds * (1 - RECLAIM_SHARE) / RECLAIM_SHARE
+                self._reclaim_timer = self._loop.call_later(pause_seconds, self._resume_reclaiming)
         elif self.core.room.load.disk_has_room:
             self._idle_from_s = self._loop.time() + IDLE_SECONDS
             self.wake()

@@ -1,8 +1,8 @@
 """The HTTP route by which a manager fills a new replica from a backup.
 
 Model: one step at a time (shadowq/protocol/copies.py). A step is answered when it is on disk. A restart forgets staged
-rows, so the next step is refused, and the restore has to begin that queue again. So does a node that has no room
-for the queue: it gives the space of the staged rows back.
+rows, so the next step is refused, and the restore has to begin that queue again. A node that has no room for the
+queue refuses the step, too, and erases the staged rows.
 Invariant: a replica that an owner has fenced is never changed here.
 """
 

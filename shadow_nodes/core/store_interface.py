@@ -137,7 +137,7 @@ class Store(Protocol):
 
     @property
     def reclaims_by_itself(self) -> bool:
-        """Whether a thread of the store does that, so that writes need not make way for it."""
+        """Whether a thread of the store reclaims space, so that writes need not pause for that."""
 
     def reclaim_space(self) -> bool:
         """Reclaims some of that space, as every write does. Writes wait meanwhile. False: it is impossible just now."""

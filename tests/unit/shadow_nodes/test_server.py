@@ -407,7 +407,7 @@ async def test_a_backlog_is_reclaimed_while_the_node_is_in_use(
 
     monkeypatch.setattr(driver, "IDLE_SECONDS", 1e6)
     monkeypatch.setattr(driver, "RECLAIM_INTERVAL_SECONDS", 1e6)
-    monkeypatch.setattr(driver, "BACKLOG_SHARE", 1)
+    monkeypatch.setattr(driver, "RECLAIM_SHARE", 1)
     store = Store()
     server = await start_node(store)
     manager = await connect(server)

@@ -187,7 +187,7 @@ def test_an_answer_that_was_overtaken_takes_no_shard_away() -> None:
 
 
 def test_only_the_process_that_a_hint_names_can_refute_it() -> None:
-    directory, record = Directory(), ShardRecord(epoch=1, replicas=(ReplicaId(node="a", incarnation="1"),))
+    directory = Directory()
     named, other = (ManagerProcess(manager=name, process_id=1) for name in ("m1", "m2"))
     directory.hint(SHARD, 7, named)
     directory.refute_hint(SHARD, other, 1)
