@@ -86,9 +86,9 @@ class Ownership:
         if known is None or directory.metadata(shard) is None:
             return None
         record, revision = known
-        epoch, holder = directory.epoch_and_owner(shard)
-        if epoch > record.epoch:
+        if self._follows_hint(shard, record):
             return None
+        holder = record.owner
         ours = holder is not None and holder.manager == env.me.manager
         if holder is not None and not ours:
             if not env.links.owner_gone(record, holder, env.now.monotonic_ms):
@@ -101,6 +101,22 @@ class Ownership:
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else change_reasons.GONE
         return self._take(shard, record, revision, granted=granted, cause=cause)
 
+    def _follows_hint(self, shard: ShardKey, record: ShardRecord) -> bool:
+        """Whether another manager has told us of a later owner than the record's.
+
+        The hint may be from before a restore of etcd, and only the process that it names can refute it. So it is
+        dropped here, unless that is another manager which runs.
+        """
+        env = self._env
+        epoch, holder = env.directory.epoch_and_owner(shard)
+        if epoch <= record.epoch:
+            return False
+        now_ms = env.now.monotonic_ms
+        if holder is None or holder.manager == env.me.manager or env.links.owner_gone(record, holder, now_ms):
+            env.directory.refute_hint(shard, holder)
+            return False
+        return True
+
     def take(self, shard: ShardKey, cause: str = change_reasons.HANDOFF) -> None:
         """Takes a shard over though its owner is alive. Usually the owner has asked for it."""
         directory = self._env.directory
@@ -111,7 +127,11 @@ class Ownership:
     def disowned(self, shard: ShardKey, process: ManagerProcess) -> None:
         """The process says that it does not serve the shard. If its lease has ended, it cannot get the lock either."""
         directory = self._env.directory
-        if directory.epoch_and_owner(shard)[1] == process and process.manager not in directory.managers:
+        known = directory.shards.get(shard)
+        if known is None or process.manager in directory.managers:
+            return
+        holder = directory.epoch_and_owner(shard)[1] if self._follows_hint(shard, known[0]) else known[0].owner
+        if holder == process:
             self.take(shard, change_reasons.NO_ETCD)
 
     def _take(self, shard: ShardKey, record: ShardRecord, revision: int, *, granted: bool, cause: str) -> ShardOwner:

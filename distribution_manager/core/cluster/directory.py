@@ -293,13 +293,13 @@ class Directory:
             self._hints[shard] = (epoch, owner)
         return is_news
 
-    def refute_hint(self, shard: ShardKey, process: ManagerProcess, known_epoch: int) -> None:
-        """The process does not serve the shard. A hint that it owns a later epoch than it knows is dropped.
+    def refute_hint(self, shard: ShardKey, process: ManagerProcess | None) -> None:
+        """The process does not serve the shard. A hint that names it is dropped.
 
         Such a hint may be from before a restore of etcd. It would keep this manager from taking the shard.
         """
         epoch, owner = self._hints.get(shard, (0, None))
-        if owner == process and epoch > known_epoch:
+        if epoch and owner == process:
             del self._hints[shard]
 
     def hint_shards(self, home: ShardKey, further: list[int], since_ms: float, now_ms: int) -> None:

@@ -257,11 +257,11 @@ class Router:
         request.visible_ms = inf if message.usable_ms is None else request.forwarded_ms + message.usable_ms
         request.may_find_more = message.may_find_more
         if message.verdict is Verdict.NOT_OWNER:
-            if message.owner != self._env.me:  # etcd tells us what we own; others may know a time before its restore
-                self._env.directory.hint(request.shard, message.epoch, message.owner)
+            self._env.directory.hint(request.shard, message.epoch, message.owner)
             if self._env.links.reachable(owner):  # or the answer is that of a relay
                 self._disowned(request.shard, owner)
-                self._env.directory.refute_hint(request.shard, owner, message.epoch)
+                if message.owner != owner:
+                    self._env.directory.refute_hint(request.shard, owner)
         request.finish(message.verdict, message.result, message.summary)
 
     def wait(self, request: Request) -> None:

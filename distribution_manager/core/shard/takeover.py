@@ -17,6 +17,7 @@ Sources: Lamport, Malkhi & Zhou 2009 (Vertical Paxos); Ongaro & Ousterhout 2014,
 from __future__ import annotations
 
 import enum
+from math import inf
 
 import msgspec
 
@@ -80,7 +81,7 @@ class Takeover:
         self._env = env
         self._epoch_floor = 0
         self._fence_asked_ms: dict[str, int] = {}
-        """When each replica was first asked to promise the token."""
+        """When each replica was first asked to promise the token, over its present link: no other brings an answer."""
         self._asked_ms = 0
         self._transacting = False
         self._log_source = ""
@@ -175,8 +176,9 @@ class Takeover:
 
     def link_up(self, node: str) -> None:
         if self.step is Step.FENCE and any(replica.node == node for replica in self.record.replicas):
-            if self._env.linked(node):
-                self._fence_asked_ms.setdefault(node, self._env.now.monotonic_ms)
+            link = self._env.links.nodes.get(node)
+            if link is not None and self._fence_asked_ms.get(node, -inf) < link.up_since_ms:
+                self._fence_asked_ms[node] = self._env.now.monotonic_ms
             self._env.send(node, Fence(self.shard, self.record.token))
         elif self.step is Step.FETCH and node == self._log_source:
             self._fetch()
@@ -195,9 +197,7 @@ class Takeover:
             self._begin_fence()  # the chosen log is gone with its store
             return
         self.fenced[node] = message
-        now_ms = self._env.now.monotonic_ms
-        asked_ms = self._fence_asked_ms.get(node, now_ms)
-        self.time.hear(node, message, asked_ms)
+        self.time.hear(node, message, self._fence_asked_ms.get(node, self._env.now.monotonic_ms))
         if self.step is not Step.FENCE or not self._has_quorum() or self._links_missing():
             return
         queue = self._env.directory.metadata(self.shard)

@@ -9,12 +9,14 @@ import pytest
 from distribution_manager.core.cluster.manager_messages import Verdict
 from shadow_nodes.core.shard_clock import UNCONFIRMED_MS_MAX
 from shadowq.protocol.commands import Batch, Content, Receive, Send
+from shadowq.protocol.node_messages import Fence
 from tests.cluster.cluster import SHARD
 from tests.cluster.process import EPOCH_MS
 from tests.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
 HIDDEN_MS = 30_000
+PRECISION_MS = 30
 MINUTE_MS = 60_000
 DAY_MS = 24 * 60 * MINUTE_MS
 
@@ -42,6 +44,14 @@ def set_clocks(world: World, offset_ms: int) -> None:
         process.clock.offset_ms = offset_ms
 
 
+def assert_hidden_for_its_time(world: World, received_ms: int) -> None:
+    """The only message returns at m2 when its visibility timeout has passed."""
+    world.run(received_ms + HIDDEN_MS - PRECISION_MS - world.ms)
+    assert receive(world, "m2") == []
+    world.run(2 * PRECISION_MS)
+    assert len(receive(world, "m2")) == 1
+
+
 def test_time_that_the_owner_s_clock_has_lost_is_not_made_up_at_the_next_takeover() -> None:
     """P2: it would end visibility timeouts too early."""
     world = World(managers=2)
@@ -53,6 +63,37 @@ def test_time_that_the_owner_s_clock_has_lost_is_not_made_up_at_the_next_takeove
     assert receive(world, "m2") == []
     world.run(HIDDEN_MS)
     assert len(receive(world, "m2")) == 1
+
+
+def test_slow_answers_to_a_fence_make_up_no_time() -> None:
+    """P2: the new owner's Unix clock is ahead of the shard's time, but by less than the answers take."""
+    world = World(managers=2)
+    world.ask(SEND)
+    stop_clock(world, "m1", 2)
+    assert len(receive(world)) == 1
+    received_ms = world.ms
+    world.loses = lambda source, target, message: isinstance(message, Fence) and world.ms < received_ms + 3_000
+    world.crash("m1")
+    assert_hidden_for_its_time(world, received_ms)
+
+
+def test_clocks_that_are_set_back_while_a_new_owner_is_cut_off_make_no_time_pass() -> None:
+    """P2: no ping has measured them anew when the answers to its Fence come."""
+    world = World(managers=2)
+    world.ask(SEND)
+    assert len(receive(world)) == 1
+    received_ms = world.ms
+    world.loses = lambda source, target, message: isinstance(message, Fence)
+    world.crash("m1")
+    world.run(500)
+    for node in world.nodes:
+        world.unlink("m2", node)
+    set_clocks(world, -5_000)
+    world.run(20_000)
+    world.loses = lambda source, target, message: False
+    for node in world.nodes:
+        world.link("m2", node)
+    assert_hidden_for_its_time(world, received_ms)
 
 
 @pytest.mark.parametrize("takeover", [False, True])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
 import pytest
 
 from distribution_manager.core import ownership
@@ -176,6 +178,46 @@ def test_a_lock_whose_answer_it_has_missed_is_taken_when_its_lease_ends() -> Non
     assert world.take("m3") == ["x"]
 
 
+@pytest.mark.parametrize(("at_backup", "last"), [("m1", "m1"), ("m1", "m3"), ("m2", "m1")])
+def test_the_dead_owner_that_it_knows_from_before_a_restore_keeps_nobody_from_the_shard(
+    at_backup: str, last: str
+) -> None:
+    """m2 is cut off. Only m3 has read the restored etcd, and m2 tells it of a later epoch."""
+    world = World(managers=3)
+    world.ask(Send([Content("x")]), manager=at_backup)
+    backup = world.etcd.backup()
+    for manager in ("m3", "m2", last):
+        world.managers[manager].take(SHARD)
+        world.run(100)
+    cut_off(world, "m2")
+    world.crash("m1")
+    world.crash("m3")
+    world.run(2 * LOCK_OVERDUE_MS)
+    world.etcd.restore(backup)
+    world.start("m3")
+    world.run(10)
+    if at_backup == "m2":
+        end_lease(world, "m2")
+    assert bodies(world.ask(Receive(), manager="m3")) == ["x"]
+
+
+def test_a_hint_without_an_owner_keeps_nobody_from_the_shard() -> None:
+    """An operator's decision leaves such a record. A later restore may undo it."""
+    world = World()
+    world.run(10)
+    world.managers["m1"].directory.hint(SHARD, 7, None)
+    assert bodies(world.ask(Receive())) == []
+
+
+def test_managers_that_take_each_other_for_the_owner_find_out() -> None:
+    """Restores of etcd may give one epoch out several times."""
+    world = World(managers=2)
+    world.run(10)
+    for one, other in permutations(world.managers.values()):
+        one.directory.hint(SHARD, 7, other.core.env.me)
+    assert bodies(world.ask(Receive())) == []
+
+
 def test_an_answer_that_was_overtaken_takes_no_shard_away() -> None:
     directory, queue = Directory(), QueueMetadata(queue_id="a" * 16, name="q")
     directory.queues[queue.queue_id] = queue
@@ -190,10 +232,9 @@ def test_only_the_process_that_a_hint_names_can_refute_it() -> None:
     directory = Directory()
     named, other = (ManagerProcess(manager=name, process_id=1) for name in ("m1", "m2"))
     directory.hint(SHARD, 7, named)
-    directory.refute_hint(SHARD, other, 1)
-    directory.refute_hint(SHARD, named, 7)
+    directory.refute_hint(SHARD, other)
     assert directory.epoch_and_owner(SHARD) == (7, named)
-    directory.refute_hint(SHARD, named, 1)
+    directory.refute_hint(SHARD, named)
     assert directory.epoch_and_owner(SHARD)[0] < 7
 
 
