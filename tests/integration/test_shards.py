@@ -144,6 +144,16 @@ def test_dead_letters_and_redrive(site: Site, kind: str) -> None:
     assert site.drain(name) == BODIES
 
 
+def test_a_redrive_empties_every_shard_of_a_standard_queue(site: Site) -> None:
+    """Dead letters arrive only in shard 0, but clients may send to a dead-letter queue, too."""
+    dead = site.create("spread")
+    name = site.create("source", RedrivePolicy=json.dumps({"deadLetterTargetArn": ARN + dead, "maxReceiveCount": 5}))
+    site.fill(dead)
+    site.near.start_message_move_task(SourceArn=ARN + dead, DestinationArn=ARN + name)
+    wait_for(lambda: site.far.list_message_move_tasks(SourceArn=ARN + dead)["Results"][0]["Status"] == "COMPLETED", 30)
+    assert site.drain(name) == BODIES
+
+
 @both_kinds
 def test_copies_arrive_once_and_a_schedule_runs_in_one_shard(site: Site, kind: str) -> None:
     copies = site.create(f"copies{kind}", 3)

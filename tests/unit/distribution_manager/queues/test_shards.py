@@ -8,11 +8,13 @@ import msgspec
 import pytest
 
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.queue_attributes import effective
 from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace, shard_record_key
 from distribution_manager.core.cluster.shard_layout import shard_of_group
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.queue_preferences import for_shard, wants_failback
+from distribution_manager.driver import Answer
 from distribution_manager.queues import procedures
 from distribution_manager.queues.errors import (
     AttributesDifferError,
@@ -22,7 +24,7 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.queues.results import Counts, RefusalReason, SentMessage
-from shadowq.protocol.commands import Batch, Content, Receive, Seal, Send
+from shadowq.protocol.commands import Batch, Command, Content, Receive, Seal, Send, ShardKey
 from shadowq.protocol.ids import encode_handle
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
@@ -79,6 +81,21 @@ async def test_purging_and_deleting_reach_every_shard(manager: MemoryManager, qu
         assert manager.machine(shard).summary(manager.now_ms).sealed
         with pytest.raises(NoSuchQueueError):
             await manager.queues.execute(queue, shard, Seal(), INTERNAL)
+
+
+async def test_counts_and_purges_leave_out_no_silent_shard(
+    manager: MemoryManager, queue: QueueMetadata, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answer = manager._answer
+
+    def only_at_home(shard: ShardKey, command: Command | None) -> Answer:
+        return answer(shard, command) if shard == queue.home else Answer(shard, 0, 0, Verdict.EXPIRED, None, None)
+
+    monkeypatch.setattr(manager, "_answer", only_at_home)
+    with pytest.raises(UnavailableError):
+        await manager.queues.counts(queue)
+    with pytest.raises(UnavailableError):
+        await manager.queues.purge(queue, INTERNAL)
 
 
 async def test_a_manager_that_has_not_heard_of_a_shard_misses_nothing(

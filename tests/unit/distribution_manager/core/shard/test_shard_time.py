@@ -69,7 +69,7 @@ def test_slow_answers_to_a_fence_make_up_no_time() -> None:
     """P2: the new owner's Unix clock is ahead of the shard's time, but by less than the answers take."""
     world = World(managers=2)
     world.ask(SEND)
-    stop_clock(world, "m1", 2)
+    world.managers["m2"].clock.offset_ms = 2_000
     assert len(receive(world)) == 1
     received_ms = world.ms
     world.loses = lambda source, target, message: isinstance(message, Fence) and world.ms < received_ms + 3_000
