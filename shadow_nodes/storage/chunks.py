@@ -1,8 +1,10 @@
-"""Splits the rows of a snapshot into chunks."""
+"""Splits rows into chunks, and by their kinds."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import groupby
+from operator import itemgetter
 
 from shadow_nodes.core.store_interface import Row
 
@@ -19,6 +21,14 @@ def in_chunks(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
             chunk, size_bytes = [], 0
     if chunk:
         yield chunk
+
+
+def by_kind(rows: Iterable[Row]) -> dict[int, dict[int, bytes]]:
+    """The values by kind and key; of several for one key, the last. It is quick if rows of a kind come together."""
+    found: dict[int, dict[int, bytes]] = {}
+    for kind, some in groupby(rows, itemgetter(0)):
+        found.setdefault(kind, {}).update(map(itemgetter(1, 2), some))
+    return found
 
 
 def first_values(values: Iterable[tuple[int, bytes | None]], limit_bytes: int) -> dict[int, bytes]:

@@ -41,9 +41,8 @@ def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> Conte
     for space, body in connection.execute("SELECT space, body FROM shards ORDER BY space").fetchall():
         stored = unseal_shard(space, body)
         if separate_log:
-            state = ShardState(
-                space, stored.record(), [], None, stored.row_counts(), dict(stored.drops), stored.references
-            )
+            counts, drops = stored.row_counts(), dict(stored.drops)
+            state = ShardState(space, stored.record(), [], None, counts, drops, stored.references, stored.packed_to)
         else:
             state = _load_shard(connection, space, stored, leftovers)
         shards[stored.shard] = state
@@ -61,7 +60,7 @@ def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> Conte
     if doubtful or max(live, default=0) >= meta.next_space:
         raise UnreadableError("a space is used twice")
     has_pieces = connection.execute("SELECT 1 FROM sqlite_schema WHERE name = 'pieces'").fetchone() is not None
-    return Contents(meta, last_id + 1, shards, {}, leftovers, staged_spaces, has_pieces)
+    return Contents(meta, last_id + 1, shards, {}, leftovers, staged_spaces, has_pieces, may_pack=separate_log)
 
 
 def _load_shard(connection: sqlite3.Connection, space: int, stored: StoredShard, leftovers: Leftovers) -> ShardState:

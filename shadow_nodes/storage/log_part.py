@@ -61,10 +61,20 @@ class LogPart(bytes):
         return self.unpacked()[1]
 
 
-def runs_of(parts: Iterable[LogPart]) -> Iterator[tuple[int, list[int]]]:
-    """(segment, the sizes of the values) for each run of parts in one segment."""
+def runs_of(parts: Iterable[bytes]) -> Iterator[tuple[int, list[int]]]:
+    """(segment, the sizes of the values) for each run of LogParts in one segment."""
     for segment, run in groupby(_SEGMENT_AND_SIZE.iter_unpack(b"".join(parts)), itemgetter(0)):
-        yield segment, [size_bytes for _, size_bytes in run]
+        yield segment, list(map(itemgetter(1), run))
+
+
+def join_parts(parts: Iterable[bytes]) -> bytes | None:
+    """LogParts, one after the other. None: they are not all of one segment."""
+    joined = b"".join(parts)
+    return joined if len(set(map(itemgetter(0), _SEGMENT_AND_SIZE.iter_unpack(joined)))) == 1 else None
+
+
+def split_parts(joined: bytes) -> list[LogPart]:
+    return [LogPart(joined[start : start + _PART.size]) for start in range(0, len(joined), _PART.size)]
 
 
 def as_parts(rows: list[Row], indices: list[int], data: bytes, data_place: Place) -> None:
@@ -72,12 +82,18 @@ def as_parts(rows: list[Row], indices: list[int], data: bytes, data_place: Place
     end = 0
     for index in indices:
         kind, key, value = rows[index]
-        head, false_finds = value[:_SEARCHED_BYTES], 0
-        start = data.find(head, end)
-        while start >= 0 and not data.startswith(value, start):
-            false_finds += 1
-            start = data.find(head if false_finds < _FALSE_FINDS_MAX else value, start + 1)
+        start = end if data.startswith(value, end) else _find(value, data, end)
         if start < 0:  # the manager that has encoded the entry is of another release
             return
         end = start + len(value)
         rows[index] = kind, key, LogPart(_PART.pack(data_place + start, len(value), crc32(value)))
+
+
+def _find(value: bytes, data: bytes, start: int) -> int:
+    """As ``data.find(value, start)``."""
+    head, false_finds = value[:_SEARCHED_BYTES], 0
+    start = data.find(head, start)
+    while start >= 0 and not data.startswith(value, start):
+        false_finds += 1
+        start = data.find(head if false_finds < _FALSE_FINDS_MAX else value, start + 1)
+    return start

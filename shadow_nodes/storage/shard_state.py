@@ -60,6 +60,8 @@ class ShardState(msgspec.Struct, frozen=True, gc=False):
     """For some kinds, the key below which rows are deleted, though they may still be in the database."""
     references: dict[int, References] = {}
     """See StoredShard."""
+    packed_to: dict[int, int] = {}
+    """See StoredShard."""
 
     @property
     def last_id(self) -> int:
@@ -83,6 +85,7 @@ class ShardState(msgspec.Struct, frozen=True, gc=False):
             record.retired,
             self.references,
             self.rows,
+            self.packed_to,
         )
 
     def _from(self, seq: int) -> Iterator[Span]:

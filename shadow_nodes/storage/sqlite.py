@@ -21,7 +21,10 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from errno import ENOSPC
-from itertools import islice
+from heapq import merge
+from itertools import islice, repeat
+from math import inf
+from operator import itemgetter
 from pathlib import Path
 
 import msgspec
@@ -32,6 +35,7 @@ from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn
 from shadow_nodes.storage.loading import load
 from shadow_nodes.storage.log_part import LogPart
+from shadow_nodes.storage.packs import PACK_ROWS_MAX, Pack
 from shadow_nodes.storage.pieces import InPieces
 from shadow_nodes.storage.reserve import Reserve
 from shadow_nodes.storage.tables import (
@@ -40,11 +44,14 @@ from shadow_nodes.storage.tables import (
     PAGE_BYTES,
     SEPARATE_LOG_VERSION,
     StoredShard,
+    checked_value,
     intact,
     is_full,
     log_crc,
     outcome_crc,
+    packs_with,
     row_value,
+    rows_in,
     sqlite_errors,
     unseal_shard,
 )
@@ -67,6 +74,7 @@ READ_ENTRIES = 32
 _LOG_ROWS = "SELECT id, previous_id, space, epoch, seq, crc, data FROM log"
 _ALL_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? ORDER BY kind, key"
 _LATER_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? AND kind > ? ORDER BY kind, key"
+_NEXT_ROW = "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ? AND key BETWEEN ? AND ? ORDER BY key LIMIT 1"
 _ROW_WITH_PIECES = (
     "SELECT crc, value, piece FROM rows LEFT JOIN pieces USING (space, kind, key)"
     " WHERE space = ? AND kind = ? AND key = ? ORDER BY number"
@@ -424,14 +432,14 @@ class SqliteStore:
         if state is None or key < state.drops.get(kind, key):
             return None
         with self._read_lock:
-            found = self._reader.execute(
-                "SELECT crc, value FROM rows WHERE space = ? AND kind = ? AND key = ?", (state.space, kind, key)
-            ).fetchone()
-            return None if found is None else self._value(state.space, kind, key, *found)
+            last = key + PACK_ROWS_MAX - 1 if key <= state.packed_to.get(kind, -inf) else key
+            found = self._reader.execute(_NEXT_ROW, (state.space, kind, key, last)).fetchone()
+            value = None if found is None else self._value(state.space, kind, *found)
+            return None if value is None else rows_in(found[0], value).get(key)
 
     def _value(self, space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
         """The value of a row that was just read, under the lock for reading. None: it was deleted meanwhile."""
-        value = _checked(space, kind, key, crc, stored)
+        value = checked_value(space, kind, key, crc, stored)
         return _joined(self._reader, space, kind, key) if type(value) is InPieces else value
 
     def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
@@ -439,18 +447,21 @@ class SqliteStore:
         state = self._contents.shards.get(shard)
         if state is None:
             return {}
-        statement = (
-            "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ?"
-            f" AND key IN ({','.join('?' * len(keys))}) ORDER BY key"
-        )
-        below = state.drops.get(kind, 0)
-        with (
-            self.guarding("reading rows"),
-            self._read_lock,
-            closing(self._reader.execute(statement, [state.space, kind, *keys])) as cursor,
-        ):
-            values = ((key, self._value(state.space, kind, key, crc, stored)) for key, crc, stored in cursor)
-            return first_values(((key, value) for key, value in values if key >= below), limit_bytes)
+        keys = sorted(key for key in keys if key >= state.drops.get(kind, key))
+        with self.guarding("reading rows"), self._read_lock:
+            # first the packs: a write may open one meanwhile, but it packs no row that is there
+            packs = packs_with(self._reader, state.space, kind, keys) if kind in state.packed_to else {}
+            in_packs = {key: value for rows in packs.values() for key, value in rows.items()}
+            others = [key for key in keys if key not in in_packs]
+            statement = (
+                "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ?"
+                f" AND key IN ({','.join('?' * len(others))}) ORDER BY key"
+            )
+            with closing(self._reader.execute(statement, [state.space, kind, *others])) as cursor:
+                single = ((key, self._value(state.space, kind, key, crc, stored)) for key, crc, stored in cursor)
+                plain = ((key, value) for key, value in single if type(value) is not Pack)
+                values = merge(plain, ((key, in_packs[key]) for key in keys if key in in_packs), key=itemgetter(0))
+                return first_values(values, limit_bytes)
 
     def _refuse_hidden_row(self, shard: ShardKey, kind: int, key: int) -> None:
         """Raises CorruptError if the row exists, though the search did not find it.
@@ -460,10 +471,10 @@ class SqliteStore:
         state = self._contents.shards.get(shard)
         if state is None or key < state.drops.get(kind, key):
             return
-        hidden = "SELECT 1 FROM rows WHERE space = ? AND +kind = ? AND +key = ? LIMIT 1"
+        near = "SELECT key, crc, value FROM rows WHERE space = ? AND +kind = ? AND +key BETWEEN ? AND ?"
         with self._read_lock:
-            found = self._reader.execute(hidden, (state.space, kind, key)).fetchone()
-        if found is not None:
+            found = self._reader.execute(near, (state.space, kind, key, key + PACK_ROWS_MAX - 1)).fetchall()
+        if any(key in rows_in(row[0], checked_value(state.space, kind, *row)) for row in found):
             raise CorruptError(f"shard {shard}: row ({kind}, {key}) is out of place")
 
     def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
@@ -530,7 +541,8 @@ class SqliteStore:
                     value = row_value(space, kind, key, crc, stored_value)
                     if type(value) is InPieces:
                         value = _joined(connection, space, kind, key)
-                    if value is None or (last is not None and (kind, key) <= last):
+                    values = {} if value is None else rows_in(key, value)
+                    if not values or (last is not None and (kind, next(iter(values))) <= last):
                         raise CorruptError(f"shard {stored.shard}: row ({kind}, {key}) is damaged or out of place")
                     last = (kind, key)
                     if kind in without:
@@ -539,7 +551,7 @@ class SqliteStore:
                         continue
                     count += 1
                     if key >= drops.get(kind, key):
-                        yield kind, key, value
+                        yield from zip(repeat(kind), values, values.values())
                 if count != stored.rows:
                     raise UnreadableError(f"shard {stored.shard}: {count} of {stored.rows} rows are there")
         except sqlite3.ProgrammingError:
@@ -655,14 +667,6 @@ class SqliteStore:
             self._index_descriptor = -1
 
 
-def _checked(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes:
-    """What a row has: its value, a LogPart or InPieces. Raises CorruptError."""
-    value = row_value(space, kind, key, crc, stored)
-    if value is None:
-        raise CorruptError(f"row ({kind}, {key}) of space {space} is damaged")
-    return value
-
-
 def _joined(connection: sqlite3.Connection, space: int, kind: int, key: int) -> bytes | None:
     """Reads a row again, in one statement with its pieces, since another thread may have changed it meanwhile.
 
@@ -671,7 +675,7 @@ def _joined(connection: sqlite3.Connection, space: int, kind: int, key: int) -> 
     found = connection.execute(_ROW_WITH_PIECES, (space, kind, key)).fetchall()
     if not found:
         return None
-    value = _checked(space, kind, key, *found[0][:2])
+    value = checked_value(space, kind, key, *found[0][:2])
     return value.joined([piece for _, _, piece in found if piece is not None]) if type(value) is InPieces else value
 
 

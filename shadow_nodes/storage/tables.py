@@ -24,6 +24,7 @@ import msgspec
 
 from shadow_nodes.core.store_interface import ReplicaRecord, RowKey, StoreIdentity
 from shadow_nodes.storage.log_part import LogPart
+from shadow_nodes.storage.packs import Pack, pack_ranges
 from shadow_nodes.storage.pieces import InPieces
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.protocol.node_messages import FormerStore, Position, StoreAge, Token
@@ -33,11 +34,13 @@ APPLICATION_ID = 0x53514E44
 FORMAT_VERSION = 2
 """Format 1 was used by development versions before the first release."""
 SEPARATE_LOG_VERSION = 3
-"""The format of a database without log entries: see ``log_store``. Its rows may have LogParts and InPieces."""
+"""The format of a database without log entries: see ``log_store``. Its rows may have LogParts, InPieces, Packs."""
 IN_LOG = 1 << 32
 """Added to the crc32 of a row whose value is a LogPart."""
 IN_PIECES = -1 << 32
 """The same for InPieces."""
+IN_PACK = 2 << 32
+"""The same for a Pack."""
 ANY_KIND = -1
 """Rows that release 0.1 has written are counted under this kind: it knew only their sum."""
 SPAN_ENTRIES_MAX = 100
@@ -75,6 +78,7 @@ PIECES_TABLE = (
     " number INTEGER NOT NULL, piece BLOB NOT NULL, PRIMARY KEY(space, kind, key, number)) WITHOUT ROWID"
 )
 """A database without log entries gets it with its first piece. Release 0.1 would refuse it."""
+_PACKS = f"SELECT key, crc, value FROM rows WHERE space = ? AND kind = ? AND key BETWEEN ? AND ? AND crc >= {IN_PACK}"
 
 
 class Meta(msgspec.Struct, array_like=True, frozen=True):
@@ -126,7 +130,9 @@ class StoredShard(msgspec.Struct, array_like=True, frozen=True):
     references: dict[int, References] = {}
     """By segment. Deleted rows that are still in the table do not count."""
     rows_by_kind: dict[int, int] | None = None
-    """What ``rows`` is the sum of."""
+    """What ``rows`` is the sum of. A pack counts as one row."""
+    packed_to: dict[int, int] = {}
+    """By kind: no pack has a greater key. Other kinds have no packs."""
 
     def row_counts(self) -> dict[int, int]:
         return {ANY_KIND: self.rows} if self.rows_by_kind is None else self.rows_by_kind
@@ -217,12 +223,17 @@ def row_crc(space: int, kind: int, key: int, value: bytes) -> int:
         return IN_LOG + crc32(_pack_row_key(space, kind, key) + value, 1)
     if type(value) is InPieces:
         return IN_PIECES + crc32(_pack_row_key(space, kind, key) + value, 2)
+    if type(value) is Pack:
+        return IN_PACK + crc32(_pack_row_key(space, kind, key) + value, 3)
     return crc32(value, crc32(_pack_row_key(space, kind, key)))
 
 
 def row_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
-    """The value of a row, perhaps a LogPart or InPieces. None: the row is damaged."""
+    """The value of a row, perhaps a LogPart, InPieces or a Pack. None: the row is damaged."""
     try:
+        if crc >= IN_PACK:
+            intact = crc == IN_PACK + crc32(stored, crc32(_pack_row_key(space, kind, key), 3))
+            return Pack(stored) if intact else None
         if crc >= IN_LOG:
             intact = crc == IN_LOG + crc32(stored, crc32(_pack_row_key(space, kind, key), 1))
             return LogPart(stored) if intact else None
@@ -232,6 +243,30 @@ def row_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes
         return stored if crc == crc32(stored, crc32(_pack_row_key(space, kind, key))) else None
     except (TypeError, struct.error):
         return None  # a column has a wrong type
+
+
+def checked_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes:
+    """As ``row_value``. Raises CorruptError."""
+    value = row_value(space, kind, key, crc, stored)
+    if value is None:
+        raise CorruptError(f"row ({kind}, {key}) of space {space} is damaged")
+    return value
+
+
+def rows_in(key: int, value: bytes) -> dict[int, bytes]:
+    """The rows for which a row of the table stands, by key: itself, or those of its pack."""
+    return value.rows(key) if type(value) is Pack else {key: value}
+
+
+def packs_with(connection: sqlite3.Connection, space: int, kind: int, keys: list[int]) -> dict[int, dict[int, bytes]]:
+    """The rows of each pack that has one of these keys, by the pack's key. Raises CorruptError."""
+    found, wanted = {}, set(keys)
+    for first, last in pack_ranges(sorted(keys)) if keys else ():
+        for key, crc, stored in connection.execute(_PACKS, (space, kind, first, last)).fetchall():
+            rows = rows_in(key, checked_value(space, kind, key, crc, stored))
+            if not wanted.isdisjoint(rows):
+                found[key] = rows
+    return found
 
 
 def intact(crc: object, compute: Callable[..., int], *stored: Any) -> bool:

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import sqlite3
 from array import array
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import cache
-from operator import itemgetter
+from math import inf
 from typing import Any, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -31,7 +31,9 @@ from shadow_nodes.core.store_interface import (
     ShardWrite,
     StoreIdentity,
 )
+from shadow_nodes.storage.chunks import by_kind
 from shadow_nodes.storage.log_part import LogPart, runs_of, segment_of
+from shadow_nodes.storage.packs import Pack, packed
 from shadow_nodes.storage.pieces import WASTEFUL_BYTES, cut
 from shadow_nodes.storage.segment_use import SegmentUse
 from shadow_nodes.storage.shard_state import ShardState, Span
@@ -43,10 +45,12 @@ from shadow_nodes.storage.tables import (
     Meta,
     References,
     Staged,
+    checked_value,
     outcome_crc,
     pack_log_key,
+    packs_with,
     row_crc,
-    row_value,
+    rows_in,
     seal,
     seal_meta,
     seal_shard,
@@ -56,7 +60,6 @@ from shadow_nodes.storage.tables import (
 )
 from shadow_nodes.storage.transitions import after_write, check_erase
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.errors import CorruptError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 
@@ -127,6 +130,8 @@ class Contents:
     """The spaces of copies that were given up, or interrupted by a restart. The next transaction discards them."""
     has_pieces: bool
     """Whether the table ``pieces`` exists."""
+    may_pack: bool
+    """Release 0.1 knows no packs."""
 
     def __post_init__(self) -> None:
         self.referred = SegmentUse()
@@ -356,32 +361,74 @@ class StoreTransaction:
     # --- rows
 
     def _change_rows(self, state: ShardState, changes: RowChanges) -> ShardState:
-        drops, references = state.drops, dict(state.references)
         if changes.drop:
-            drops = dict(drops)
-            for kind, below in changes.drop:
-                if references:
-                    self._release_below(state.space, kind, drops.get(kind, 0), below, references)
-                drops[kind] = max(below, drops.get(kind, below))
-            if state.record.shard not in self._leftovers.dropping:
-                self._leftovers.add(self._leftovers.dropping, state.record.shard)
-        rows = Counter(state.rows)
-        if drops:
-            hidden = {kind for kind, key, _ in changes.puts if key < drops.get(kind, key)}
-            for kind in hidden:  # a new row below that key must not be erased with the old ones
-                drops = dict(drops)
-                rows[kind] -= self._delete("space = ? AND kind = ? AND key < ?", (state.space, kind, drops.pop(kind)))
-        puts: dict[RowKey, bytes] = {(kind, key): value for kind, key, value in changes.puts}
-        for row_key in changes.deletes:
-            puts.pop(row_key, None)
-        changed = self._perhaps_stored(state.space, [*puts, *changes.deletes])
+            state = self._drop_rows(state, changes.drop)
+        puts, deletes = by_kind(changes.puts), defaultdict[int, list[int]](list)
+        for kind, key in changes.deletes:
+            deletes[kind].append(key)
+        for kind in sorted(puts.keys() | deletes.keys()):
+            state = self._change_kind(state, kind, puts.get(kind, {}), deletes[kind])
+        return state
+
+    def _drop_rows(self, state: ShardState, dropped: list[RowKey]) -> ShardState:
+        for kind, below in dropped:
+            before = state.drops.get(kind, 0)
+            # a pack is dropped as a whole, or not at all
+            for rows in self._packs_with(state, kind, [below]).values():
+                if below - 1 in rows:
+                    state = self._change_kind(state, kind, {}, [key for key in rows if key < below])
+            references = dict(state.references)
+            if references:
+                self._release_below(state.space, kind, before, below, references)
+            drops = state.drops | {kind: max(below, state.drops.get(kind, below))}
+            state = replace(state, drops=drops, references=references)
+        if state.record.shard not in self._leftovers.dropping:
+            self._leftovers.add(self._leftovers.dropping, state.record.shard)
+        return state
+
+    def _change_kind(self, state: ShardState, kind: int, puts: dict[int, bytes], deletes: list[int]) -> ShardState:
+        """Changes ``puts``, too."""
+        space, count, references = state.space, state.rows.get(kind, 0), dict(state.references)
+        if kind in state.drops and puts and min(puts) < state.drops[kind]:
+            # a new row below that key must not be erased with the old ones
+            count -= self._delete("space = ? AND kind = ? AND key < ?", (space, kind, state.drops[kind]))
+            state = replace(state, drops={other: below for other, below in state.drops.items() if other != kind})
+        keys = [*puts, *deletes]
+        last = self._last_key(space, kind) if len(keys) > STATEMENT_ROWS_MAX else max(keys)
+        stored = {key for key in keys if key <= last}
+        for pack_key, rows in self._packs_with(state, kind, list(stored)).items():
+            stored.difference_update(rows)
+            stored.add(pack_key)
+            for key, value in rows.items():
+                puts.setdefault(key, value)
+            last = max(last, pack_key)
+        for key in deletes:
+            puts.pop(key, None)
         if references:
-            self._release_rows(state.space, changed, drops, references)
-        rows.subtract(self._delete_rows(state.space, changed))
-        rows.update(map(itemgetter(0), puts))
-        self._insert_rows(state.space, puts)
-        refer(references, puts)
-        return replace(state, rows=dict(rows), drops=drops, references=references)
+            self._release_rows(space, kind, stored, state.drops, references)
+        count -= self._delete_rows(space, kind, stored)
+        refer(references, kind, puts)
+        if self._contents.may_pack and puts and max(puts) > last:
+            new = {key: puts.pop(key) for key in list(puts) if key > last}
+            puts |= packed(new)
+            packed_to = max((key for key, value in puts.items() if type(value) is Pack), default=None)
+            if packed_to is not None and packed_to > state.packed_to.get(kind, -inf):
+                state = replace(state, packed_to=state.packed_to | {kind: packed_to})
+        self._insert_rows(space, kind, puts)
+        return replace(state, rows=state.rows | {kind: count + len(puts)}, references=references)
+
+    def _last_key(self, space: int, kind: int) -> float:
+        """A greater key is new, and needs no search. If the answer is damaged, none is."""
+        statement = "SELECT max(key) FROM rows WHERE space = ? AND kind = ?"
+        (last,) = self._connection.execute(statement, (space, kind)).fetchone()
+        return -inf if last is None else last if type(last) is int else inf
+
+    def _packs_with(self, state: ShardState, kind: int, keys: list[int]) -> dict[int, dict[int, bytes]]:
+        """As ``packs_with``, without those that are dropped."""
+        if kind not in state.packed_to:
+            return {}
+        first, last = state.drops.get(kind, -inf), state.packed_to[kind]
+        return packs_with(self._connection, state.space, kind, [key for key in keys if first <= key <= last])
 
     def take_in(self, shard: ShardKey, segment: int, read: Callable[[LogPart], bytes]) -> None:
         """Copies the values that the shard and its copy have in this segment of the log into the database."""
@@ -396,36 +443,42 @@ class StoreTransaction:
         found = references.pop(segment)
         condition = "space = ? AND (kind, key) >= (?, ?) AND (kind, key) <= (?, ?)"
         parts = self._parts(condition, (state.space, *found.first, *found.last), state.drops)
-        values = {row_key: read(part) for row_key, part in parts.items() if part.segment == segment}
-        self._delete_rows(state.space, list(values))
-        self._insert_rows(state.space, values | self._insert_pieces(state.space, values))
-        return replace(state, references=references)
+        rows = dict(state.rows)
+        for kind, values in by_kind(
+            (kind, key, read(part)) for kind, key, part in parts if part.segment == segment
+        ).items():
+            rows[kind] = rows.get(kind, 0) + len(values) - self._delete_rows(state.space, kind, values)
+            self._insert_rows(state.space, kind, values | self._insert_pieces(state.space, kind, values))
+        return replace(state, rows=rows, references=references)
 
-    def _insert_pieces(self, space: int, values: dict[RowKey, bytes]) -> dict[RowKey, bytes]:
+    def _insert_pieces(self, space: int, kind: int, values: dict[int, bytes]) -> dict[int, bytes]:
         """Cuts the values that would waste room in their rows. Returns what these rows get instead."""
-        rows: dict[RowKey, bytes] = {}
+        rows: dict[int, bytes] = {}
         parameters: list[Any] = []
-        for row_key, value in values.items():
+        for key, value in values.items():
             if len(value) in WASTEFUL_BYTES:
-                rows[row_key], pieces = cut(value)
+                rows[key], pieces = cut(value)
                 for number, piece in enumerate(pieces):
-                    parameters += (*row_key, number, piece)
+                    parameters += (key, number, piece)
         if rows and not self.has_pieces:
             self._connection.execute(PIECES_TABLE)
             self.has_pieces = True
-        insert(self._connection, "INSERT OR FAIL INTO pieces VALUES ", 4, parameters, shared=(space,))
+        insert(self._connection, "INSERT OR FAIL INTO pieces VALUES ", 3, parameters, shared=(space, kind))
         return rows
 
-    def _parts(self, condition: str, parameters: Sequence[int], drops: dict[int, int]) -> dict[RowKey, LogPart]:
-        """The rows of a space that refer to the log, except dropped ones. Raises CorruptError."""
-        found: dict[RowKey, LogPart] = {}
+    def _parts(
+        self, condition: str, parameters: Sequence[int], drops: dict[int, int]
+    ) -> list[tuple[int, int, LogPart]]:
+        """The rows of a space that refer to the log, except dropped ones. Raises CorruptError.
+
+        The condition is one of the table's rows: a pack is found by its last key.
+        """
+        found: list[tuple[int, int, LogPart]] = []
         statement = f"SELECT space, kind, key, crc, value FROM rows WHERE {condition} AND crc >= {IN_LOG}"
-        for space, kind, key, crc, stored in self._connection.execute(statement, parameters):
-            value = row_value(space, kind, key, crc, stored)
-            if type(value) is not LogPart:
-                raise CorruptError(f"row ({kind}, {key}) of space {space} is damaged")
-            if key >= drops.get(kind, key):
-                found[kind, key] = value
+        for space, kind, last_key, crc, stored in self._connection.execute(statement, parameters):
+            rows = rows_in(last_key, checked_value(space, kind, last_key, crc, stored))
+            if last_key >= drops.get(kind, last_key):
+                found += [(kind, key, value) for key, value in rows.items() if type(value) is LogPart]
         return found
 
     def _release_below(self, space: int, kind: int, first: int, below: int, references: dict[int, References]) -> None:
@@ -437,38 +490,21 @@ class StoreTransaction:
         if partly:  # mostly one segment: no other rows are read, since there may be millions
             _, first = max((kind, first), min(found.first for found in partly))
             condition = "space = ? AND kind = ? AND key >= ? AND key < ?"
-            parts = self._parts(condition, (space, kind, first, below), {}).values()
-            release(references, [part for part in parts if part.segment in references])
+            parts = self._parts(condition, (space, kind, first, below), {})
+            release(references, [part for _, _, part in parts if part.segment in references])
 
     def _release_rows(
-        self, space: int, keys: list[RowKey], drops: dict[int, int], references: dict[int, References]
+        self, space: int, kind: int, keys: Iterable[int], drops: dict[int, int], references: dict[int, References]
     ) -> None:
-        """These rows will be deleted."""
+        """These rows of the table will be deleted."""
         first = min(found.first for found in references.values())
         last = max(found.last for found in references.values())
-        for kind, numbers in _by_kind([row_key for row_key in keys if first <= row_key <= last]):
-            placeholders = ",".join("?" * len(numbers))
-            condition = f"space = ? AND kind = ? AND key IN ({placeholders})"
-            release(references, self._parts(condition, [space, kind, *numbers], drops).values())
+        for condition, parameters in _naming(space, kind, [key for key in keys if first <= (kind, key) <= last]):
+            release(references, [part for _, _, part in self._parts(condition, parameters, drops)])
 
-    def _perhaps_stored(self, space: int, keys: list[RowKey]) -> list[RowKey]:
-        """The keys that may have a row. A key beyond the last row of its kind is new, and needs no search."""
-        if len(keys) <= STATEMENT_ROWS_MAX:
-            return keys
-        statement = "SELECT max(key) FROM rows WHERE space = ? AND kind = ?"
-        kinds = set(map(itemgetter(0), keys))
-        last = {kind: self._connection.execute(statement, (space, kind)).fetchone()[0] for kind in kinds}
-        return [one for one in keys if type(end := last[one[0]]) is not int or one[1] <= end]
-
-    def _delete_rows(self, space: int, keys: list[RowKey]) -> Counter[int]:
-        """Returns how many of each kind existed."""
-        deleted: Counter[int] = Counter()
-        for kind, numbers in _by_kind(keys):
-            placeholders = ",".join("?" * len(numbers))
-            deleted[kind] += self._delete(
-                f"space = ? AND kind = ? AND key IN ({placeholders})", [space, kind, *numbers]
-            )
-        return deleted
+    def _delete_rows(self, space: int, kind: int, keys: Iterable[int]) -> int:
+        """Returns how many rows of the table had these keys."""
+        return sum(self._delete(condition, parameters) for condition, parameters in _naming(space, kind, keys))
 
     def _delete(self, condition: str, parameters: Sequence[int]) -> int:
         """Deletes rows, with their pieces. Returns how many rows there were."""
@@ -476,14 +512,13 @@ class StoreTransaction:
             self._connection.execute(f"DELETE FROM pieces WHERE {condition}", parameters)
         return self._connection.execute(f"DELETE FROM rows WHERE {condition}", parameters).rowcount
 
-    def _insert_rows(self, space: int, rows: dict[RowKey, bytes]) -> None:
+    def _insert_rows(self, space: int, kind: int, rows: dict[int, bytes]) -> None:
         """Binding a parameter costs as much as SQLite's work for a row. So space and kind are bound only once."""
-        by_kind: dict[int, list[Any]] = defaultdict(list)
-        for (kind, key), value in rows.items():
-            by_kind[kind] += key, row_crc(space, kind, key, value), bytearray(value)
-        for kind, parameters in by_kind.items():
-            # OR FAIL spares SQLite a journal for each statement: any error ends the whole transaction anyway
-            insert(self._connection, "INSERT OR FAIL INTO rows VALUES ", 3, parameters, shared=(space, kind))
+        parameters: list[Any] = []
+        for key, value in rows.items():
+            parameters += key, row_crc(space, kind, key, value), bytearray(value)
+        # OR FAIL spares SQLite a journal for each statement: any error ends the whole transaction anyway
+        insert(self._connection, "INSERT OR FAIL INTO rows VALUES ", 3, parameters, shared=(space, kind))
 
     def _insert_outcomes(self, space: int, chunks: list[tuple[int, bytes]]) -> None:
         parameters: list[Any] = []
@@ -597,31 +632,24 @@ class StoreTransaction:
         self.shards[shard] = replace(state, rows=state.rows | {kind: state.rows.get(kind, 0) - deleted}, drops=drops)
 
 
-def _by_kind(keys: list[RowKey]) -> Iterator[tuple[int, list[int]]]:
-    """The keys of each kind, in parts of at most STATEMENT_ROWS_MAX.
-
-    With (kind, key) pairs in a statement, SQLite would read the whole space instead of its index.
-    """
-    by_kind: dict[int, list[int]] = {}
-    for kind, key in keys:
-        by_kind.setdefault(kind, []).append(key)
-    for kind, numbers in by_kind.items():
-        for start in range(0, len(numbers), STATEMENT_ROWS_MAX):
-            yield kind, numbers[start : start + STATEMENT_ROWS_MAX]
+def _naming(space: int, kind: int, keys: Iterable[int]) -> Iterator[tuple[str, list[int]]]:
+    """Conditions that name these rows, STATEMENT_ROWS_MAX at a time, with their parameters."""
+    keys = sorted(keys)
+    for start in range(0, len(keys), STATEMENT_ROWS_MAX):
+        some = keys[start : start + STATEMENT_ROWS_MAX]
+        yield f"space = ? AND kind = ? AND key IN ({','.join('?' * len(some))})", [space, kind, *some]
 
 
-def refer(references: dict[int, References], rows: dict[RowKey, bytes]) -> None:
-    """Adds rows that were inserted."""
-    parts = {row_key: value for row_key, value in rows.items() if type(value) is LogPart}
-    all_keys, first = list(parts), 0
-    for segment, sizes in runs_of(parts.values()):
-        keys, size_bytes = all_keys[first : first + len(sizes)], sum(sizes)
-        first += len(sizes)
-        before = references.get(segment)
-        if before is not None:
-            keys += (before.first, before.last)
-            size_bytes += before.size_bytes
-        references[segment] = References(min(keys), max(keys), size_bytes)
+def refer(references: dict[int, References], kind: int, rows: dict[int, bytes]) -> None:
+    """Adds rows that are inserted."""
+    all_keys, start = [key for key, value in rows.items() if type(value) is LogPart], 0
+    for segment, sizes in runs_of(map(rows.__getitem__, all_keys)):
+        keys = all_keys[start : start + len(sizes)]
+        start += len(sizes)
+        first, last, size_bytes = (kind, min(keys)), (kind, max(keys)), sum(sizes)
+        if (before := references.get(segment)) is not None:
+            first, last, size_bytes = min(first, before.first), max(last, before.last), size_bytes + before.size_bytes
+        references[segment] = References(first, last, size_bytes)
 
 
 def release(references: dict[int, References], parts: Iterable[LogPart]) -> None:

@@ -5,7 +5,10 @@ Model: checkpoints are added one after the other. What a later one deletes again
 
 from __future__ import annotations
 
+from itertools import repeat
+
 from shadow_nodes.core.store_interface import Checkpoint, ReplicaRecord, Row, RowChanges, RowKey
+from shadow_nodes.storage.chunks import by_kind
 from shadow_nodes.storage.transaction import Projection
 from shadowq.protocol.commands import ShardKey
 
@@ -37,10 +40,10 @@ class Unfolded:
             rows = self.puts.get(kind, {})
             for key in [key for key in rows if key < below]:
                 size_bytes -= len(rows.pop(key))
-        for kind, key, value in puts:
+        for kind, new in by_kind(puts).items():
             rows = self.puts.setdefault(kind, {})
-            size_bytes += len(value) - len(rows.get(key, b""))
-            rows[key] = value
+            size_bytes += sum(map(len, new.values())) - sum(len(rows[key]) for key in new.keys() & rows.keys())
+            rows |= new
         for kind, key in changes.deletes:
             size_bytes -= len(self.puts.get(kind, {}).pop(key, b""))
             self.deletes.add((kind, key))
@@ -57,7 +60,9 @@ class Unfolded:
         return sum(len(rows) for rows in list(self.puts.values()))
 
     def projection(self, shard: ShardKey, record: ReplicaRecord | None) -> Projection:
-        puts = [(kind, key, value) for kind, rows in self.puts.items() for key, value in rows.items()]
+        puts: list[Row] = []
+        for kind, rows in self.puts.items():
+            puts += zip(repeat(kind), rows, rows.values())
         deletes = [(kind, key) for kind, key in self.deletes if key not in self.puts.get(kind, ())]
         changes = RowChanges(puts, deletes, list(self.drops.items()))
         return Projection(shard, record, self.erased, self.install, changes, self.outcomes)

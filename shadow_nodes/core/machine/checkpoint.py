@@ -9,6 +9,7 @@ deleted but are still in the store do not change it.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import repeat
 
 import msgspec
 
@@ -121,11 +122,11 @@ def _take_messages(state: State, changes: RowChanges) -> None:
             puts.append((message_kind, key, encode(message_row(table.messages[key]))))
         else:
             deletes.append((message_kind, key))
-    for key, content, seq in table.arrivals():
-        if key in table.messages:
-            puts.append((message_kind, key, encode(message_row(table.messages[key]))))
-        puts.append((content_kind, key, encode(content)))
-        changes.in_log[content_kind, key] = seq
+    arrivals, window = table.arrivals, table.messages
+    puts += [(message_kind, key, encode(message_row(window[key]))) for key in arrivals if key in window]
+    puts += zip(repeat(content_kind), arrivals, map(encode, arrivals.values()))
+    for seq, keys in table.arrivals_by_entry():
+        changes.in_log.update(dict.fromkeys(zip(repeat(content_kind), keys), seq))
     table.checkpointed()
 
 

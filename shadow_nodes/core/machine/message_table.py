@@ -9,9 +9,10 @@ between two checkpoints is never written as a row. Until the store has a content
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Iterator
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Mapping
 from heapq import heapify, heappop, heappush
+from itertools import pairwise
 from typing import Any
 
 import msgspec
@@ -321,16 +322,17 @@ class MessageTable:
         purged = self.purged_below != self.purged_checkpoint
         return 2 * (len(self._new) + len(self.deleted) + self._purged) + len(self.changed) + purged
 
-    def arrivals(self) -> Iterator[tuple[int, Content, int]]:
-        """(key, content, seq of its entry) of the messages that came after the last checkpoint, sorted by key."""
-        entries = iter([*self._entries, (self.next_key, 0)])
-        next_key, next_seq = next(entries)
-        seq = next_seq
-        for key, content in self._new.items():
-            while next_key <= key:
-                seq = next_seq
-                next_key, next_seq = next(entries)
-            yield key, content, seq
+    @property
+    def arrivals(self) -> Mapping[int, Content]:
+        """The contents of the messages that came after the last checkpoint, sorted by key."""
+        return self._new
+
+    def arrivals_by_entry(self) -> Iterator[tuple[int, list[int]]]:
+        """(seq, its keys among the ``arrivals``) for each entry."""
+        keys, end = list(self._new), 0
+        for (_, seq), (next_key, _) in pairwise([*self._entries, (self.next_key, 0)]):
+            start, end = end, bisect_left(keys, next_key, end)
+            yield seq, keys[start:end]
 
     def checkpointed(self) -> None:
         """A checkpoint was taken, with all present messages."""

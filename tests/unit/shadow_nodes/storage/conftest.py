@@ -10,9 +10,11 @@ import pytest
 from shadow_nodes.storage import (
     log_places,
     log_store,
+    packs,
     pieces,
     segments,
     shard_state,
+    sqlite,
     sqlite_files,
     transaction,
     unfolded,
@@ -46,6 +48,10 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_places, "RUN_ENTRIES_MAX", 5)
     monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", 20 * unfolded.CHANGE_BYTES)
     monkeypatch.setattr(log_store, "PART_BYTES_MIN", 4)
+    monkeypatch.setattr(packs, "PACK_ROWS_MIN", 2)
+    monkeypatch.setattr(packs, "PACK_ROWS_MAX", 5)
+    monkeypatch.setattr(sqlite, "PACK_ROWS_MAX", 5)
+    monkeypatch.setattr(packs, "PACK_BYTES_MAX", 80)
     monkeypatch.setattr(pieces, "PIECE_BYTES", 5)
     monkeypatch.setattr(transaction, "WASTEFUL_BYTES", range(8, 25))
     monkeypatch.setattr(log_store, "DEAD_BYTES_MAX", 2 * 5 * segments.BLOCK_BYTES)

@@ -7,7 +7,7 @@ from collections import Counter
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.log_part import LogPart
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.tables import IN_LOG
+from shadow_nodes.storage.tables import IN_LOG, checked_value, rows_in
 from shadowq.protocol.node_messages import Position, Token
 
 SHARDS = [f"{number:016x}/0" for number in range(1, 9)]
@@ -35,12 +35,16 @@ def assert_references_are_right(store: LogStore) -> None:
     referred: Counter[int] = Counter()
     for state in [*held.shards.values(), *(copy.state for copy in held.staged.values())]:
         parameters = (state.space, IN_LOG)
-        rows = database._reader.execute("SELECT kind, key, value FROM rows WHERE space = ? AND crc >= ?", parameters)
+        statement = "SELECT kind, key, crc, value FROM rows WHERE space = ? AND crc >= ?"
+        rows = [
+            (kind, key, value)
+            for kind, last, crc, stored in database._reader.execute(statement, parameters).fetchall()
+            for key, value in rows_in(last, checked_value(state.space, kind, last, crc, stored)).items()
+        ]
         counted: dict[int, int] = {}
-        for kind, key, value in rows.fetchall():
-            if key < state.drops.get(kind, key):
+        for kind, key, part in rows:
+            if key < state.drops.get(kind, key) or not isinstance(part, LogPart):
                 continue
-            part = LogPart(value)
             counted[part.segment] = counted.get(part.segment, 0) + part.size_bytes
             assert state.references[part.segment].first <= (kind, key) <= state.references[part.segment].last
         assert {segment: found.size_bytes for segment, found in state.references.items()} == counted

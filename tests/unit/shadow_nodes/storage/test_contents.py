@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, Row, RowChanges, ShardWrite
-from shadow_nodes.storage import log_store, segments, sqlite_files, transaction
+from shadow_nodes.storage import log_store, segments, sqlite_files, tables
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, SEGMENTS
 from shadow_nodes.storage.log_part import LogPart, as_parts
 from shadow_nodes.storage.log_store import LogStore
@@ -276,7 +276,7 @@ def test_a_purge_that_spares_later_messages_reads_few_rows(tmp_path: Path, monke
         read.append(key)
         return row_value(space, kind, key, crc, stored)
 
-    monkeypatch.setattr(transaction, "row_value", noting)
+    monkeypatch.setattr(tables, "row_value", noting)
     changes = RowChanges(drop=[(CONTENT, min(spared))])
     queue.store.write([ShardWrite(A, checkpoint=Checkpoint(Position(1, queue.seq, 0), changes))])
     queue.store.reclaim_space()
