@@ -94,7 +94,7 @@ class ManagerDriver:
         self._clock = clock or Clock(self._loop.time)
         self._in_turn = False
         self.calls_in_turn = 0
-        """Clients' calls. queues/bundles.py adds the calls that it holds back until the end of the turn."""
+        """Clients' calls. frontends/sqs/bundles.py adds the calls that it holds back until the end of the turn."""
         self._last_steps: list[Callable[[], None]] = []
         self._answers: list[tuple[Later[Answer], Answer]] = []
         """They are given out while the core does not run: whoever gets one may call the core."""

@@ -58,7 +58,7 @@ class _Window:
         if queue and (queue in self.queues or len(self.queues) < ROWS_MAX):
             self.queues[queue].add(used)
             if used.sent:
-                self.sends[queue] += 1
+                self.sends[queue] += used.operations
                 self.send_seconds[queue] += seconds
 
 

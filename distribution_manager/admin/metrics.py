@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -57,12 +57,12 @@ class Metrics(Collector):
     def add_exemplar(self, operation: str, seconds: float, trace_id: str) -> None:
         self._seconds[operation].add_exemplar(Exemplar({"trace_id": trace_id}, seconds, time.time()))
 
-    def observe_request(self, operation: str, code: str, seconds: float, queue: str) -> None:
-        """``code`` is "" for success, ``queue`` "" if the request was for none that exists."""
+    def observe_requests(self, operation: str, code: str, seconds: Sequence[float], queue: str) -> None:
+        """``code`` is "" for success, ``queue`` "" if the requests were for none that exists."""
         if queue:
-            self._queues.observe_request(queue, operation, code, seconds)
-        self._requests[operation, code] += 1
-        self._seconds[operation].observe(seconds)
+            self._queues.observe_requests(queue, operation, code, seconds)
+        self._requests[operation, code] += len(seconds)
+        self._seconds[operation].observe(*seconds)
 
     def request_totals(self) -> tuple[int, int]:
         """How many requests of clients have ended, and how many of them with an error."""

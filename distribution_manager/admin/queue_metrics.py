@@ -112,17 +112,18 @@ class QueueMetrics:
         self._news_read = 0
         self._looking = asyncio.Lock()
 
-    def observe_request(self, queue: str, operation: str, code: str, seconds: float) -> None:
+    def observe_requests(self, queue: str, operation: str, code: str, seconds: Sequence[float]) -> None:
         """``queue``: the name of a queue that exists, so that strangers cannot fill the table."""
         requests = self._requests.get(queue)
         if requests is None:
             if len(self._requests) >= QUEUES_COUNTED_MAX:
                 self._forget_half()
             requests = self._requests[queue] = QueueRequests()
-        requests.codes[code] += 1
+        requests.codes[code] += len(seconds)
         if operation in _SENDS:
-            requests.buckets[bisect_left(SEND_SECONDS, seconds)] += 1
-            requests.send_seconds += seconds
+            for one in seconds:
+                requests.buckets[bisect_left(SEND_SECONDS, one)] += 1
+            requests.send_seconds += sum(seconds)
 
     def _forget_half(self) -> None:
         ranked = sorted(self._requests.items(), key=lambda item: item[1].rank, reverse=True)

@@ -7,13 +7,13 @@ for more than the answer of one shard.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from operator import itemgetter
 
 from msgspec.structs import replace
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.coordination.interface import Coordination
+from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import (
     has_size,
@@ -23,7 +23,6 @@ from distribution_manager.core.cluster.shard_layout import (
 from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.later import Later, OrCoroutine
-from distribution_manager.queues.bundles import BUNDLED_BYTES_MAX, Bundles
 from distribution_manager.queues.errors import (
     InvalidMessageError,
     NoSuchQueueError,
@@ -39,7 +38,7 @@ from distribution_manager.queues.message_rules import (
     errors_of,
 )
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
-from distribution_manager.queues.receipts import handles_by_shard, set_outcomes
+from distribution_manager.queues.receipts import Handle, handles_by_shard, set_outcomes
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
 from distribution_manager.queues.shards import references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
@@ -66,13 +65,16 @@ from shadowq.protocol.commands import (
     Statuses,
     Submit,
 )
-from shadowq.protocol.ids import decode_handle, encode_handle, message_id, message_ids
+from shadowq.protocol.ids import encode_handle, message_id, message_ids
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import Status, WorkReport
 
 NO_CONDITIONS: Mapping[str, str] = {}
 SEQUENCE_NUMBERS_PER_SHARD = 10**17
 """Shards give their messages the same keys, so each has a range of its own. Keys follow the clock, and stay below this
 for 3,000 years. The last shard's numbers fit into 63 bits."""
+BUNDLED_BYTES_MAX = MESSAGE_BYTES_MAX // BATCH_MESSAGES_MAX
+"""A larger message goes alone."""
 
 SendOutcome = SentMessage | RefusalReason | InvalidMessageError
 SendOutcomes = list[SendOutcome]
@@ -83,8 +85,6 @@ class MessageCalls(QueueFinder):
         super().__init__(driver, coordination, access)
         self._core = driver.core
         self._task_checks = TaskChecks(driver, access, self.find_queue)
-        self._sends = Bundles(driver, self._send_checked)
-        self._deletes = Bundles(driver, self._delete_handles)
 
     def send(
         self,
@@ -102,27 +102,10 @@ class MessageCalls(QueueFinder):
         errors = errors_of(queue, messages)
         if any(errors) or may_ask(messages) or (queue.shards > 1 and queue.fifo):
             return Later.of(self._sort_and_send(queue, messages, errors, (principal, conditions)))
-        return self._send_checked(queue, queue.home, messages, principal)
+        return self.send_checked(queue, messages, principal)
 
-    def send_one(
-        self, queue: QueueMetadata, message: Content, principal: Principal, conditions: Mapping[str, str]
-    ) -> Later[SendOutcome]:
-        """As ``send``, but it may also raise the message's InvalidMessageError. See bundles.py."""
-        size_bytes = content_bytes(message)
-        if (
-            size_bytes > BUNDLED_BYTES_MAX
-            or has_size(queue)  # a full queue may have room for the message, but not for its bundle
-            or (message.group_id and queue.shards > 1)  # the group decides the shard
-            or (message.attributes and may_ask([message]))
-        ):
-            return self.send(queue, [message], principal, conditions).then(itemgetter(0))
-        check_message(queue, message, size_bytes)
-        return self._sends.add(queue, queue.home, message, principal)
-
-    def _send_checked(
-        self, queue: QueueMetadata, home: ShardKey, messages: list[Content], principal: Principal
-    ) -> Later[SendOutcomes]:
-        """The messages are valid, and have no task options."""
+    def send_checked(self, queue: QueueMetadata, messages: list[Content], principal: Principal) -> Later[SendOutcomes]:
+        """As ``send``, for one batch of valid messages that have no task options, and may go to one shard."""
 
         def sent(answer: Answer) -> OrCoroutine[SendOutcomes]:
             try:
@@ -131,7 +114,7 @@ class MessageCalls(QueueFinder):
                 return self._at_successor(queue, lambda other: self.send(other, messages, principal))
             return sent_messages(answer.session, answer.counter, len(messages), result, answer.shard, fifo=queue.fifo)
 
-        return self._driver.submit(home, Send(messages), principal.access_key_id).then(sent)
+        return self._driver.submit(queue.home, Send(messages), principal.access_key_id).then(sent)
 
     async def _sort_and_send(
         self, queue: QueueMetadata, messages: list[Content], errors: list[InvalidMessageError | None], asker: Asker
@@ -221,21 +204,16 @@ class MessageCalls(QueueFinder):
         ``results``: none, or one for each receipt. Raises InvalidMessageError for these.
         """
 
-        def command(places: list[int], handles: list[tuple[int, int]]) -> Delete:
+        def command(places: list[int], handles: list[Handle]) -> Delete:
             return Delete(handles, self._texts_at(places, results) if results else ())
 
         return self._use_receipts(queue, receipts, command, principal)
 
-    def delete_one(self, queue: QueueMetadata, receipt: str, principal: Principal) -> Later[RefusalReason | None]:
-        """As ``delete``. See bundles.py."""
-        found = decode_handle(receipt)
-        if found is None or not (found[0] == queue.home or found[0] in queue.shard_keys):
-            return self.delete(queue, [receipt], principal).then(itemgetter(0))
-        return self._deletes.add(queue, found[0], found[1:], principal)
-
-    def _delete_handles(
-        self, queue: QueueMetadata, shard: ShardKey, handles: list[tuple[int, int]], principal: Principal
+    def delete_handles(
+        self, queue: QueueMetadata, shard: ShardKey, handles: list[Handle], principal: Principal
     ) -> Later[list[RefusalReason | None]]:
+        """As ``delete``, for what ``handle_of`` has returned."""
+
         def deleted(answer: Answer) -> list[RefusalReason | None]:
             outcomes: list[RefusalReason | None] = [None] * len(handles)
             set_outcomes(outcomes, range(len(handles)), self._result(answer, queue))
@@ -253,7 +231,7 @@ class MessageCalls(QueueFinder):
     ) -> Later[list[RefusalReason | None]]:
         """Makes each message visible again after its timeout, counted from now. Otherwise like ``delete``."""
 
-        def command(places: list[int], handles: list[tuple[int, int]]) -> ChangeVisibility:
+        def command(places: list[int], handles: list[Handle]) -> ChangeVisibility:
             changes = [(*handle, timeouts_ms[place]) for place, handle in zip(places, handles, strict=True)]
             return ChangeVisibility(changes, self._texts_at(places, progress) if progress else ())
 
@@ -263,7 +241,7 @@ class MessageCalls(QueueFinder):
         self,
         queue: QueueMetadata,
         receipts: Sequence[str],
-        command: Callable[[list[int], list[tuple[int, int]]], Command],
+        command: Callable[[list[int], list[Handle]], Command],
         principal: Principal,
     ) -> Later[list[RefusalReason | None]]:
         outcomes, found = handles_by_shard(queue, receipts)
@@ -294,7 +272,7 @@ class MessageCalls(QueueFinder):
         self.check_upgraded()
         check_task_texts([report.text for report in reports])
 
-        def command(places: list[int], handles: list[tuple[int, int]]) -> Report:
+        def command(places: list[int], handles: list[Handle]) -> Report:
             return Report([(*handle, reports[place]) for place, handle in zip(places, handles, strict=True)])
 
         return self._use_receipts(queue, receipts, command, principal)
@@ -396,6 +374,18 @@ class MessageCalls(QueueFinder):
         content = await self.check_message(queue, content, (INTERNAL, NO_CONDITIONS))
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
+
+
+def may_be_bundled(queue: QueueMetadata, message: Content) -> bool:
+    """Whether ``send_checked`` takes it together with any others, without harm to them. Raises InvalidMessageError."""
+    size_bytes = content_bytes(message)
+    check_message(queue, message, size_bytes)
+    return not (
+        size_bytes > BUNDLED_BYTES_MAX
+        or has_size(queue)  # a full queue may have room for the message, but not for its bundle
+        or (message.group_id and queue.shards > 1)  # the group decides the shard
+        or (message.attributes and may_ask([message]))
+    )
 
 
 def _first_sequence_number(shard: ShardKey) -> int:

@@ -9,16 +9,27 @@ from distribution_manager.queues.results import REASONS, RefusalReason
 from shadowq.protocol.commands import Items, Result, ShardKey
 from shadowq.protocol.ids import decode_handle
 
+Handle = tuple[int, int]
+"""(key of a message, number of its delivery), within a shard."""
+
+
+def handle_of(queue: QueueMetadata, receipt: str) -> tuple[ShardKey, Handle] | None:
+    """None: it is no receipt of a shard that the queue's record has."""
+    found = decode_handle(receipt)
+    if found is None or not (found[0] == queue.home or found[0] in queue.shard_keys):
+        return None
+    return found[0], found[1:]
+
 
 def handles_by_shard(
     queue: QueueMetadata, receipts: Sequence[str], further: Sequence[ShardKey] = ()
-) -> tuple[list[RefusalReason | None], dict[ShardKey, tuple[list[int], list[tuple[int, int]]]]]:
+) -> tuple[list[RefusalReason | None], dict[ShardKey, tuple[list[int], list[Handle]]]]:
     """The outcomes so far; and for each shard, the places of its receipts in ``receipts``, and its handles.
 
     ``further``: shards of the queue that its record may lack. A deleted queue of the same name is another queue.
     """
     outcomes: list[RefusalReason | None] = [None] * len(receipts)
-    found: dict[ShardKey, tuple[list[int], list[tuple[int, int]]]] = {}
+    found: dict[ShardKey, tuple[list[int], list[Handle]]] = {}
     for place, receipt in enumerate(receipts):
         decoded = decode_handle(receipt)
         if decoded is None:

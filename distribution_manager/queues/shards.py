@@ -36,6 +36,10 @@ class ShardCalls:
         self._directory = driver.core.directory
         self._etcd = Procedures(driver, coordination)
 
+    @property
+    def driver(self) -> ManagerDriver:
+        return self._driver
+
     async def read_queue(self, name: str) -> QueueMetadata | None:
         """The queue as etcd has it now, not as this manager remembers it. Costs a round trip."""
         return await self._etcd.run(lambda: queue_transactions.look_up(name))

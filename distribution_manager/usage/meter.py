@@ -21,7 +21,10 @@ class Meter:
         self.watcher: Callable[[str, Counts, float], None] | None = None
 
     def count(self, queue: str, principal: Principal, used: Counts, seconds: float) -> None:
-        """``queue``: one that exists and that the principal may use, or "". So strangers cannot fill the table."""
+        """``queue``: one that exists and that the principal may use, or "". So strangers cannot fill the table.
+
+        ``seconds``: of all the requests in ``used`` together.
+        """
         names = queue, principal.access_key_id, principal.user
         (self.table.get(names) or self._new_row(names)).add(used)
         if self.watcher is not None:

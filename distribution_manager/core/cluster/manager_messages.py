@@ -57,7 +57,7 @@ class Origin(Value, frozen=True):
 
     ``client``: an IP address. ``prefix`` is random for each manager process, which counts its requests by ``number``.
     ``trace``: see shadowq/tracing.py; "" if the request is not traced.
-    ``bundled``: the numbers of further requests that share the operation: see queues/bundles.py.
+    ``bundled``: the numbers of further requests that share the operation: see frontends/sqs/bundles.py.
     """
 
     client: str = ""
@@ -68,8 +68,12 @@ class Origin(Value, frozen=True):
 
     @property
     def request_id(self) -> str:
-        """As the client is told it. It looks like a UUID."""
-        return self.prefix + self.number.to_bytes(6).hex()
+        return request_id_of(self.prefix, self.number)
+
+
+def request_id_of(prefix: str, number: int) -> str:
+    """As the client is told it. It looks like a UUID."""
+    return prefix + number.to_bytes(6).hex()
 
 
 NO_ORIGIN = Origin()

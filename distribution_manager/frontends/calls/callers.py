@@ -13,7 +13,7 @@ import itertools
 import logging
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING
@@ -45,7 +45,7 @@ class Gate:
     keys: KeyRing | Principal
     _: KW_ONLY
     secure: bool = False
-    observe: Callable[[str, str, float, str], None] | None = None
+    observe: Callable[[str, str, Sequence[float], str], None] | None = None
     request_log: RequestLog | None = None
     meter: Meter | None = None
     spans: Spans | None = None
@@ -161,6 +161,6 @@ class Call:
         if gate.request_log is not None:
             gate.request_log.add(record)
         if gate.observe is not None:
-            gate.observe(record.operation, record.code, record.seconds, self._opened)
+            gate.observe(record.operation, record.code, [record.seconds], self._opened)
         if gate.meter is not None and principal is not INTERNAL:
             gate.meter.count(self._opened, principal, self.used, record.seconds)

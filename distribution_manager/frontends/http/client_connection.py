@@ -15,6 +15,7 @@ import logging
 import math
 import socket
 from collections import deque
+from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
@@ -341,21 +342,16 @@ class HttpConnection(asyncio.Protocol):
             self._end()
 
     def _start(self, request: HttpRequest) -> None:
-        """The loop first reads from all connections, then handles their requests; later it writes their answers.
-
-        The same code then runs many times in a row, from the processor's caches. Pipelined requests delay nobody.
-        """
+        """It is handled in the next round, so pipelined requests delay nobody."""
         self._running = request
-        self._loop.call_soon(self._handle, request)
+        self._server.requests.add(self, request)
 
-    def _handle(self, request: HttpRequest) -> None:
+    def handle(self, request: HttpRequest) -> None:
         if self.transport is not None:
-            self._work = Later.of(self._server.application.handle(request)).always(self._handled)
+            server = self._server
+            self._work = Later.of(server.application.handle(request)).always(partial(server.answers.add, self))
 
-    def _handled(self, outcome: HttpResponse | BaseException) -> None:
-        self._loop.call_soon(self._answer, outcome)
-
-    def _answer(self, outcome: HttpResponse | BaseException) -> None:
+    def answer(self, outcome: HttpResponse | BaseException) -> None:
         if self.transport is None:
             return
         if not isinstance(outcome, HttpResponse):

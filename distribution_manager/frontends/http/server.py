@@ -12,6 +12,7 @@ from typing import Protocol
 from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.client_connection import HttpConnection
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.rounds import Round
 from shadowq.protocol.limits import MIB
 
 CONNECTIONS_MAX_DEFAULT = 10_000
@@ -67,6 +68,8 @@ class HttpServer:
         self.bounds = bounds
         self.loop = asyncio.get_running_loop()
         self.connections: set[HttpConnection] = set()
+        self.requests = Round(self.loop, HttpConnection.handle)
+        self.answers = Round(self.loop, HttpConnection.answer)
         self.refused = 0
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(bounds.unchecked_bytes_max)

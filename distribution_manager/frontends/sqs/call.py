@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import msgspec
 
@@ -36,6 +37,7 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
+from distribution_manager.request_log import RequestRecord
 from distribution_manager.usage.counts import Counts
 
 RECENT_MAX = 10_000
@@ -75,7 +77,8 @@ class Shared:
 class Call(msgspec.Struct, eq=False):
     """One request. ``action``: the permission that it needs. ``conditions``: what policies may ask about it.
 
-    ``query``: whether it came over the Query protocol.
+    ``query``: whether it came over the Query protocol. ``asked``: its parameters. ``number``: see Origin.
+    ``began_s``: by ``time.perf_counter``.
     """
 
     shared: Shared
@@ -85,6 +88,10 @@ class Call(msgspec.Struct, eq=False):
     conditions: Mapping[str, str]
     action: str
     query: bool
+    asked: Any
+    number: int
+    began_s: float
+    record: RequestRecord
     used: Counts
     """What the request adds to the usage. Operations on messages add theirs."""
     queue_name: str = ""
@@ -92,7 +99,6 @@ class Call(msgspec.Struct, eq=False):
     named_queue: str = ""
     """The queue that the request names, for the log. It may be any text."""
     received: Sequence[Message] = ()
-    trace_id: str = ""
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
 

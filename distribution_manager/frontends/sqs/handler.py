@@ -12,23 +12,24 @@ import itertools
 import logging
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
-from distribution_manager.core.cluster.manager_messages import Origin
+from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
+from distribution_manager.frontends.sqs.bundles import Bundles, Bundling, Member
 from distribution_manager.frontends.sqs.call import Call, Shared, sqs_error
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import decompressed
 from distribution_manager.frontends.sqs.errors import SqsError
-from distribution_manager.frontends.sqs.operation_table import ApiOperation
+from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import drop_tracebacks
 from distribution_manager.queues.service import QueueService
@@ -38,10 +39,10 @@ from distribution_manager.usage.meter import Meter
 from shadowq.logs import printable
 
 if TYPE_CHECKING:
-    from distribution_manager.frontends.sqs.traced_calls import TracedCalls
+    from distribution_manager.frontends.sqs.traced_calls import Sampled, TracedCalls
 
-Observe = Callable[[str, str, float, str], None]
-"""Called for every request, for metrics, with: operation or "", error code or "", seconds, queue or ""."""
+Observe = Callable[[str, str, Sequence[float], str], None]
+"""Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
 
 _PROBLEMS = {
     400: errors.INVALID_HTTP_REQUEST,
@@ -95,69 +96,107 @@ class SqsEndpoint:
         self._meter = meter
         self._request_prefix = str(uuid.uuid4())[:24]
         self._requests = itertools.count(1)
+        self._bundles = Bundles(queues.driver, self, self._request_prefix)
 
     def handle(self, request: HttpRequest) -> Later[HttpResponse]:
-        began_s, query = time.perf_counter(), not _is_json(request)
-        origin = Origin(request.remote, self._request_prefix, next(self._requests))
-        record = RequestRecord(origin.request_id, request.remote)
-        before = ORIGIN.set(origin)
-        call: Call | None = None
+        began_s, number, query = time.perf_counter(), next(self._requests), not _is_json(request)
+        record = self._new_record(number, request, request.remote)
         try:
             if request.method not in ("GET", "POST"):
                 raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
-            operation, decoded = self._decode(request, record, query=query)
-            used = Counts(operations=1)
-            call = Call(self._shared, self._queues, request, principal, conditions, operation.action, query, used)
-            if self._traced is None:
-                work = operation.run(call, decoded)
-            else:
-                work = self._traced.run(operation, call, decoded, began_s)
-            return Later.of(work).always(partial(self._answer, operation, call, record, began_s))
+            operation, asked = self._decode(request, record, query=query)
+            call = Call(
+                self._shared,
+                self._queues,
+                request,
+                principal,
+                conditions,
+                operation.action,
+                query,
+                asked,
+                number,
+                began_s,
+                record,
+                Counts(1),
+            )
+            trace = None if self._traced is None else self._traced.sample(call)
         except Exception as error:
             response = _failure(request, error, record)
-            self._account(record, request, call, began_s, record.code)
+            record.seconds = time.perf_counter() - began_s
+            self._log(record, None)
+            self._observe(record.operation, record.code, [record.seconds], "")
             return Later.done(response)
+        if operation.bundling is not None and trace is None:
+            return self._bundles.add(operation.bundling, call)
+        return self.run_alone(call, trace)
+
+    def run_alone(self, call: Call, trace: Sampled | None = None) -> Later[HttpResponse]:
+        operation = OPERATIONS[call.record.operation]
+        before = ORIGIN.set(Origin(call.request.remote, self._request_prefix, call.number))
+        try:
+            work = operation.run(call, call.asked) if self._traced is None else self._traced.run(operation, call, trace)
+            return Later.of(work).always(partial(self._answer, call))
+        except Exception as error:
+            return Later.done(self._answer(call, error))
         finally:
             ORIGIN.reset(before)
 
-    def _answer(
-        self,
-        operation: ApiOperation,
-        call: Call,
-        record: RequestRecord,
-        began_s: float,
-        outcome: models.ApiResult | BaseException | None,
-    ) -> HttpResponse:
-        request, code = call.request, ""
+    def _answer(self, call: Call, outcome: models.ApiResult | BaseException | None) -> HttpResponse:
+        record, code = call.record, ""
         if isinstance(outcome, asyncio.CancelledError):
-            record.status, record.seconds = HUNG_UP, time.perf_counter() - began_s
-            self._log(record, request, call)
+            self._hung_up(call)
             raise asyncio.CancelledError
         try:
             if isinstance(outcome, BaseException):
                 raise outcome
-            response = _success(request, operation, outcome, record.request_id, query=call.query)
+            response = _success(call, outcome)
             if failed := models.worst_failure(outcome):
                 record.fail(failed.code, f"entry {failed.id}: {failed.message}", sender=failed.sender_fault)
         except Exception as error:
-            response = _failure(request, error, record)
-            code = record.code
+            response = _failure(call.request, error, record)
+            code, call.used.failed = record.code, 1
             drop_tracebacks(error)
-        self._account(record, request, call, began_s, code)
+        record.seconds = time.perf_counter() - call.began_s
+        self._log(record, call)
+        self._count(call, call.used, code, [record.seconds])
         return response
 
-    def _account(
-        self, record: RequestRecord, request: HttpRequest, call: Call | None, began_s: float, code: str
-    ) -> None:
-        """In the request log, the metrics and the usage. ``code``: of the error; "" for success."""
-        seconds = record.seconds = time.perf_counter() - began_s
-        self._log(record, request, call)
-        self._observe(record.operation, code, seconds, "" if call is None else call.queue_name)
-        if call is not None and self._meter is not None:
-            call.used.failed = 1 if code else 0
-            self._meter.count(call.queue_name, call.principal, call.used, seconds)
+    def answer_bundle(self, bundling: Bundling, members: list[Member], outcomes: Sequence[Any] | BaseException) -> None:
+        """The calls that have succeeded are counted together."""
+        if isinstance(outcomes, BaseException):
+            outcomes = [outcomes] * len(members)
+        now_s, used, seconds = time.perf_counter(), Counts(), list[float]()
+        for member, outcome in zip(members, outcomes, strict=True):
+            call = member.call
+            if not member.response.waits:
+                self._hung_up(call)
+                continue
+            try:
+                if isinstance(outcome, BaseException):
+                    raise outcome
+                response = _success(call, bundling.result(used, member.item, outcome))
+            except Exception as error:
+                response = self._answer(call, error)
+            else:
+                call.record.seconds = now_s - call.began_s
+                seconds.append(call.record.seconds)
+                self._log(call.record, call)
+            member.response.settle(response)
+        if seconds:
+            used.operations = len(seconds)
+            self._count(members[0].call, used, "", seconds)
+
+    def _hung_up(self, call: Call) -> None:
+        call.record.status, call.record.seconds = HUNG_UP, time.perf_counter() - call.began_s
+        self._log(call.record, call)
+
+    def _count(self, call: Call, used: Counts, code: str, seconds: list[float]) -> None:
+        """In the metrics and the usage: requests like this one. ``code``: of the error; "" for success."""
+        self._observe(call.record.operation, code, seconds, call.queue_name)
+        if self._meter is not None:
+            self._meter.count(call.queue_name, call.principal, used, sum(seconds))
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Strangers get an error before their body is read."""
@@ -173,10 +212,10 @@ class SqsEndpoint:
         return self._refused(request, SqsError(_PROBLEMS[problem.status], problem.reason), client)
 
     def _refused(self, request: HttpRequest | None, error: Exception, client: str) -> HttpResponse:
-        record = RequestRecord(Origin(client, self._request_prefix, next(self._requests)).request_id, client)
+        record = self._new_record(next(self._requests), request, client)
         response = _failure(request, error, record)
-        self._log(record, request, None)
-        self._observe("", record.code, 0.0, "")
+        self._log(record, None)
+        self._observe("", record.code, [0.0], "")
         return response
 
     def _authenticate(self, request: HttpRequest) -> tuple[Principal, Mapping[str, str]]:
@@ -202,23 +241,25 @@ class SqsEndpoint:
         record.operation = operation.name
         return operation, json_codec.decode_request(operation, body)
 
-    def _log(self, record: RequestRecord, request: HttpRequest | None, call: Call | None) -> None:
-        if self._request_log is None:
-            return
-        record.unix_s = time.time()
-        if call is not None:
-            record.queue, record.trace_id = call.queue_name or shortened(call.named_queue), call.trace_id
+    def _new_record(self, number: int, request: HttpRequest | None, client: str) -> RequestRecord:
+        record = RequestRecord(request_id_of(self._request_prefix, number), client)
         if request is not None and "x-forwarded-for" in request.headers:
             end = slice(-TEXT_CHARACTERS_MAX, None)  # a proxy adds its client there
             record.forwarded_for = printable(request.headers.getall("x-forwarded-for")[-1][end])[end]
-        self._request_log.add(record)
+        return record
+
+    def _log(self, record: RequestRecord, call: Call | None) -> None:
+        if self._request_log is not None:
+            record.unix_s = time.time()
+            if call is not None:
+                record.queue = call.queue_name or shortened(call.named_queue)
+            self._request_log.add(record)
 
 
-def _success(
-    request: HttpRequest, operation: ApiOperation, result: models.ApiResult | None, request_id: str, *, query: bool
-) -> HttpResponse:
-    if query:
-        answers = _query_answers(request)
+def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
+    request_id = call.record.request_id
+    if call.query:
+        answers, operation = _query_answers(call.request), OPERATIONS[call.record.operation]
         payload, content_type = answers.encode_result(operation, result, request_id), answers.CONTENT_TYPE
     else:
         payload, content_type = b"{}" if result is None else json_codec.encode(result), json_codec.CONTENT_TYPE

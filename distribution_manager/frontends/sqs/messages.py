@@ -9,6 +9,7 @@ from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.task_options import PROGRESS
 from distribution_manager.frontends.sqs import errors
+from distribution_manager.frontends.sqs.bundles import Bundling
 from distribution_manager.frontends.sqs.call import Call, refusal_error, sqs_error
 from distribution_manager.frontends.sqs.digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value, missing_parameter
@@ -39,7 +40,7 @@ from distribution_manager.frontends.sqs.validation import (
 from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
+from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes, may_be_bundled
 from distribution_manager.queues.message_rules import (
     Attribute,
     check_id,
@@ -49,7 +50,8 @@ from distribution_manager.queues.message_rules import (
 )
 from distribution_manager.queues.results import Message, RefusalReason, SentMessage
 from distribution_manager.queues.texts import utf8_length
-from shadowq.protocol.commands import Content
+from distribution_manager.usage.counts import Counts
+from shadowq.protocol.commands import Content, ShardKey
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 Prepared: TypeAlias = tuple[Content, str | None, str | None]
@@ -60,20 +62,39 @@ Prepared: TypeAlias = tuple[Content, str | None, str | None]
 
 
 def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) -> Later[SendMessageResult]:
+    prepared = _prepare_single(call, queue, request)
+    sending = call.queues.send(queue, [prepared[0]], call.principal, call.conditions)
+    return sending.then(lambda outcomes: _send_result(call.used, prepared, outcomes[0]))
+
+
+def _prepare_single(call: Call, queue: QueueMetadata, request: SendMessageRequest) -> Prepared:
     if not request.message_body:
         raise missing_parameter("MessageBody")
-    if queue.fifo and request.message_group_id is None:
+    if request.message_group_id is None and queue.fifo:
         raise missing_parameter("MessageGroupId")
-    content, attributes, system_attributes = _prepare(call, queue, request)
+    return _prepare(call, queue, request)
 
-    def answer(sent: SendOutcome) -> SendMessageResult:
-        if not isinstance(sent, SentMessage):
-            raise refusal_error(sent) if isinstance(sent, RefusalReason) else sent
-        call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
-        number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
-        return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
 
-    return call.queues.send_one(queue, content, call.principal, call.conditions).then(answer)
+def _send_result(used: Counts, prepared: Prepared, sent: SendOutcome) -> SendMessageResult:
+    if not isinstance(sent, SentMessage):
+        raise refusal_error(sent) if isinstance(sent, RefusalReason) else sent
+    content, attributes, system_attributes = prepared
+    used.sent += 1
+    used.sent_bytes += content_bytes(content)
+    number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
+    return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
+
+
+def _prepare_for_bundle(call: Call, queue: QueueMetadata) -> tuple[ShardKey, Prepared] | None:
+    prepared = _prepare_single(call, queue, call.asked)
+    return (queue.home, prepared) if may_be_bundled(queue, prepared[0]) else None
+
+
+def _send_bundle(call: Call, queue: QueueMetadata, _: ShardKey, prepared: list[Prepared]) -> Later[SendOutcomes]:
+    return call.queues.send_checked(queue, [content for content, _, _ in prepared], call.principal)
+
+
+SENDS = Bundling(_prepare_for_bundle, _send_bundle, _send_result)
 
 
 def send_message_batch(

@@ -17,6 +17,7 @@ from distribution_manager.frontends.sqs import (
     received_messages,
     tags_and_permissions,
 )
+from distribution_manager.frontends.sqs.bundles import Bundling
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.later import Later
 
@@ -26,7 +27,7 @@ Run = Callable[[Call, Any], Awaitable[models.ApiResult | None]]
 class ApiOperation(NamedTuple):
     """``action``: the permission that it needs. ``run``: returns None if the operation has no result.
 
-    ``decode``: reads a JSON body.
+    ``decode``: reads a JSON body. ``bundling``: None if each call goes alone.
     """
 
     name: str
@@ -34,6 +35,7 @@ class ApiOperation(NamedTuple):
     request: type[models.ApiRequest]
     run: Run
     decode: Callable[[bytes], models.ApiRequest]
+    bundling: Bundling | None
 
 
 def _on_queue(run: Callable[[Call, QueueMetadata, Any], Later[Any]]) -> Run:
@@ -81,8 +83,12 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
     models.UntagQueueRequest: [("UntagQueue", tags_and_permissions.untag_queue)],
 }
 
+_BUNDLINGS = {"SendMessage": messages.SENDS, "DeleteMessage": received_messages.DELETES}
+
 OPERATIONS: dict[str, ApiOperation] = {
-    name: ApiOperation(name, BATCHES.get(name, name), request, run, msgspec.json.Decoder(request).decode)
+    name: ApiOperation(
+        name, BATCHES.get(name, name), request, run, msgspec.json.Decoder(request).decode, _BUNDLINGS.get(name)
+    )
     for request, runs in _TABLE.items()
     for name, run in runs
 }

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from operator import itemgetter
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import errors
+from distribution_manager.frontends.sqs.bundles import Bundling
 from distribution_manager.frontends.sqs.call import TOTAL_TOO_LONG, Call, refusal_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.messages import failed_entry
@@ -20,10 +20,13 @@ from distribution_manager.frontends.sqs.models import (
     IdEntry,
     QueueRequest,
 )
-from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, is_plain, split_texts
+from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, split_texts
 from distribution_manager.frontends.sqs.validation import check_batch, check_visibility
 from distribution_manager.later import Later
+from distribution_manager.queues.receipts import Handle, handle_of
 from distribution_manager.queues.results import RefusalReason
+from distribution_manager.usage.counts import Counts
+from shadowq.protocol.commands import ShardKey
 
 _GONE = "Message does not exist or is not available for visibility timeout change"
 """A FIFO queue refuses a handle because it has expired, a standard queue only because the message is gone."""
@@ -34,14 +37,30 @@ def delete_message(call: Call, queue: QueueMetadata, request: DeleteMessageReque
     if receipt is None:
         raise missing_parameter("ReceiptHandle")
 
-    def answer(refusal: RefusalReason | None) -> None:
-        if refusal is not None:
-            raise refusal_error(refusal, receipt)
-        call.used.deleted = 1
+    deleting = delete_or_cancel(call, queue, [receipt])
+    return deleting.then(lambda refusals: _delete_result(call.used, (receipt, None), refusals[0]))
 
-    if is_plain(receipt):
-        return call.queues.delete_one(queue, receipt, call.principal).then(answer)
-    return delete_or_cancel(call, queue, [receipt]).then(itemgetter(0)).then(answer)
+
+def _delete_result(used: Counts, receipt: tuple[str, object], refusal: RefusalReason | None) -> None:
+    if refusal is not None:
+        raise refusal_error(refusal, receipt[0])
+    used.deleted += 1
+
+
+def _prepare_for_bundle(call: Call, queue: QueueMetadata) -> tuple[ShardKey, tuple[str, Handle]] | None:
+    """Only a plain receipt has a handle: one with a result, or a ``cancel:``, goes alone."""
+    receipt = call.asked.receipt_handle or ""
+    found = handle_of(queue, receipt)
+    return None if found is None else (found[0], (receipt, found[1]))
+
+
+def _delete_bundle(
+    call: Call, queue: QueueMetadata, shard: ShardKey, receipts: list[tuple[str, Handle]]
+) -> Later[list[RefusalReason | None]]:
+    return call.queues.delete_handles(queue, shard, [handle for _, handle in receipts], call.principal)
+
+
+DELETES = Bundling(_prepare_for_bundle, _delete_bundle, _delete_result)
 
 
 def delete_message_batch(call: Call, queue: QueueMetadata, request: DeleteMessageBatchRequest) -> Later[BatchResult]:

@@ -31,12 +31,8 @@ def split_texts(handles: list[str]) -> tuple[list[str], list[str]]:
     return [part[0] for part in parts], [part[2] for part in parts]
 
 
-def is_plain(handle: str) -> bool:
-    return TEXT_MARK not in handle and CANCEL not in handle
-
-
 def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> Later[list[RefusalReason | None]]:
-    if is_plain("".join(handles)):
+    if TEXT_MARK not in (joined := "".join(handles)) and CANCEL not in joined:
         return call.queues.delete(queue, handles, call.principal)
     cancelled = [_reference(handle, CANCEL) for handle in handles if handle.startswith(CANCEL)]
     if not cancelled:

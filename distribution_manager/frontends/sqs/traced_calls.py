@@ -60,6 +60,14 @@ class Parent(NamedTuple):
 _NO_PARENT = Parent(INVALID_SPAN_CONTEXT, None)
 
 
+class Sampled(NamedTuple):
+    """A request that is traced. ``x_ray``: what its header names. ``senders``: what its messages name."""
+
+    parent: Parent
+    x_ray: Parent | None
+    senders: list[Parent]
+
+
 def read_x_ray(header: str) -> Parent | None:
     found = trace_parents.from_x_ray(header)
     if found is None:
@@ -109,29 +117,32 @@ class TracedCalls:
         self._budget = TokenBucket(per_second, time.monotonic())
         self._on_traced = on_traced
 
-    def run(
-        self, operation: ApiOperation, call: Call, request: models.ApiRequest, began_s: float
-    ) -> Awaitable[models.ApiResult | None]:
-        """As ``operation.run``. ``began_s``: when the request had arrived, by ``time.perf_counter``."""
+    def sample(self, call: Call) -> Sampled | None:
+        """None: the request is not traced."""
         headers = call.request.headers
-        x_ray, senders = read_x_ray(headers.get("x-amzn-trace-id", "")), _senders(request)
+        x_ray, senders = read_x_ray(headers.get("x-amzn-trace-id", "")), _senders(call.asked)
         parent = _read_w3c(headers) or x_ray or (senders[0] if senders else _NO_PARENT)
-        if not self.samples(parent.sampled):
-            work = operation.run(call, request)
-            return self._receive(call, work) if isinstance(request, models.ReceiveMessageRequest) else work
+        return Sampled(parent, x_ray, senders) if self.samples(parent.sampled) else None
+
+    def run(self, operation: ApiOperation, call: Call, sampled: Sampled | None) -> Awaitable[models.ApiResult | None]:
+        """As ``operation.run``."""
+        if sampled is None:
+            work = operation.run(call, call.asked)
+            return self._receive(call, work) if isinstance(call.asked, models.ReceiveMessageRequest) else work
+        parent, x_ray, senders = sampled
         span = self._tracer.start_span(
             operation.name,
             parent.context,
             SpanKind.SERVER,
             {"rpc.system": "aws-api", "rpc.service": "SQS", "rpc.method": operation.name},
             [Link(sender.span) for sender in senders if sender is not parent],
-            time.time_ns() - int((time.perf_counter() - began_s) * 1e9),
+            time.time_ns() - int((time.perf_counter() - call.began_s) * 1e9),
         )
         mine = span.get_span_context()
-        call.trace_id = f"{mine.trace_id:032x}"
+        call.record.trace_id = f"{mine.trace_id:032x}"
         if not (x_ray and x_ray.sampled and x_ray.span.trace_id == mine.trace_id):
             call.trace_header = _x_ray_header(mine)
-        return self._traced(span, operation, call, request, began_s)
+        return self._traced(span, operation, call)
 
     def samples(self, wish: bool | None) -> bool:
         """Whether a request is traced. ``wish``: its client's."""
@@ -152,12 +163,10 @@ class TracedCalls:
 
         return Later.of(work).then(received)
 
-    async def _traced(
-        self, span: Span, operation: ApiOperation, call: Call, request: models.ApiRequest, began_s: float
-    ) -> models.ApiResult | None:
+    async def _traced(self, span: Span, operation: ApiOperation, call: Call) -> models.ApiResult | None:
         before = ORIGIN.set(replace(ORIGIN.get(), trace=trace_of(span)))
         try:
-            result = await operation.run(call, request)
+            result = await operation.run(call, call.asked)
         except asyncio.CancelledError:
             span.add_event("the client hung up")
             raise
@@ -176,7 +185,7 @@ class TracedCalls:
             ORIGIN.reset(before)
             span.set_attributes(_facts(call))
             span.end()
-            self._on_traced(operation.name, time.perf_counter() - began_s, call.trace_id)
+            self._on_traced(operation.name, time.perf_counter() - call.began_s, call.record.trace_id)
 
     def _deliver(self, call: Call, receive: Span | None) -> None:
         for message in call.received:

@@ -128,10 +128,10 @@ async def test_requests_are_counted_by_queue_as_long_as_it_exists() -> None:
     world = World(name="orders")
     world.run(1_000)
     metrics = metrics_of(world)
-    metrics.observe_request("orders", "SendMessage", "", 0.02)
-    metrics.observe_request("orders", "SendMessage", "ServiceUnavailable", 10.0)
-    metrics.observe_request("orders", "ReceiveMessage", "", 20.0)
-    metrics.observe_request("deleted", "SendMessage", "", 0.02)
+    metrics.observe_requests("orders", "SendMessage", "", [0.02])
+    metrics.observe_requests("orders", "SendMessage", "ServiceUnavailable", [10.0])
+    metrics.observe_requests("orders", "ReceiveMessage", "", [20.0])
+    metrics.observe_requests("deleted", "SendMessage", "", [0.02])
     found = await page(metrics)
     assert found["shadowq_queue_requests_total", "orders", "ok"] == 2
     assert found["shadowq_queue_requests_total", "orders", "ServiceUnavailable"] == 1
@@ -150,11 +150,11 @@ async def test_the_page_has_the_most_used_queues_and_says_how_many_it_leaves_out
     for number, name in enumerate("abcd", 1):
         world.managers["m1"].core.directory.queue_ids[name] = name
         for _ in range(number):
-            metrics.observe_request(name, "SendMessage", "", 0.001)
+            metrics.observe_requests(name, "SendMessage", "", [0.001])
     found = await page(metrics)
     assert {key[1] for key in found if key[0] == "shadowq_queue_requests_total"} == {"c", "d"}
     assert found["shadowq_queues_left_out", "requests"] == 2
-    metrics.observe_request("orders", "SendMessage", "", 0.001)  # a fifth one: the less used half is forgotten
+    metrics.observe_requests("orders", "SendMessage", "", [0.001])  # a fifth one: the less used half is forgotten
     assert set(metrics._requests) == {"c", "d", "orders"}
 
 
@@ -200,7 +200,7 @@ async def test_busy_queues_do_not_hide_one_that_fails(monkeypatch: pytest.Monkey
     world.managers["m1"].core.directory.queue_ids.update(busy="1", failing="2")
     metrics = metrics_of(world)
     for queue, code in [("busy", ""), ("busy", ""), ("failing", "ServiceUnavailable")]:
-        metrics.observe_request(queue, "SendMessage", code, 0.001)
+        metrics.observe_requests(queue, "SendMessage", code, [0.001])
     assert ("shadowq_queue_requests_total", "failing", "ServiceUnavailable") in await page(metrics)
 
 
