@@ -74,11 +74,15 @@ class RequestLog:
         self._writes_successes = written == "all"
         self._writes_errors = written != "none"
 
+    def add_successes(self, records: list[RequestRecord]) -> None:
+        self.successes += records
+        if self._writes_successes:
+            for record in records:
+                log.info("request", extra=record.fields())
+
     def add(self, record: RequestRecord) -> None:
         if not record.code:
-            self.successes.append(record)
-            if self._writes_successes:
-                log.info("request", extra=record.fields())
+            self.add_successes([record])
             return
         (self.failures if record.our_fault else self.mistakes).append(record)
         if self._writes_errors:

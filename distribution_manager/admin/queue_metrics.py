@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 from collections import Counter, defaultdict
+from collections.abc import Sequence
 from heapq import heappush, heappushpop
 from itertools import accumulate
 from typing import Generic, TypeVar

@@ -13,10 +13,8 @@ from msgspec.structs import replace
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import (
-    has_size,
     places_by_shard,
     shard_of_group,
 )
@@ -30,11 +28,9 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.finder import QueueFinder
 from distribution_manager.queues.message_rules import (
-    check_message,
     check_receive,
     check_references,
     check_task_texts,
-    content_bytes,
     errors_of,
 )
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
@@ -66,15 +62,12 @@ from shadowq.protocol.commands import (
     Submit,
 )
 from shadowq.protocol.ids import encode_handle, message_id, message_ids
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import Status, WorkReport
 
 NO_CONDITIONS: Mapping[str, str] = {}
 SEQUENCE_NUMBERS_PER_SHARD = 10**17
 """Shards give their messages the same keys, so each has a range of its own. Keys follow the clock, and stay below this
 for 3,000 years. The last shard's numbers fit into 63 bits."""
-BUNDLED_BYTES_MAX = MESSAGE_BYTES_MAX // BATCH_MESSAGES_MAX
-"""A larger message goes alone."""
 
 SendOutcome = SentMessage | RefusalReason | InvalidMessageError
 SendOutcomes = list[SendOutcome]
@@ -105,7 +98,7 @@ class MessageCalls(QueueFinder):
         return self.send_checked(queue, messages, principal)
 
     def send_checked(self, queue: QueueMetadata, messages: list[Content], principal: Principal) -> Later[SendOutcomes]:
-        """As ``send``, for one batch of valid messages that have no task options, and may go to one shard."""
+        """As ``send``, for valid messages that have no task options, and may go to the same shard."""
 
         def sent(answer: Answer) -> OrCoroutine[SendOutcomes]:
             try:
@@ -374,18 +367,6 @@ class MessageCalls(QueueFinder):
         content = await self.check_message(queue, content, (INTERNAL, NO_CONDITIONS))
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
-
-
-def may_be_bundled(queue: QueueMetadata, message: Content) -> bool:
-    """Whether ``send_checked`` takes it together with any others, without harm to them. Raises InvalidMessageError."""
-    size_bytes = content_bytes(message)
-    check_message(queue, message, size_bytes)
-    return not (
-        size_bytes > BUNDLED_BYTES_MAX
-        or has_size(queue)  # a full queue may have room for the message, but not for its bundle
-        or (message.group_id and queue.shards > 1)  # the group decides the shard
-        or (message.attributes and may_ask([message]))
-    )
 
 
 def _first_sequence_number(shard: ShardKey) -> int:

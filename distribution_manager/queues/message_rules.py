@@ -52,6 +52,8 @@ def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[Invalid
     """
     if len(messages) > BATCH_MESSAGES_MAX:
         raise InvalidMessageError(f"One send has at most {BATCH_MESSAGES_MAX} messages, not {len(messages)}.")
+    if _are_only_valid_bodies(queue, messages):
+        return [None] * len(messages)
     errors: list[InvalidMessageError | None] = []
     total_bytes = 0
     for content in messages:
@@ -69,6 +71,24 @@ def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[Invalid
     return errors
 
 
+def _are_only_valid_bodies(queue: QueueMetadata, messages: Sequence[Content]) -> bool:
+    """The usual messages are checked all at once. False says nothing."""
+    bodies = [
+        one.body
+        for one in messages
+        if not (one.attributes or one.group_id or one.deduplication_id or one.trace_header) and one.delay_ms is None
+    ]
+    if len(bodies) < len(messages) or queue.fifo:
+        return False
+    text = "".join(bodies)
+    return utf8_length(text) <= _limit_bytes(queue) and is_xml_text(text)
+
+
+def _limit_bytes(queue: QueueMetadata) -> int:
+    """Of one message. It is never more than that of a batch."""
+    return int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))
+
+
 def content_bytes(content: Content) -> int:
     """Of the body, and of the attributes' names, types and values."""
     if not content.attributes and content.body.isascii():
@@ -82,7 +102,7 @@ def content_bytes(content: Content) -> int:
 
 def check_message(queue: QueueMetadata, content: Content, size_bytes: int) -> None:
     """Raises InvalidMessageError if the message cannot be sent to this queue. Attributes have a check of their own."""
-    limit_bytes = int(queue.attributes.get("MaximumMessageSize", MESSAGE_BYTES_MAX))
+    limit_bytes = _limit_bytes(queue)
     if size_bytes > limit_bytes:
         raise InvalidMessageError(
             f"One or more parameters are invalid. Reason: Message must be shorter than {limit_bytes} bytes."

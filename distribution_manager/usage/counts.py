@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Final, TypeVar
 
 import msgspec
+from msgspec.structs import astuple
 
 OTHER: Final = "(other)"
 """No queue and no access key can have this name."""
@@ -32,6 +33,10 @@ class Counts(msgspec.Struct, gc=False):
     deleted: int = 0
     sent_bytes: int = 0
     received_bytes: int = 0
+
+    @classmethod
+    def total(cls, some: list[Counts]) -> Counts:
+        return some[0] if len(some) == 1 else cls(*map(sum, zip(*map(astuple, some), strict=True)))
 
     def add(self, more: Counts) -> None:
         self.operations += more.operations

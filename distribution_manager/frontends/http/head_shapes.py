@@ -19,9 +19,8 @@ SHAPE_HEAD_BYTES_MAX = 4096
 NAMES_BYTES_MAX = 512
 _CHANGE_THE_READING = frozenset({"transfer-encoding", "upgrade", "expect", "proxy-connection"})
 _VALUES = {"content-length": "[0-9]{1,9}", "connection": "[Kk]eep-[Aa]live"}
-_ANY_VALUE = "(?! )[^\r]++(?<! )"
-_PRINTABLE = bytes(range(ord(" "), ord("~") + 1))
-"""``translate`` checks the values' characters much quicker than the expression could."""
+_ANY_VALUE = "[!-~][ -~]*+(?<! )"
+"""Printable, without the spaces around it that the parser would remove."""
 
 
 class HeadShape:
@@ -30,17 +29,15 @@ class HeadShape:
         fields = "".join(f"{re.escape(name)}: ({_VALUES.get(name.lower(), _ANY_VALUE)})\r\n" for name in names)
         self._match = re.compile(rf"POST (/[\w./-]*+) HTTP/1\.1\r\n{fields}\r\n", re.ASCII).match
         self._names = [name.lower() for name in names]
-        self._line_ends = b"\r\n" * (len(names) + 2)
 
     def read(self, data: bytes) -> HttpRequest | None:
         """None unless the data is exactly one request of this shape."""
         found = self._match(data[:SHAPE_HEAD_BYTES_MAX].decode("latin-1"))
-        if found is None or data[: found.end()].translate(None, _PRINTABLE) != self._line_ends:
+        if found is None:
             return None
-        path, *values = found.groups()
-        headers = Headers(zip(self._names, values))  # noqa: B905 - as many groups as names, and ``strict`` is slow
+        headers = Headers(zip(self._names, found.groups()[1:]))  # noqa: B905 - as many of each, and ``strict`` is slow
         body = data[found.end() :]
-        return HttpRequest("POST", path, headers, body) if len(body) == int(headers["content-length"]) else None
+        return HttpRequest("POST", found[1], headers, body) if len(body) == int(headers["content-length"]) else None
 
 
 _shapes: dict[tuple[bytes, ...], HeadShape] = {}

@@ -12,7 +12,7 @@ from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.frontends.http.messages import HttpRequest
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import (
@@ -22,6 +22,7 @@ from distribution_manager.frontends.sqs.errors import (
     invalid_value,
     missing_parameter,
 )
+from distribution_manager.later import Later
 from distribution_manager.queues.errors import (
     TRY_AGAIN,
     InvalidAttributeError,
@@ -92,6 +93,8 @@ class Call(msgspec.Struct, eq=False):
     number: int
     began_s: float
     record: RequestRecord
+    response: Later[HttpResponse]
+    """For a call that waits for its bundle: see bundles.py. Its client cancels it by hanging up."""
     used: Counts
     """What the request adds to the usage. Operations on messages add theirs."""
     queue_name: str = ""

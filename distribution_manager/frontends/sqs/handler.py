@@ -14,7 +14,7 @@ import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
@@ -24,7 +24,7 @@ from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
-from distribution_manager.frontends.sqs.bundles import Bundles, Bundling, Member
+from distribution_manager.frontends.sqs.bundles import Bundles, Outcome
 from distribution_manager.frontends.sqs.call import Call, Shared, sqs_error
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import decompressed
@@ -119,6 +119,7 @@ class SqsEndpoint:
                 number,
                 began_s,
                 record,
+                Later(),
                 Counts(1),
             )
             trace = None if self._traced is None else self._traced.sample(call)
@@ -128,9 +129,10 @@ class SqsEndpoint:
             self._log(record, None)
             self._observe(record.operation, record.code, [record.seconds], "")
             return Later.done(response)
-        if operation.bundling is not None and trace is None:
-            return self._bundles.add(operation.bundling, call)
-        return self.run_alone(call, trace)
+        if operation.bundling is None or trace is not None:
+            return self.run_alone(call, trace)
+        self._bundles.add(operation.bundling, call)
+        return call.response
 
     def run_alone(self, call: Call, trace: Sampled | None = None) -> Later[HttpResponse]:
         operation = OPERATIONS[call.record.operation]
@@ -163,30 +165,26 @@ class SqsEndpoint:
         self._count(call, call.used, code, [record.seconds])
         return response
 
-    def answer_bundle(self, bundling: Bundling, members: list[Member], outcomes: Sequence[Any] | BaseException) -> None:
-        """The calls that have succeeded are counted together."""
-        if isinstance(outcomes, BaseException):
-            outcomes = [outcomes] * len(members)
-        now_s, used, seconds = time.perf_counter(), Counts(), list[float]()
-        for member, outcome in zip(members, outcomes, strict=True):
-            call = member.call
-            if not member.response.waits:
+    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
+        """The calls that have succeeded are logged and counted together."""
+        each = [outcomes] * len(calls) if isinstance(outcomes, BaseException) else outcomes
+        now_s, unix_s, succeeded = time.perf_counter(), time.time(), list[Call]()
+        for call, outcome in zip(calls, each, strict=True):
+            if not call.response.waits:
                 self._hung_up(call)
-                continue
-            try:
-                if isinstance(outcome, BaseException):
-                    raise outcome
-                response = _success(call, bundling.result(used, member.item, outcome))
-            except Exception as error:
-                response = self._answer(call, error)
+            elif isinstance(outcome, BaseException):
+                call.response.settle(self._answer(call, outcome))
             else:
-                call.record.seconds = now_s - call.began_s
-                seconds.append(call.record.seconds)
-                self._log(call.record, call)
-            member.response.settle(response)
-        if seconds:
-            used.operations = len(seconds)
-            self._count(members[0].call, used, "", seconds)
+                record = call.record
+                record.queue, record.unix_s, record.seconds = call.queue_name, unix_s, now_s - call.began_s
+                call.response.settle(_success(call, outcome))
+                succeeded.append(call)
+        if succeeded:
+            records = [call.record for call in succeeded]
+            if self._request_log is not None:
+                self._request_log.add_successes(records)
+            used = Counts.total([call.used for call in succeeded])
+            self._count(succeeded[0], used, "", [record.seconds for record in records])
 
     def _hung_up(self, call: Call) -> None:
         call.record.status, call.record.seconds = HUNG_UP, time.perf_counter() - call.began_s

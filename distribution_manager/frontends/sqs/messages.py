@@ -7,9 +7,10 @@ from typing import TypeAlias
 
 from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.shard_layout import has_size
 from distribution_manager.core.cluster.task_options import PROGRESS
 from distribution_manager.frontends.sqs import errors
-from distribution_manager.frontends.sqs.bundles import Bundling
+from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import Call, refusal_error, sqs_error
 from distribution_manager.frontends.sqs.digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value, missing_parameter
@@ -40,22 +41,24 @@ from distribution_manager.frontends.sqs.validation import (
 from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes, may_be_bundled
+from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
 from distribution_manager.queues.message_rules import (
     Attribute,
     check_id,
     content_bytes,
+    errors_of,
     pack_attributes,
     unpack_attributes,
 )
+from distribution_manager.queues.option_validation import may_ask
 from distribution_manager.queues.results import Message, RefusalReason, SentMessage
 from distribution_manager.queues.texts import utf8_length
-from distribution_manager.usage.counts import Counts
 from shadowq.protocol.commands import Content, ShardKey
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 Prepared: TypeAlias = tuple[Content, str | None, str | None]
 """(message, MD5 of its attributes, MD5 of its system attributes)"""
+_HTTP_TRACE = "x-amzn-trace-id"
 
 
 # --- sending -------------------------------------------------------------------------------------------------------
@@ -63,8 +66,32 @@ Prepared: TypeAlias = tuple[Content, str | None, str | None]
 
 def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) -> Later[SendMessageResult]:
     prepared = _prepare_single(call, queue, request)
-    sending = call.queues.send(queue, [prepared[0]], call.principal, call.conditions)
-    return sending.then(lambda outcomes: _send_result(call.used, prepared, outcomes[0]))
+
+    def answer(outcomes: SendOutcomes) -> SendMessageResult:
+        result = _send_result(call, prepared, outcomes[0])
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+    return call.queues.send(queue, [prepared[0]], call.principal, call.conditions).then(answer)
+
+
+def _send_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]] | None:
+    prepared = [_prepare_single(call, queue, call.asked) for call in calls]
+    contents = [one[0] for one in prepared]
+    # a queue with a size may have room for one message, but not for all
+    if has_size(queue) or may_ask(contents) or any(errors_of(queue, contents)):
+        return None
+    sending = calls[0].queues.send_checked(queue, contents, calls[0].principal)
+    return sending.then(lambda outcomes: list(map(_send_result, calls, prepared, outcomes)))
+
+
+def _shard_of_send(queue: QueueMetadata, request: SendMessageRequest) -> ShardKey | None:
+    """Messages without a group may all go wherever the manager chooses."""
+    return None if request.message_group_id else queue.home
+
+
+SENDS = Bundling(_shard_of_send, _send_bundle)
 
 
 def _prepare_single(call: Call, queue: QueueMetadata, request: SendMessageRequest) -> Prepared:
@@ -75,26 +102,13 @@ def _prepare_single(call: Call, queue: QueueMetadata, request: SendMessageReques
     return _prepare(call, queue, request)
 
 
-def _send_result(used: Counts, prepared: Prepared, sent: SendOutcome) -> SendMessageResult:
+def _send_result(call: Call, prepared: Prepared, sent: SendOutcome) -> SendMessageResult | Exception:
     if not isinstance(sent, SentMessage):
-        raise refusal_error(sent) if isinstance(sent, RefusalReason) else sent
+        return refusal_error(sent) if isinstance(sent, RefusalReason) else sent
     content, attributes, system_attributes = prepared
-    used.sent += 1
-    used.sent_bytes += content_bytes(content)
+    call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
     number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
     return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
-
-
-def _prepare_for_bundle(call: Call, queue: QueueMetadata) -> tuple[ShardKey, Prepared] | None:
-    prepared = _prepare_single(call, queue, call.asked)
-    return (queue.home, prepared) if may_be_bundled(queue, prepared[0]) else None
-
-
-def _send_bundle(call: Call, queue: QueueMetadata, _: ShardKey, prepared: list[Prepared]) -> Later[SendOutcomes]:
-    return call.queues.send_checked(queue, [content for content, _, _ in prepared], call.principal)
-
-
-SENDS = Bundling(_prepare_for_bundle, _send_bundle, _send_result)
 
 
 def send_message_batch(
@@ -184,7 +198,7 @@ def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | Sen
         message.message_group_id or "",
         message.message_deduplication_id or "",
         call.principal.sender_id,
-        trace or call.trace_header or _http_trace(call),
+        trace or call.trace_header or (_http_trace(call) if _HTTP_TRACE in call.request.headers else ""),
         None if message.delay_seconds is None else _delay_ms(queue, message.delay_seconds),
     )
     return content, md5, system_md5
@@ -215,8 +229,8 @@ def _delay_ms(queue: QueueMetadata, seconds: int) -> int | None:
 
 def _http_trace(call: Call) -> str:
     """Some SDKs send the X-Ray trace as an HTTP header instead of as a system attribute."""
-    header = call.request.headers.get("x-amzn-trace-id", "")
-    if header and header.isascii() and header.isprintable() and len(header) <= TRACE_HEADER_CHARACTERS_MAX:
+    header = call.request.headers[_HTTP_TRACE]
+    if header.isascii() and header.isprintable() and len(header) <= TRACE_HEADER_CHARACTERS_MAX:
         return header
     return ""
 

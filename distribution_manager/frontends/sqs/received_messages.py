@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import errors
-from distribution_manager.frontends.sqs.bundles import Bundling
+from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import TOTAL_TOO_LONG, Call, refusal_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.messages import failed_entry
@@ -23,9 +23,8 @@ from distribution_manager.frontends.sqs.models import (
 from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, split_texts
 from distribution_manager.frontends.sqs.validation import check_batch, check_visibility
 from distribution_manager.later import Later
-from distribution_manager.queues.receipts import Handle, handle_of
+from distribution_manager.queues.receipts import handle_of
 from distribution_manager.queues.results import RefusalReason
-from distribution_manager.usage.counts import Counts
 from shadowq.protocol.commands import ShardKey
 
 _GONE = "Message does not exist or is not available for visibility timeout change"
@@ -37,30 +36,35 @@ def delete_message(call: Call, queue: QueueMetadata, request: DeleteMessageReque
     if receipt is None:
         raise missing_parameter("ReceiptHandle")
 
-    deleting = delete_or_cancel(call, queue, [receipt])
-    return deleting.then(lambda refusals: _delete_result(call.used, (receipt, None), refusals[0]))
+    def answer(refusals: list[RefusalReason | None]) -> None:
+        if error := _delete_result(call, refusals[0]):
+            raise error
+
+    return delete_or_cancel(call, queue, [receipt]).then(answer)
 
 
-def _delete_result(used: Counts, receipt: tuple[str, object], refusal: RefusalReason | None) -> None:
+def _delete_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]] | None:
+    """Only a plain receipt has a handle. One with a result, or a ``cancel:``, has none."""
+    found = [one for call in calls if (one := handle_of(queue, call.asked.receipt_handle or ""))]
+    if len(found) < len(calls):
+        return None
+    deleting = calls[0].queues.delete_handles(queue, found[0][0], [one[1] for one in found], calls[0].principal)
+    return deleting.then(lambda refusals: list(map(_delete_result, calls, refusals)))
+
+
+def _shard_of_delete(queue: QueueMetadata, request: DeleteMessageRequest) -> ShardKey | None:
+    found = handle_of(queue, request.receipt_handle or "")
+    return None if found is None else found[0]
+
+
+DELETES = Bundling(_shard_of_delete, _delete_bundle)
+
+
+def _delete_result(call: Call, refusal: RefusalReason | None) -> SqsError | None:
     if refusal is not None:
-        raise refusal_error(refusal, receipt[0])
-    used.deleted += 1
-
-
-def _prepare_for_bundle(call: Call, queue: QueueMetadata) -> tuple[ShardKey, tuple[str, Handle]] | None:
-    """Only a plain receipt has a handle: one with a result, or a ``cancel:``, goes alone."""
-    receipt = call.asked.receipt_handle or ""
-    found = handle_of(queue, receipt)
-    return None if found is None else (found[0], (receipt, found[1]))
-
-
-def _delete_bundle(
-    call: Call, queue: QueueMetadata, shard: ShardKey, receipts: list[tuple[str, Handle]]
-) -> Later[list[RefusalReason | None]]:
-    return call.queues.delete_handles(queue, shard, [handle for _, handle in receipts], call.principal)
-
-
-DELETES = Bundling(_prepare_for_bundle, _delete_bundle, _delete_result)
+        return refusal_error(refusal, call.asked.receipt_handle)
+    call.used.deleted = 1
+    return None
 
 
 def delete_message_batch(call: Call, queue: QueueMetadata, request: DeleteMessageBatchRequest) -> Later[BatchResult]:
