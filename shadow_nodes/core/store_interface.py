@@ -12,6 +12,7 @@ node opens its own in ``shadow_nodes/store_choice.py``. Every store has to pass
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from itertools import repeat
 from typing import Protocol
 
 import msgspec
@@ -54,18 +55,36 @@ class StoreIdentity(msgspec.Struct, frozen=True):
     seen: dict[str, StoreAge] = {}
 
 
+class RowsInLog(msgspec.Struct, frozen=True):
+    """Rows whose values are probably parts of the log entry at ``seq``, in this order.
+
+    The store may refer to that entry, instead of writing the values again.
+    """
+
+    seq: int
+    kind: int
+    keys: list[int]
+    values: list[bytes]
+
+
 class RowChanges(msgspec.Struct, frozen=True):
     """``drop``: (kind, key) each. All rows of that kind with a smaller key are deleted, before the other changes.
 
     The store may delete them later, a few at a time. So the code that loads rows must ignore those that should be gone.
-    ``in_log``: for some rows of ``puts``, the seq of the log entry that probably has the same value as a part. The
-    store may then refer to that entry, instead of writing the value again.
+    ``in_log``: further rows to put.
     """
 
     puts: list[Row] = []
     deletes: list[RowKey] = []
     drop: list[RowKey] = []
-    in_log: dict[RowKey, int] = {}
+    in_log: list[RowsInLog] = []
+
+    @property
+    def all_puts(self) -> list[Row]:
+        rows = list(self.puts)
+        for some in self.in_log:
+            rows += zip(repeat(some.kind), some.keys, some.values)
+        return rows
 
 
 class Checkpoint(msgspec.Struct, frozen=True):

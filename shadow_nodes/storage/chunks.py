@@ -8,6 +8,9 @@ from operator import itemgetter
 
 from shadow_nodes.core.store_interface import Row
 
+RowsByKind = dict[int, dict[int, bytes]]
+"""Values by kind and key."""
+
 
 def in_chunks(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
     """Each chunk ends with the row that brings its values to ``chunk_bytes`` or more. None is empty."""
@@ -23,9 +26,9 @@ def in_chunks(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
         yield chunk
 
 
-def by_kind(rows: Iterable[Row]) -> dict[int, dict[int, bytes]]:
-    """The values by kind and key; of several for one key, the last. It is quick if rows of a kind come together."""
-    found: dict[int, dict[int, bytes]] = {}
+def by_kind(rows: Iterable[Row]) -> RowsByKind:
+    """Of several values for one key, the last counts. It is quick if rows of a kind come together."""
+    found: RowsByKind = {}
     for kind, some in groupby(rows, itemgetter(0)):
         found.setdefault(kind, {}).update(map(itemgetter(1, 2), some))
     return found

@@ -12,8 +12,6 @@ from itertools import groupby
 from operator import itemgetter
 from zlib import crc32
 
-from shadow_nodes.core.store_interface import Row
-
 PART_BYTES_MIN = 64
 """Smaller values are stored in their rows: a LogPart would save little."""
 _OFFSET_BITS = 32
@@ -77,16 +75,17 @@ def split_parts(joined: bytes) -> list[LogPart]:
     return [LogPart(joined[start : start + _PART.size]) for start in range(0, len(joined), _PART.size)]
 
 
-def as_parts(rows: list[Row], indices: list[int], data: bytes, data_place: Place) -> None:
-    """Gives the rows at these indices LogParts, as far as an entry has their values, in this order."""
-    end = 0
-    for index in indices:
-        kind, key, value = rows[index]
-        start = end if data.startswith(value, end) else _find(value, data, end)
+def as_parts(values: list[bytes], data: bytes, data_place: Place) -> list[bytes]:
+    """The values, with LogParts in the place of those that an entry has, in this order."""
+    places, end, has = [], 0, data.startswith
+    for value in values:
+        start = end if has(value, end) else _find(value, data, end)
         if start < 0:  # the manager that has encoded the entry is of another release
-            return
+            break
         end = start + len(value)
-        rows[index] = kind, key, LogPart(_PART.pack(data_place + start, len(value), crc32(value)))
+        places.append(data_place + start)
+    parts: list[bytes] = list(map(LogPart, map(_PART.pack, places, map(len, values), map(crc32, values))))
+    return parts + values[len(parts) :]
 
 
 def _find(value: bytes, data: bytes, start: int) -> int:

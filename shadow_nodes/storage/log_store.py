@@ -21,9 +21,9 @@ from __future__ import annotations
 import enum
 import threading
 from bisect import bisect_left
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from itertools import compress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,7 +38,7 @@ from shadow_nodes.core.store_interface import (
     ShardWrite,
     StoreIdentity,
 )
-from shadow_nodes.storage.chunks import first_values, in_chunks
+from shadow_nodes.storage.chunks import RowsByKind, by_kind, first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.log_part import PART_BYTES_MIN, LogPart, Place, as_parts
 from shadow_nodes.storage.log_places import LogPlaces, Run
@@ -336,16 +336,17 @@ class LogStore:
         shard.record = record
         return place
 
-    def _referring(self, shard: _Shard, changes: RowChanges) -> list[Row]:
-        """The rows of ``puts``. If a value is in the log, the row says where, and the value is not written again."""
-        rows, by_entry = list(changes.puts), defaultdict[int, list[int]](list)
-        for index, (kind, key, value) in enumerate(rows):
-            if len(value) >= PART_BYTES_MIN and (seq := changes.in_log.get((kind, key))):
-                by_entry[seq].append(index)
-        for seq, indices in by_entry.items():
-            for _, place in shard.places.entries(seq - 1, seq):  # none if the log does not have it
-                as_parts(rows, indices, self._log.read(place), data_place(place))
-        return rows
+    def _referring(self, shard: _Shard, changes: RowChanges) -> RowsByKind:
+        """The rows to put. If a value is in the log, the row says where, and the value is not written again."""
+        puts = by_kind(changes.puts)
+        for some in changes.in_log:
+            rows, (keys, values) = puts.setdefault(some.kind, {}), _long_ones(some.keys, some.values)
+            if len(keys) < len(some.keys):
+                rows.update(zip(some.keys, some.values, strict=True))
+            for _, place in shard.places.entries(some.seq - 1, some.seq) if keys else ():  # none if the log lacks it
+                values = as_parts(values, self._log.read(place), data_place(place))
+            rows.update(zip(keys, values, strict=True))
+        return puts
 
     @property
     def can_be_taken_over(self) -> bool:
@@ -465,16 +466,16 @@ class LogStore:
 
     def _with_contents_in_log(self, rows: list[Row]) -> list[Row]:
         """Appends the contents to the log. So a copy is stored as its source is. Raises NoRoomError."""
-        indices = [
-            i for i, (kind, _, value) in enumerate(rows) if kind == Kind.CONTENT and len(value) >= PART_BYTES_MIN
-        ]
+        indices = [index for index, (kind, _, _) in enumerate(rows) if kind == Kind.CONTENT]
+        indices, values = _long_ones(indices, [rows[index][2] for index in indices])
         if not indices:
             return rows
-        rows, data = list(rows), b"".join(rows[index][2] for index in indices)
+        rows, data = list(rows), b"".join(values)
         with self._database.guarding("writing the log"):
             place = self._log.append(_encode(_CommitHead([], None)), [data])
         self._fold_soon |= self._folded_segment != self._log.newest_segment  # a start reads all later segments
-        as_parts(rows, indices, data, data_place(place))
+        for index, part in zip(indices, as_parts(values, data, data_place(place)), strict=True):
+            rows[index] = *rows[index][:2], part
         return rows
 
     def unstage(self, shard: ShardKey, number: int) -> None:
@@ -608,3 +609,11 @@ class LogStore:
             self._writing = False
             self._log.close()
             self._database.close()
+
+
+def _long_ones(keys: list[int], values: list[bytes]) -> tuple[list[int], list[bytes]]:
+    """Those for which a LogPart is worth while."""
+    if min(map(len, values), default=0) >= PART_BYTES_MIN:
+        return keys, values
+    is_long = [len(value) >= PART_BYTES_MIN for value in values]
+    return list(compress(keys, is_long)), list(compress(values, is_long))

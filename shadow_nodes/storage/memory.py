@@ -122,11 +122,10 @@ class _Shard:
         for kind, below in changes.drop:
             for key in [key for key in self.rows if key[0] == kind and key[1] < below]:
                 del self.rows[key]
-        for kind, number, value in changes.puts:
-            self.rows[kind, number] = value
+        written = {(kind, number): value for kind, number, value in changes.all_puts}
+        self.rows |= written
         for row_key in changes.deletes:
             self.rows.pop(row_key, None)
-        written = {(kind, number) for kind, number, _ in changes.puts}
         self.bad_rows = {key for key in self.bad_rows if key in self.rows and key not in written}
 
 

@@ -8,6 +8,7 @@ Invariants: no other row has a key within a pack. Its values are all plain, or a
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 
 import msgspec
@@ -37,10 +38,11 @@ class Pack(bytes):
         return dict(enumerate(values, last_key + 1 - len(values)))
 
 
-def packed(rows: dict[int, bytes]) -> dict[int, bytes]:
-    """The rows of one kind, by key, with packs in the place of those that fit into one."""
-    keys, stored = sorted(rows), dict[int, bytes]()
-    start = 0
+def packed(rows: dict[int, bytes], after_key: float) -> dict[int, bytes]:
+    """The rows of one kind, by key. Packs take the place of those after the key that fit into one."""
+    keys = sorted(rows)
+    start = bisect_right(keys, after_key)
+    stored = {key: rows[key] for key in keys[:start]}
     while start < len(keys):
         values = list(map(rows.__getitem__, keys[start : start + PACK_ROWS_MAX]))
         fitting = PACK_BYTES_MAX // (max(map(len, values)) + _VALUE_HEAD_BYTES)

@@ -48,6 +48,8 @@ ZEROS_AHEAD_BYTES = 512 * KIB
 """After so many small commits in a row, one that reaches blocks which were never written fills so many with zeros. The
 next syncs then need not change the file system's own records, which halves their time. Large commits would only be
 written twice."""
+ZEROS_AT_ONCE_BYTES = 32 * KIB
+"""Linux caches what one call writes as one piece, and every later sync within a piece looks at all its blocks."""
 _CREATING = "creating-segment"
 _SPARE = "spare"
 _SEGMENT_HEAD = struct.Struct("<8sQ8sI")
@@ -282,7 +284,8 @@ class SegmentLog:
         self._small_commits = self._small_commits + 1 if commit_bytes <= SMALL_COMMIT_BYTES_MAX else 0
         if self._small_commits >= SMALL_COMMITS_MIN and end > segment.zeroed:
             segment.zeroed = min(_next_block(end) + ZEROS_AHEAD_BYTES, segment.size_bytes)
-            parts.append(bytes(segment.zeroed - end))
+            for offset in range(_next_block(end), segment.zeroed, ZEROS_AT_ONCE_BYTES):
+                _write_all(segment.descriptor, bytes(min(ZEROS_AT_ONCE_BYTES, segment.zeroed - offset)), offset)
         _write_all(segment.descriptor, b"".join(parts), segment.end)
         os.fdatasync(segment.descriptor)
         os.pwrite(self._mark, _packed_mark(number), 0)

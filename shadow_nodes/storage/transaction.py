@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import sqlite3
 from array import array
+from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -31,7 +32,7 @@ from shadow_nodes.core.store_interface import (
     ShardWrite,
     StoreIdentity,
 )
-from shadow_nodes.storage.chunks import by_kind
+from shadow_nodes.storage.chunks import RowsByKind, by_kind
 from shadow_nodes.storage.log_part import LogPart, runs_of, segment_of
 from shadow_nodes.storage.packs import Pack, packed
 from shadow_nodes.storage.pieces import WASTEFUL_BYTES, cut
@@ -182,7 +183,9 @@ class Projection(msgspec.Struct):
     record: ReplicaRecord | None
     erased: bool = False
     install: int | None = None
+    puts: RowsByKind = {}
     changes: RowChanges = RowChanges()
+    """Without puts."""
     outcomes: list[tuple[int, bytes]] = []
 
 
@@ -225,7 +228,8 @@ class StoreTransaction:
         if write.entries:
             spans, tail = self._append(state, write.entries)
         if write.checkpoint is not None:
-            state = self._change_rows(state, write.checkpoint.changes)
+            changes = write.checkpoint.changes
+            state = self._change_rows(state, by_kind(changes.all_puts), changes)
             self._insert_outcomes(state.space, write.checkpoint.outcomes)
         if write.trim is not None:
             spans, tail = self._trim(state.space, record.log_start.seq, spans, tail)
@@ -243,7 +247,7 @@ class StoreTransaction:
         copy = self._copy(change.shard)
         if change.install is not None and copy is not None:
             state = self._install(state, copy)
-        state = self._change_rows(state, change.changes)
+        state = self._change_rows(state, change.puts, change.changes)
         self._insert_outcomes(state.space, change.outcomes)
         log_start = change.record.log_start.seq
         if log_start > state.record.log_start.seq:
@@ -360,14 +364,16 @@ class StoreTransaction:
 
     # --- rows
 
-    def _change_rows(self, state: ShardState, changes: RowChanges) -> ShardState:
+    def _change_rows(self, state: ShardState, puts: RowsByKind, changes: RowChanges) -> ShardState:
+        """``puts`` stand for those of the changes."""
         if changes.drop:
             state = self._drop_rows(state, changes.drop)
-        puts, deletes = by_kind(changes.puts), defaultdict[int, list[int]](list)
+        deletes = defaultdict[int, list[int]](list)
         for kind, key in changes.deletes:
             deletes[kind].append(key)
         for kind in sorted(puts.keys() | deletes.keys()):
-            state = self._change_kind(state, kind, puts.get(kind, {}), deletes[kind])
+            if puts.get(kind) or deletes[kind]:
+                state = self._change_kind(state, kind, puts.get(kind, {}), deletes[kind])
         return state
 
     def _drop_rows(self, state: ShardState, dropped: list[RowKey]) -> ShardState:
@@ -387,32 +393,30 @@ class StoreTransaction:
         return state
 
     def _change_kind(self, state: ShardState, kind: int, puts: dict[int, bytes], deletes: list[int]) -> ShardState:
-        """Changes ``puts``, too."""
         space, count, references = state.space, state.rows.get(kind, 0), dict(state.references)
         if kind in state.drops and puts and min(puts) < state.drops[kind]:
             # a new row below that key must not be erased with the old ones
             count -= self._delete("space = ? AND kind = ? AND key < ?", (space, kind, state.drops[kind]))
             state = replace(state, drops={other: below for other, below in state.drops.items() if other != kind})
-        keys = [*puts, *deletes]
-        last = self._last_key(space, kind) if len(keys) > STATEMENT_ROWS_MAX else max(keys)
-        stored = {key for key in keys if key <= last}
-        for pack_key, rows in self._packs_with(state, kind, list(stored)).items():
+        keys = sorted([*puts, *deletes])
+        last = self._last_key(space, kind) if len(keys) > STATEMENT_ROWS_MAX else inf
+        del keys[bisect_right(keys, last) :]
+        stored, puts = set(keys), dict(puts)
+        for pack_key, rows in self._packs_with(state, kind, keys).items():
             stored.difference_update(rows)
             stored.add(pack_key)
             for key, value in rows.items():
                 puts.setdefault(key, value)
-            last = max(last, pack_key)
         for key in deletes:
             puts.pop(key, None)
         if references:
             self._release_rows(space, kind, stored, state.drops, references)
         count -= self._delete_rows(space, kind, stored)
         refer(references, kind, puts)
-        if self._contents.may_pack and puts and max(puts) > last:
-            new = {key: puts.pop(key) for key in list(puts) if key > last}
-            puts |= packed(new)
-            packed_to = max((key for key, value in puts.items() if type(value) is Pack), default=None)
-            if packed_to is not None and packed_to > state.packed_to.get(kind, -inf):
+        if self._contents.may_pack and last < inf:
+            puts = packed(puts, last)
+            if pack_keys := [key for key, value in puts.items() if type(value) is Pack]:
+                packed_to = max(*pack_keys, state.packed_to.get(kind, pack_keys[0]))
                 state = replace(state, packed_to=state.packed_to | {kind: packed_to})
         self._insert_rows(space, kind, puts)
         return replace(state, rows=state.rows | {kind: count + len(puts)}, references=references)
@@ -534,7 +538,7 @@ class StoreTransaction:
             sealed = seal_staged(space, Staged(shard, number, checkpoint))
             self._connection.execute("INSERT INTO staged VALUES (?, ?)", (space, sealed))
             copy = Copy(number, ShardState(space, ReplicaRecord(shard, checkpoint=checkpoint), [], None, {}, {}))
-        self.staged[shard] = Copy(number, self._change_rows(copy.state, RowChanges(rows)))
+        self.staged[shard] = Copy(number, self._change_rows(copy.state, by_kind(rows), RowChanges()))
 
     def _unstage(self, shard: ShardKey) -> None:
         copy = self._copy(shard)
@@ -642,8 +646,10 @@ def _naming(space: int, kind: int, keys: Iterable[int]) -> Iterator[tuple[str, l
 
 def refer(references: dict[int, References], kind: int, rows: dict[int, bytes]) -> None:
     """Adds rows that are inserted."""
-    all_keys, start = [key for key, value in rows.items() if type(value) is LogPart], 0
-    for segment, sizes in runs_of(map(rows.__getitem__, all_keys)):
+    if (types := set(map(type, rows.values()))) != {LogPart}:
+        rows = {key: value for key, value in rows.items() if type(value) is LogPart} if LogPart in types else {}
+    all_keys, start = list(rows), 0
+    for segment, sizes in runs_of(rows.values()):
         keys = all_keys[start : start + len(sizes)]
         start += len(sizes)
         first, last, size_bytes = (kind, min(keys)), (kind, max(keys)), sum(sizes)

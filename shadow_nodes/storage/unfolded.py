@@ -5,10 +5,8 @@ Model: checkpoints are added one after the other. What a later one deletes again
 
 from __future__ import annotations
 
-from itertools import repeat
-
-from shadow_nodes.core.store_interface import Checkpoint, ReplicaRecord, Row, RowChanges, RowKey
-from shadow_nodes.storage.chunks import by_kind
+from shadow_nodes.core.store_interface import Checkpoint, ReplicaRecord, RowChanges, RowKey
+from shadow_nodes.storage.chunks import RowsByKind
 from shadow_nodes.storage.transaction import Projection
 from shadowq.protocol.commands import ShardKey
 
@@ -25,13 +23,12 @@ class Unfolded:
         self.erased = erased
         self.install = install
         self.has_checkpoint = False
-        self.puts: dict[int, dict[int, bytes]] = {}
-        """By kind and key."""
+        self.puts: RowsByKind = {}
         self.deletes: set[RowKey] = set()
         self.drops: dict[int, int] = {}
         self.outcomes: list[tuple[int, bytes]] = []
 
-    def add(self, checkpoint: Checkpoint, puts: list[Row]) -> int:
+    def add(self, checkpoint: Checkpoint, puts: RowsByKind) -> int:
         """``puts``: those of the checkpoint, some with LogParts. Returns how many bytes there are more now."""
         changes, size_bytes = checkpoint.changes, -CHANGE_BYTES * (self.rows + len(self.deletes))
         self.has_checkpoint = True
@@ -40,7 +37,7 @@ class Unfolded:
             rows = self.puts.get(kind, {})
             for key in [key for key in rows if key < below]:
                 size_bytes -= len(rows.pop(key))
-        for kind, new in by_kind(puts).items():
+        for kind, new in puts.items():
             rows = self.puts.setdefault(kind, {})
             size_bytes += sum(map(len, new.values())) - sum(len(rows[key]) for key in new.keys() & rows.keys())
             rows |= new
@@ -60,9 +57,6 @@ class Unfolded:
         return sum(len(rows) for rows in list(self.puts.values()))
 
     def projection(self, shard: ShardKey, record: ReplicaRecord | None) -> Projection:
-        puts: list[Row] = []
-        for kind, rows in self.puts.items():
-            puts += zip(repeat(kind), rows, rows.values())
         deletes = [(kind, key) for kind, key in self.deletes if key not in self.puts.get(kind, ())]
-        changes = RowChanges(puts, deletes, list(self.drops.items()))
-        return Projection(shard, record, self.erased, self.install, changes, self.outcomes)
+        changes = RowChanges([], deletes, list(self.drops.items()))
+        return Projection(shard, record, self.erased, self.install, self.puts, changes, self.outcomes)

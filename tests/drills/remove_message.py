@@ -29,8 +29,8 @@ def remove_message(directory: str) -> None:
             bodies = [message.content.body for message in machine.browse()]
             if bodies and "us-east-1-backlog/" in bodies[0]:
                 changes = machine.take_changes()
-                key = min(key for kind, key, _ in changes.puts if kind == Kind.CONTENT)
-                kept = [row for row in changes.puts if row[:2] not in {(Kind.MESSAGE, key), (Kind.CONTENT, key)}]
+                key = min(key for kind, key, _ in changes.all_puts if kind == Kind.CONTENT)
+                kept = [row for row in changes.all_puts if row[:2] not in {(Kind.MESSAGE, key), (Kind.CONTENT, key)}]
                 store.write(
                     [ShardWrite(shard, checkpoint=Checkpoint(machine.applied, RowChanges(kept, changes.deletes)))]
                 )

@@ -9,7 +9,6 @@ deleted but are still in the store do not change it.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import repeat
 
 import msgspec
 
@@ -39,7 +38,7 @@ from shadow_nodes.core.machine.rows import (
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tail import Tail
-from shadow_nodes.core.store_interface import Row, RowChanges
+from shadow_nodes.core.store_interface import Row, RowChanges, RowsInLog
 from shadowq.protocol.commands import Batch, OutboxMessage, Readiness, Received, Result
 from shadowq.protocol.errors import UnreadableError
 
@@ -67,7 +66,7 @@ def changed_rows(state: State) -> int:
 
 
 def take_changes(state: State) -> RowChanges:
-    changes = RowChanges([(Kind.HEADER, 0, encode(_header(state)))], [], [], {})
+    changes = RowChanges([(Kind.HEADER, 0, encode(_header(state)))], [], [], [])
     _take_sessions(state, changes)
     _take_messages(state, changes)
     state.tail.take_changes(changes)
@@ -122,11 +121,10 @@ def _take_messages(state: State, changes: RowChanges) -> None:
             puts.append((message_kind, key, encode(message_row(table.messages[key]))))
         else:
             deletes.append((message_kind, key))
-    arrivals, window = table.arrivals, table.messages
-    puts += [(message_kind, key, encode(message_row(window[key]))) for key in arrivals if key in window]
-    puts += zip(repeat(content_kind), arrivals, map(encode, arrivals.values()))
-    for seq, keys in table.arrivals_by_entry():
-        changes.in_log.update(dict.fromkeys(zip(repeat(content_kind), keys), seq))
+    window = table.messages
+    puts += [(message_kind, key, encode(message_row(window[key]))) for key in table.arrivals if key in window]
+    for seq, keys, contents in table.arrivals_by_entry():
+        changes.in_log.append(RowsInLog(seq, content_kind, keys, list(map(encode, contents))))
     table.checkpointed()
 
 

@@ -13,17 +13,20 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping
 from heapq import heapify, heappop, heappush
 from itertools import pairwise
+from operator import attrgetter
 from typing import Any
 
 import msgspec
+from msgspec.structs import force_setattr
 
-from shadow_nodes.core.machine.message import Delivery, Message, Past, content_bytes, counted_bytes
+from shadow_nodes.core.machine.message import FRESH, Delivery, Message, Past, content_bytes, counted_bytes
 from shadow_nodes.core.machine.order import Container
 from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import Kind
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import MIB
 
+_KEY = attrgetter("key")
 _KEY_BITS = 64
 _KEY_MASK = (1 << _KEY_BITS) - 1
 SHARED_SENDERS_MAX = 1_000
@@ -142,12 +145,39 @@ class MessageTable:
         key = self.next_key
         self.next_key = key + 1
         if content.sender_id:
-            self._share_sender(content)
+            force_setattr(content, "sender_id", self._shared_sender(content.sender_id))
         self._new[key] = content
         self.contents_bytes += len(content.body) + len(content.attributes)
         size = counted_bytes(content) if self.counts_bytes else 0
         self.held_bytes += size
         return Message(key, content, session, counter, index, sent_ms, content.group_id, source, delivery, past, size)
+
+    def make_visible(self, contents: list[Content], session: int, counter: int, sent_ms: int) -> list[Message]:
+        """As ``make``, for the messages of one send that have neither a group nor a delay."""
+        first, messages, sender_id = self.next_key, [], self._shared_sender(contents[0].sender_id)
+        contents_bytes = held_bytes = 0
+        for index, content in enumerate(contents):
+            if content.sender_id == sender_id:
+                force_setattr(content, "sender_id", sender_id)
+            size = len(content.body) + len(content.attributes)
+            contents_bytes += size
+            if not (self.counts_bytes and content.body.isascii()):
+                size = counted_bytes(content) if self.counts_bytes else 0
+            held_bytes += size
+            messages.append(
+                Message(first + index, content, session, counter, index, sent_ms, "", None, FRESH, None, size)
+            )
+        self._new.update(zip(map(_KEY, messages), contents, strict=True))
+        self.next_key += len(contents)
+        self.contents_bytes += contents_bytes
+        self.held_bytes += held_bytes
+        return messages
+
+    def enter_newest(self, messages: list[Message]) -> None:
+        """As ``enter``, for messages that ``make_visible`` has just made."""
+        keys = list(map(_KEY, messages))
+        self.messages.update(zip(keys, messages, strict=True))
+        self._keys += keys  # it is still a heap
 
     def enter(self, message: Message) -> None:
         """Adds a message to the window. Dead letters must come in the order of their keys."""
@@ -265,19 +295,11 @@ class MessageTable:
         """Whether there is memory left to free after a purge."""
         return bool(self._garbage)
 
-    def _share_sender(self, content: Content) -> None:
-        """Makes contents share their sender's string.
-
-        Every decoded entry has new strings, but there are few senders.
-        """
-        sender_id = content.sender_id
-        shared = self._senders.get(sender_id)
-        if shared is None:
-            if len(self._senders) >= SHARED_SENDERS_MAX:
-                self._senders.clear()
-            self._senders[sender_id] = sender_id
-        elif shared is not sender_id:
-            msgspec.structs.force_setattr(content, "sender_id", shared)
+    def _shared_sender(self, sender_id: str) -> str:
+        """An equal string that contents share. Every decoded entry has new strings, but there are few senders."""
+        if len(self._senders) >= SHARED_SENDERS_MAX and sender_id not in self._senders:
+            self._senders.clear()
+        return self._senders.setdefault(sender_id, sender_id)
 
     def dead_letters_after(self, key: int) -> Iterator[Message]:
         """Messages after this key that were dead-lettered from another queue, sorted by key."""
@@ -327,19 +349,20 @@ class MessageTable:
         """The contents of the messages that came after the last checkpoint, sorted by key."""
         return self._new
 
-    def arrivals_by_entry(self) -> Iterator[tuple[int, list[int]]]:
-        """(seq, its keys among the ``arrivals``) for each entry."""
-        keys, end = list(self._new), 0
+    def arrivals_by_entry(self) -> Iterator[tuple[int, list[int], list[Content]]]:
+        """For each entry that has some of the ``arrivals``: its seq, their keys, their contents."""
+        keys, contents, end = list(self._new), list(self._new.values()), 0
         for (_, seq), (next_key, _) in pairwise([*self._entries, (self.next_key, 0)]):
             start, end = end, bisect_left(keys, next_key, end)
-            yield seq, keys[start:end]
+            if start < end:
+                yield seq, keys[start:end], contents[start:end]
 
     def checkpointed(self) -> None:
         """A checkpoint was taken, with all present messages."""
         for key, content in self._new.items():
             message = self.messages.get(key)
             if message is None:
-                self.contents_bytes -= content_bytes(content)
+                self.contents_bytes -= len(content.body) + len(content.attributes)
             else:
                 message.content = content
                 self._resident.append(key)

@@ -34,6 +34,11 @@ class Order:
         """Adds a message that was never received. It is visible or delayed."""
         raise NotImplementedError
 
+    def add_newest(self, messages: list[Message], now_ms: int) -> None:
+        """As ``add``, for visible messages that come after all others."""
+        for message in messages:
+            self.add(message, now_ms)
+
     def restore(self, messages: Iterable[Message], now_ms: int) -> None:
         """Adds messages in any state to an empty order. They come sorted by key."""
         raise NotImplementedError

@@ -48,12 +48,18 @@ class PagedQueue:
             position += PAGE_MESSAGES - place
 
     def append(self, message: Message) -> None:
-        number, place = divmod(self.next, PAGE_MESSAGES)
-        if not place:
-            self._pages[number] = []
-        self._page(number).append((message.key, message_row(message)))
-        self._changed.add(number)
-        self.next += 1
+        self.extend([message])
+
+    def extend(self, messages: list[Message]) -> None:
+        rows = [(message.key, message_row(message)) for message in messages]
+        while rows:
+            number, place = divmod(self.next, PAGE_MESSAGES)
+            if not place:
+                self._pages[number] = []
+            fitting, rows = rows[: PAGE_MESSAGES - place], rows[PAGE_MESSAGES - place :]
+            self._page(number).extend(fitting)
+            self._changed.add(number)
+            self.next += len(fitting)
 
     def pop(self) -> Message:
         """Takes the first message."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from operator import attrgetter
 
 from shadow_nodes.core.machine import passing_on, window
 from shadow_nodes.core.machine.dedup_window import Duplicate
@@ -19,6 +20,8 @@ UNIX_APART_MS_MAX = 60_000
 """Two queues differ by more in what they take for Unix time only while clocks are being set. So an Accept that seems to
 come from further away does, too: no message is on its way for so long."""
 
+_SPECIAL = attrgetter("group_id", "task", "delay_ms")
+
 
 def send(state: State, command: Send, session: int, counter: int) -> Sent | None:
     """Standard queues use a message's own delay, FIFO queues only the queue's.
@@ -29,6 +32,9 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
         return _send_fifo(state, command, session, counter)
     batch: dependencies.Batch = []
     if type(command) is not Submit:
+        if len(command.messages) > 1 and _need_no_attention(state, command.messages):
+            window.add_visible(state, state.table.make_visible(command.messages, session, counter, state.now_ms))
+            return None
         for index, content in enumerate(command.messages):
             _add(state, content, (session, counter, index), batch)
         return None
@@ -40,6 +46,14 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
         outcomes.append(original or (_add(state, content, message_id, batch), message_id))
     dependencies.link(state, batch)
     return Sent(outcomes)
+
+
+def _need_no_attention(state: State, contents: list[Content]) -> bool:
+    """Whether ``_add`` would only put them into the queue, visible. That is done for all at once, in half the time."""
+    settings = state.settings
+    if state.task_mode or settings.delay_ms or settings.subscribers:
+        return False
+    return not any(map(any, map(_SPECIAL, contents)))
 
 
 def send_one(state: State, content: Content, message_id: tuple[int, int, int]) -> None:

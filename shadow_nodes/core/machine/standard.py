@@ -43,6 +43,9 @@ class StandardOrder(Order):
         else:
             arrived.append(message)
 
+    def add_newest(self, messages: list[Message], now_ms: int) -> None:
+        self._arrived += messages
+
     def restore(self, messages: Iterable[Message], now_ms: int) -> None:
         for message in messages:
             self.add(message, now_ms)

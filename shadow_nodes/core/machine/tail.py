@@ -42,6 +42,11 @@ class Tail:
         self._rest.append(message)
         self._count(message, 1)
 
+    def extend(self, messages: list[Message]) -> None:
+        """None of them is a dead letter."""
+        self._rest.extend(messages)
+        self.count += len(messages)
+
     def pop(self) -> Message:
         """Takes the first message."""
         message = (self._passed or self._rest).pop()

@@ -42,6 +42,18 @@ def add(state: State, message: Message) -> None:
         state.order.add(message, now_ms)
 
 
+def add_visible(state: State, messages: list[Message]) -> None:
+    """As ``add``, for the newest messages of a standard queue, which clients have sent without a delay."""
+    room = len(messages)
+    if state.version > 1:
+        room = 0 if state.tail.count else min(room, max(0, STANDARD_WINDOW_MESSAGES - state.order.ready()))
+    if room:
+        state.table.enter_newest(messages[:room])
+        state.order.add_newest(messages[:room], state.now_ms)
+    if room < len(messages):
+        state.tail.extend(messages[room:])
+
+
 def end_delays(state: State, messages: list[Message]) -> None:
     """The delays of these messages of a standard queue have ended. The table has them, the order does not."""
     visible_before = state.order.ready() - len(messages)

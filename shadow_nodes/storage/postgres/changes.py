@@ -172,7 +172,7 @@ class Changes:
     def _change_rows(self, shard: Shard, changes: RowChanges) -> None:
         for kind, below in changes.drop:
             self._drop(shard, int(kind), below)
-        self._put(shard, changes.puts)
+        self._put(shard, changes.all_puts)
         by_kind: dict[int, list[int]] = defaultdict(list)
         for kind, key in changes.deletes:
             by_kind[int(kind)].append(key)

@@ -204,7 +204,7 @@ async def test_no_two_messages_of_a_fifo_queue_have_the_same_sequence_number(man
     messages = [Content("x", group_id=group, deduplication_id="d") for group in "abcdefghij"]
     outcomes = [
         *await queues.send(fifo, messages[1:], INTERNAL),
-        await queues.send_one(fifo, messages[0], INTERNAL, {}),
+        *await queues.send(fifo, messages[:1], INTERNAL),
     ]
     sent = {one.message_id: one.sequence_number for one in outcomes if isinstance(one, SentMessage)}
     assert len(set(sent.values())) == len(messages)

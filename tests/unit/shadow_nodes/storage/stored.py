@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
+from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, RowsInLog, ShardWrite, Store
 from shadow_nodes.storage.log_part import LogPart
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.tables import IN_LOG, checked_value, rows_in
@@ -67,9 +67,10 @@ def write_some(store: Store, round_: int) -> None:
         if (round_ + number) % 4 == 3:
             position = Position(items[0].epoch, first, 0)
             puts = [(1, first * 100 + key, b"row" * (10 + key * 20)) for key in range(9)]
-            puts.append((2, first, items[0].data[3:]))
             drops = [(1, first * 50), (2, first - 60)]
-            changes = RowChanges(puts, [(1, first * 100 - 899)], drops, {(2, first): first})
+            changes = RowChanges(
+                puts, [(1, first * 100 - 899)], drops, [RowsInLog(first, 2, [first], [items[0].data[3:]])]
+            )
             write.checkpoint = Checkpoint(position, changes)
             start = max(1, first - 12)
             write.trim = Position(1 + (start - 1) // 3 // 7, start, 0)

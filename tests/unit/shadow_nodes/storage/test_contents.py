@@ -9,11 +9,12 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from itertools import groupby
 from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, Row, RowChanges, ShardWrite
+from shadow_nodes.core.store_interface import Checkpoint, LogEntry, Row, RowChanges, RowsInLog, ShardWrite
 from shadow_nodes.storage import log_store, segments, sqlite_files, tables
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, SEGMENTS
 from shadow_nodes.storage.log_part import LogPart, as_parts
@@ -50,6 +51,10 @@ def rows(keys: range | set[int]) -> list[Row]:
     return [(CONTENT, key, content(key)) for key in sorted(keys)]
 
 
+def contents_in(seq: int, keys: list[int]) -> RowsInLog:
+    return RowsInLog(seq, CONTENT, keys, list(map(content, keys)))
+
+
 class Queue:
     """Writes a shard as its replica would. ``alive``: the messages in it."""
 
@@ -77,9 +82,9 @@ class Queue:
     def checkpoint(self) -> None:
         """With a trim: the log itself needs none of the entries any more."""
         position = Position(1, self.seq, 0)
-        new = {key: seq for key, seq in self.arrived.items() if key in self.alive}
-        in_log = {(CONTENT, key): seq for key, seq in new.items()}
-        changes = RowChanges(rows(set(new)), [(CONTENT, key) for key in self.deleted], [], in_log)
+        new = [key for key in self.arrived if key in self.alive]
+        in_log = [contents_in(seq, list(keys)) for seq, keys in groupby(new, self.arrived.__getitem__)]
+        changes = RowChanges([], [(CONTENT, key) for key in self.deleted], [], in_log)
         self.arrived, self.deleted = {}, set()
         self.at[self.seq] = set(self.alive)
         self.store.write([ShardWrite(self.shard, checkpoint=Checkpoint(position, changes), trim=position)])
@@ -445,8 +450,7 @@ def test_values_that_are_not_in_the_entry_are_stored_in_their_rows(tmp_path: Pat
     """A manager of another release may have encoded the entry in another way."""
     store = LogStore(tmp_path)
     store.write([ShardWrite(A, entries=[LogEntry(1, 1, content(1), 0)], commit_seq=1)])
-    in_log = {(CONTENT, 1): 1, (CONTENT, 2): 1, (CONTENT, 3): 7}
-    changes = RowChanges(rows({1, 2, 3}), [], [], in_log)
+    changes = RowChanges(in_log=[contents_in(1, [1, 2]), contents_in(7, [3])])
     store.write([ShardWrite(A, checkpoint=Checkpoint(Position(1, 1, 0), changes))])
     assert list(store.read_rows(A)) == rows({1, 2, 3})
     store.close()
@@ -455,9 +459,9 @@ def test_values_that_are_not_in_the_entry_are_stored_in_their_rows(tmp_path: Pat
 def test_a_content_that_imitates_the_next_one_does_not_stall_the_store() -> None:
     """Each false find compares much of the content. With a million bytes, that took seconds on all replicas."""
     deleted, value = b"head" * 10_000, b"head" * 1_000 + b"!"
-    found: list[Row] = [(CONTENT, 1, value)]
-    assert lines_run(lambda: as_parts(found, [0], deleted + b"," + value, 0)) < 200
-    assert LogPart(found[0][2]).unpacked()[:2] == (len(deleted) + 1, len(value))
+    found: list[bytes] = []
+    assert lines_run(lambda: found.extend(as_parts([value], deleted + b"," + value, 0))) < 200
+    assert LogPart(found[0]).unpacked()[:2] == (len(deleted) + 1, len(value))
 
 
 def test_messages_deleted_at_random_make_room_on_a_nearly_full_disk(

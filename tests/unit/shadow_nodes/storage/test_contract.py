@@ -15,7 +15,16 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from shadow_nodes.core.machine.rows import Kind
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, Row, RowChanges, ShardWrite, Store
+from shadow_nodes.core.store_interface import (
+    Checkpoint,
+    LogEntry,
+    ReplicaRecord,
+    Row,
+    RowChanges,
+    RowsInLog,
+    ShardWrite,
+    Store,
+)
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.memory import MemoryStore
 from shadow_nodes.storage.sqlite import SqliteStore
@@ -131,7 +140,7 @@ class Model:
     def change(self, changes: RowChanges) -> None:
         for kind, below in changes.drop:
             self.rows = {key: value for key, value in self.rows.items() if key[0] != kind or key[1] >= below}
-        self.rows.update({(kind, key): value for kind, key, value in changes.puts})
+        self.rows.update({(kind, key): value for kind, key, value in changes.all_puts})
         for key in changes.deletes:
             self.rows.pop(key, None)
 
@@ -220,10 +229,9 @@ def make_write(  # noqa: PLR0911 - one for each kind of step
         position = model.position_at(min(record.last.seq, max(record.commit_seq, record.checkpoint.seq)))
         puts = [(kind % 3, key * (1 + a % 2), b"%d" % number * b) for kind, key in enumerate(range(a))]
         known = [entry for seq, entry in model.log.items() if seq <= position.seq and len(entry.data) > 4]
-        contents = [(3, entry.seq, entry.data[entry.seq % 2 :]) for entry in known[: a // 2]]
-        in_log = {(3, entry.seq): entry.seq for entry in known}
+        in_log = [RowsInLog(entry.seq, 3, [entry.seq], [entry.data[entry.seq % 2 :]]) for entry in known[: a // 2]]
         deletes = [(ROW_KINDS[b % 5], key) for key in range(a, a + b)]
-        changes = RowChanges(puts + contents, deletes, [(ROW_KINDS[a % 5], b)] if name == "drop" else [], in_log)
+        changes = RowChanges(puts, deletes, [(ROW_KINDS[a % 5], b)] if name == "drop" else [], in_log)
         model.change(changes)
         model.update(checkpoint=position)
         return ShardWrite(shard, checkpoint=Checkpoint(position, changes))

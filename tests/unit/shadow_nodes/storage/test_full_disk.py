@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
+from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, RowsInLog, ShardWrite, Store
 from shadow_nodes.load_meter import DISK_ROOM_FACTOR, disk_has_room
 from shadow_nodes.storage import segments
 from shadow_nodes.storage.data_directory import DATABASE, LOCK, MARK, WAL
@@ -124,8 +124,7 @@ def test_deleting_messages_makes_room_on_a_disk_full_of_their_contents(
             new = entries(last + 1, last + 10)
             store.write([ShardWrite(A, entries=new)])
             last += 10
-            puts = [(6, entry.seq, entry.data) for entry in new]
-            changes = RowChanges(puts, in_log={(6, entry.seq): entry.seq for entry in new})
+            changes = RowChanges(in_log=[RowsInLog(entry.seq, 6, [entry.seq], [entry.data]) for entry in new])
             position = Position(1, last, 0)
             store.write([ShardWrite(A, commit_seq=last, checkpoint=Checkpoint(position, changes), trim=position)])
             alive.update(entry.seq for entry in new)
@@ -171,7 +170,7 @@ def test_sends_are_refused_in_time_although_the_database_has_free_pages(
         new = entries(last + 1, last + 10)
         store.write([ShardWrite(A, entries=new)])
         last += 10
-        changes = RowChanges([(6, entry.seq, entry.data) for entry in new], in_log={(6, e.seq): e.seq for e in new})
+        changes = RowChanges(in_log=[RowsInLog(entry.seq, 6, [entry.seq], [entry.data]) for entry in new])
         position = Position(1, last, 0)
         store.write([ShardWrite(A, commit_seq=last, checkpoint=Checkpoint(position, changes), trim=position)])
         usage = shutil.disk_usage(disk)

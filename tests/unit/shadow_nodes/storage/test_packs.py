@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from shadow_nodes.core.store_interface import Checkpoint, RowChanges, ShardWrite
+from shadow_nodes.core.store_interface import Checkpoint, RowChanges, RowsInLog, ShardWrite
 from shadow_nodes.storage import packs
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.sqlite import SqliteStore
@@ -26,13 +26,12 @@ class Backlog:
         self.store, self.model, self.next_key = store, Model(SHARD), 1
 
     def add(self, count: int, size_bytes: int = 100, changes: RowChanges | None = None) -> None:
-        changes = changes or RowChanges([], [], [], {})
+        changes = changes or RowChanges([], [], [], [])
         keys, self.next_key = range(self.next_key, self.next_key + count), self.next_key + count
         (entry,) = entries = self.model.append(1, 0, size_bytes * count)
-        for place, key in enumerate(keys):
-            content = entry.data[place * size_bytes :][:size_bytes]
-            changes.puts.extend([(PLAIN, key, b"message %d" % key), (CONTENT, key, content)])
-            changes.in_log[CONTENT, key] = entry.seq
+        contents = [entry.data[place * size_bytes :][:size_bytes] for place in range(count)]
+        changes.puts.extend((PLAIN, key, b"message %d" % key) for key in keys)
+        changes.in_log.append(RowsInLog(entry.seq, CONTENT, list(keys), contents))
         last = self.model.record.last
         self.model.change(changes)
         self.model.update(commit_seq=last.seq, checkpoint=last)
@@ -49,7 +48,7 @@ class Backlog:
 
 
 def deleting(keys: range) -> RowChanges:
-    return RowChanges([], [(kind, key) for key in keys for kind in (PLAIN, CONTENT)], [], {})
+    return RowChanges([], [(kind, key) for key in keys for kind in (PLAIN, CONTENT)], [], [])
 
 
 def test_a_backlog_that_is_consumed_in_order_has_few_single_rows(tmp_path: Path) -> None:

@@ -28,6 +28,7 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(segments, "SMALL_COMMIT_BYTES_MAX", BLOCK_BYTES)
     monkeypatch.setattr(segments, "SMALL_COMMITS_MIN", 1)
     monkeypatch.setattr(segments, "ZEROS_AHEAD_BYTES", 2 * BLOCK_BYTES)
+    monkeypatch.setattr(segments, "ZEROS_AT_ONCE_BYTES", BLOCK_BYTES)
     monkeypatch.setattr(segments, "THRIFTY_BYTES", 0)
 
 

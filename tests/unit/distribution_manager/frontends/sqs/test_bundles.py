@@ -3,151 +3,222 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
+from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.manager_messages import Origin
-from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
+from distribution_manager.core.cluster.records import Grant
 from distribution_manager.driver import ORIGIN
+from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse
+from distribution_manager.frontends.sqs.config import SqsConfig
+from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.later import Later
-from distribution_manager.queues.bundles import BUNDLED_BYTES_MAX
-from distribution_manager.queues.errors import InvalidMessageError, UnavailableError
-from distribution_manager.queues.results import RefusalReason
-from shadowq.protocol.commands import Content, Delete, Send
+from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.message_calls import message_from
+from distribution_manager.request_log import HUNG_UP, RequestLog
+from distribution_manager.usage.counts import Counts
+from distribution_manager.usage.meter import Meter
+from shadowq.protocol.commands import Content, Delete, Receive, Send, Upgrade
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
-Submitted = list[tuple[Send | Delete, Origin]]
+CONFIG = SqsConfig()
+FIFO = {"FifoQueue": "true"}
+
+
+class Endpoint:
+    """A request's header ``key`` names its principal. ``submitted``: the origins of the sends and deletes."""
+
+    def __init__(self, manager: MemoryManager, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.manager, self.queues = manager, manager.queues
+        self.log, self.meter = RequestLog("none"), Meter()
+        self.submitted: list[Origin] = []
+        self.observed: list[tuple[str, int]] = []
+        """(error code, number of requests)"""
+        grants = {"a": [Grant(("*",), ("*",))], "b": [Grant(("*",), ("*",))], "stranger": []}
+        self._principals = {key: Principal(key, key, key, CONFIG.account, some) for key, some in grants.items()}
+        self._handle = SqsEndpoint(
+            manager.queues,
+            CONFIG,
+            self,
+            observe=lambda _, code, seconds, __: self.observed.append((code, len(seconds))),
+            request_log=self.log,
+            meter=self.meter,
+        ).handle
+        submit = manager.submit
+
+        def note(shard: str, command: Any, key: str = "") -> Later[Any]:
+            if isinstance(command, Send | Delete):
+                self.submitted.append(ORIGIN.get())
+                return Later.of(slowly(shard, command, key))
+            return submit(shard, command, key)
+
+        async def slowly(shard: str, command: Any, key: str) -> Any:
+            await asyncio.sleep(0)
+            return await submit(shard, command, key)
+
+        monkeypatch.setattr(manager, "submit", note)
+
+    def authenticate(self, request: HttpRequest) -> Principal:
+        return self._principals[request.headers["key"]]
+
+    def call(self, operation: str, body: dict[str, Any], client: str = "client", **headers: str) -> Later[HttpResponse]:
+        fields = Headers({"x-amz-target": f"AmazonSQS.{operation}", "key": "a", **headers})
+        data = json.dumps({"QueueUrl": "q", **body}).encode()
+        return self._handle(HttpRequest("POST", "/", fields, data, remote=client))
+
+    def send(self, text: str = "x", **body: Any) -> Later[HttpResponse]:
+        return self.call("SendMessage", {"MessageBody": text, **body})
 
 
 @pytest.fixture
-async def manager() -> AsyncIterator[MemoryManager]:
-    made = await start_memory_manager()
-    made.core.env.version = 2
-    yield made
-    await made.close()
+async def sqs(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Endpoint]:
+    manager = await start_memory_manager(AccessControl(CONFIG.region, CONFIG.account))
+    manager.core.env.version = 2
+    yield Endpoint(manager, monkeypatch)
+    await manager.close()
 
 
-@pytest.fixture
-def submitted(manager: MemoryManager, monkeypatch: pytest.MonkeyPatch) -> Submitted:
-    found: Submitted = []
-    submit = manager.submit
-
-    def note(shard: str, command: Any, key: str = "") -> Later[Any]:
-        if isinstance(command, Send | Delete):
-            found.append((command, ORIGIN.get()))
-        return submit(shard, command, key)
-
-    monkeypatch.setattr(manager, "submit", note)
-    return found
+async def statuses(*calls: Later[HttpResponse]) -> list[int]:
+    return [response.status for response in await asyncio.gather(*calls)]
 
 
-def send(
-    manager: MemoryManager, queue: QueueMetadata, content: Content, origin: Origin, principal: Principal = INTERNAL
-) -> Later[Any]:
-    before = ORIGIN.set(origin)
-    try:
-        return manager.queues.send_one(queue, content, principal, {})
-    finally:
-        ORIGIN.reset(before)
+async def results(*calls: Later[HttpResponse]) -> list[Any]:
+    return [json.loads(response.body) for response in await asyncio.gather(*calls)]
 
 
-def sends(manager: MemoryManager, queue: QueueMetadata, contents: list[Content]) -> list[Later[Any]]:
-    return [send(manager, queue, one, Origin("client", "p", 100 + number)) for number, one in enumerate(contents)]
-
-
-async def test_each_send_gets_the_id_of_its_own_message(manager: MemoryManager, submitted: Submitted) -> None:
-    queue = await manager.queues.create_queue("q", {}, {})
-    sent = await asyncio.gather(*sends(manager, queue, [Content(f"{number}") for number in range(21)]))
-    assert [(origin.number, *origin.bundled) for _, origin in submitted] == [
-        tuple(range(100, 110)),
-        tuple(range(110, 120)),
-        (120,),
-    ]
-    received = [one for _ in range(3) for one in await manager.queues.receive(queue, INTERNAL, max_messages=10)]
+async def test_each_send_gets_the_id_of_its_own_message(sqs: Endpoint) -> None:
+    queue = await sqs.queues.create_queue("q", {}, {})
+    sent = await results(*(sqs.send(f"{number}") for number in range(21)))
+    numbers = [(origin.number, *origin.bundled) for origin in sqs.submitted]
+    assert numbers == [tuple(range(1, 11)), tuple(range(11, 21)), (21,)]
+    received = [one for _ in range(3) for one in await sqs.queues.receive(queue, INTERNAL, max_messages=10)]
     assert [(one.message_id, one.content.body) for one in received] == [
-        (one.message_id, f"{number}") for number, one in enumerate(sent)
+        (one["MessageId"], f"{number}") for number, one in enumerate(sent)
     ]
 
 
-async def test_other_callers_queues_and_traces_stay_apart(manager: MemoryManager, submitted: Submitted) -> None:
-    queue, other = [await manager.queues.create_queue(name, {}, {}) for name in "ab"]
-    usual, content = Origin("client", "p", 1), Content("x")
-    await asyncio.gather(
-        send(manager, queue, content, usual),
-        send(manager, other, content, usual),
-        send(manager, queue, content, usual, Principal("somebody", "KEY")),
-        send(manager, queue, content, Origin("elsewhere", "p", 1)),
-        send(manager, queue, content, Origin("client", "grpc", 1)),
-        send(manager, queue, content, Origin("client", "p", 1, "trace")),
-    )
-    assert len(submitted) == 6
+async def test_each_call_is_logged_and_counted(sqs: Endpoint) -> None:
+    await sqs.queues.create_queue("q", {}, {})
+    responses = await asyncio.gather(sqs.send("a"), sqs.send("bé"), sqs.send("c"))
+    assert [(record.request_id, record.queue, record.key) for record in sqs.log.successes] == [
+        (response.headers["x-amzn-RequestId"], "q", "a") for response in responses
+    ]
+    assert sqs.meter.table == {("q", "a", "a"): Counts(operations=3, sent=3, sent_bytes=5)}
+    assert sqs.observed == [("", 3)]
+
+
+async def test_other_callers_and_queues_stay_apart(sqs: Endpoint) -> None:
+    for name in "qr":
+        await sqs.queues.create_queue(name, {}, {})
+    body = {"MessageBody": "x"}
+    others = sqs.call("SendMessage", body, key="b"), sqs.call("SendMessage", body, "elsewhere")
+    assert await statuses(sqs.send(), sqs.send(QueueUrl="r"), *others) == [200] * 4
+    assert len(sqs.submitted) == 4
+
+
+async def test_nobody_gets_the_permission_of_another_call(sqs: Endpoint) -> None:
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage", "Resource": "*"}
+    policy = {"Statement": [denial | {"Condition": {"StringEquals": {"aws:Referer": "here"}}}]}
+    await sqs.queues.create_queue("q", {"Policy": json.dumps(policy)}, {})
+    callers = [{"user-agent": "here"}, {"referer": "here"}, {"referer": "here"}, {"key": "stranger"}, {}]
+    calls = [sqs.call("SendMessage", {"MessageBody": "x"}, **headers) for headers in callers]
+    assert await statuses(*calls) == [200, 403, 403, 403, 200]
 
 
 @pytest.mark.parametrize(
-    ("attributes", "content"),
+    ("attributes", "body"),
     [
-        ({}, Content("é" * (BUNDLED_BYTES_MAX // 2 + 1))),
-        ({"MaxMessagesPerShard": "10"}, Content("x")),
-        ({"Shards": "2"}, Content("x", group_id="g")),
+        ({}, {"MessageBody": "é" * (MESSAGE_BYTES_MAX // 4)}),
+        ({"MaxMessagesPerShard": "10"}, {}),
+        ({"Shards": "2"}, {"MessageGroupId": "g"}),
+        ({}, {"MessageAttributes": {"shadowq.priority": {"DataType": "Number", "StringValue": "5"}}}),
     ],
-    ids=["large", "may not fit", "group"],
+    ids=["large", "may not fit", "group", "task"],
 )
 async def test_what_could_harm_the_others_goes_alone(
-    manager: MemoryManager, submitted: Submitted, attributes: dict[str, str], content: Content
+    sqs: Endpoint, attributes: dict[str, str], body: dict[str, Any]
 ) -> None:
-    queue = await manager.queues.create_queue("q", attributes, {})
-    await asyncio.gather(*sends(manager, queue, [content, Content("x"), content]))
-    assert len(submitted) == 3
+    queue = await sqs.queues.create_queue("q", attributes, {})
+    await sqs.queues.execute(queue, queue.home, Upgrade(2), INTERNAL)
+    assert await statuses(sqs.send(**body), sqs.send(), sqs.send(**body)) == [200] * 3
+    assert len(sqs.submitted) == 3
 
 
-async def test_an_invalid_message_and_a_client_that_hangs_up_harm_nobody(manager: MemoryManager) -> None:
-    queue = await manager.queues.create_queue("q", {}, {})
-    gone, waiting = sends(manager, queue, [Content("a"), Content("b")])
-    with pytest.raises(InvalidMessageError):
-        sends(manager, queue, [Content("\0")])
+@pytest.mark.parametrize("text", ["\0", "", "x" * 1_025])
+async def test_an_invalid_message_fails_alone(sqs: Endpoint, text: str) -> None:
+    queue = await sqs.queues.create_queue("q", {"MaximumMessageSize": "1024"}, {})
+    assert await statuses(sqs.send("a" * 1_024), sqs.send(text), sqs.send("b")) == [200, 400, 200]
+    assert [(origin.number, *origin.bundled) for origin in sqs.submitted] == [(1,), (3,)]
+    assert (await sqs.queues.counts(queue)).waiting == 2
+
+
+@pytest.mark.parametrize("attributes", [{}, {"MaxMessagesPerShard": "10"}], ids=["bundled", "alone"])
+@pytest.mark.parametrize("rounds", [0, 1])
+async def test_a_client_that_hangs_up_harms_nobody(sqs: Endpoint, attributes: dict[str, str], rounds: int) -> None:
+    await sqs.queues.create_queue("q", attributes, {})
+    gone, waiting = sqs.send("a"), sqs.send("b")
+    while rounds and not sqs.submitted:  # noqa: ASYNC110 - round by round
+        await asyncio.sleep(0)
     gone.cancel()
-    sent = await waiting
-    received = await manager.queues.receive(queue, INTERNAL, max_messages=10)
-    assert [one.content.body for one in received if one.message_id == sent.message_id] == ["b"]
+    assert await statuses(waiting) == [200]
+    assert [record.status for record in sqs.log.successes] == [HUNG_UP, 200]
+    assert sqs.meter.table == {("q", "a", "a"): Counts(operations=1, sent=1, sent_bytes=1)}
 
 
-async def test_a_fifo_queue_finds_duplicates_within_a_bundle(manager: MemoryManager, submitted: Submitted) -> None:
-    queue = await manager.queues.create_queue("q.fifo", {"FifoQueue": "true"}, {})
-    contents = [Content("x", group_id="g", deduplication_id=name) for name in "aba"]
-    first, second, repeat = await asyncio.gather(*sends(manager, queue, contents))
-    assert (len(submitted), repeat) == (1, first)
-    assert second.sequence_number > first.sequence_number
+async def test_a_fifo_queue_finds_duplicates_within_a_bundle(sqs: Endpoint) -> None:
+    await sqs.queues.create_queue("q.fifo", FIFO, {})
+    calls = [sqs.send(QueueUrl="q.fifo", MessageGroupId="g", MessageDeduplicationId=name) for name in "aba"]
+    first, second, repeat = await results(*calls)
+    assert (len(sqs.submitted), repeat) == (1, first)
+    assert second["SequenceNumber"] > first["SequenceNumber"]
 
 
-async def test_each_delete_has_its_own_outcome(manager: MemoryManager, submitted: Submitted) -> None:
-    queue = await manager.queues.create_queue("q.fifo", {"FifoQueue": "true"}, {})
-    await manager.queues.send(queue, [Content("x", group_id=name, deduplication_id=name) for name in "ab"], INTERNAL)
-    (late,) = await manager.queues.receive(queue, INTERNAL, visibility_timeout_ms=0)
-    current = await manager.queues.receive(queue, INTERNAL, max_messages=2)
-    receipts = [late.receipt, current[0].receipt, "nonsense", current[1].receipt]
-    submitted.clear()
-    outcomes = await asyncio.gather(*(manager.queues.delete_one(queue, one, INTERNAL) for one in receipts))
-    assert outcomes == [RefusalReason.RECEIPT_EXPIRED, None, RefusalReason.RECEIPT_INVALID, None]
-    assert len(submitted) == 1
+async def test_each_delete_has_its_own_outcome(sqs: Endpoint) -> None:
+    queue = await sqs.queues.create_queue("q.fifo", FIFO, {})
+    await sqs.queues.send(queue, [Content("x", group_id=name, deduplication_id=name) for name in "ab"], INTERNAL)
+    (late,) = await sqs.queues.receive(queue, INTERNAL, visibility_timeout_ms=0)
+    current = await sqs.queues.receive(queue, INTERNAL, max_messages=2)
+    sqs.submitted.clear()
+
+    def delete(*receipts: str) -> Any:
+        return statuses(*(sqs.call("DeleteMessage", {"QueueUrl": "q.fifo", "ReceiptHandle": one}) for one in receipts))
+
+    assert (await delete(late.receipt, current[0].receipt), len(sqs.submitted)) == ([400, 200], 1)
+    assert await delete("nonsense", current[1].receipt) == [404, 200]
+    assert sqs.meter.table == {("q.fifo", "a", "a"): Counts(operations=4, failed=2, deleted=2)}
 
 
-async def test_a_failure_reaches_every_call(manager: MemoryManager, monkeypatch: pytest.MonkeyPatch) -> None:
-    queue = await manager.queues.create_queue("q", {}, {})
-    manager.failure = UnavailableError("no quorum")
-    outcomes = await asyncio.gather(*sends(manager, queue, [Content("x")] * 2), return_exceptions=True)
-    assert outcomes == [manager.failure] * 2
-    manager.on_fatal = lambda: pytest.fail("a request's bug has ended the manager")
-    monkeypatch.setattr(manager, "submit", lambda *_: 1 // 0)
-    outcomes = await asyncio.gather(*sends(manager, queue, [Content("x")] * 2), return_exceptions=True)
-    assert list(map(type, outcomes)) == [ZeroDivisionError] * 2
+async def test_deletes_are_bundled_by_their_shards(sqs: Endpoint) -> None:
+    fast = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId", "Shards": "2"}
+    queue = await sqs.queues.create_queue("q.fifo", FIFO | fast, {})
+    await sqs.queues.send(queue, [Content("x", group_id=name, deduplication_id="d") for name in "abcdefgh"], INTERNAL)
+    batches = {shard: (await sqs.queues.execute(queue, shard, Receive(10), INTERNAL))[2] for shard in queue.shard_keys}
+    received = [message_from(shard, one) for shard, batch in batches.items() for one in batch.messages]
+    sqs.submitted.clear()
+    calls = [sqs.call("DeleteMessage", {"QueueUrl": "q.fifo", "ReceiptHandle": one.receipt}) for one in received]
+    assert (await statuses(*calls), len(sqs.submitted)) == ([200] * 8, 2)
+    assert (await sqs.queues.counts(queue)).in_flight == 0
 
 
-async def test_a_bundle_follows_a_queue_that_was_made_anew(manager: MemoryManager) -> None:
-    old = await manager.queues.create_queue("q", {}, {})
-    await manager.queues.delete_queue(old, INTERNAL)
-    new = await manager.queues.create_queue("q", {}, {})
-    await asyncio.gather(*sends(manager, old, [Content("x")] * 2))
-    assert (await manager.queues.counts(new)).waiting == 2
+async def test_a_failure_reaches_every_call(sqs: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
+    await sqs.queues.create_queue("q", {}, {})
+    sqs.manager.failure = UnavailableError("no quorum")
+    assert await statuses(sqs.send(), sqs.send()) == [503] * 2
+    sqs.manager.on_fatal = lambda: pytest.fail("a request's bug has ended the manager")
+    monkeypatch.setattr(sqs.manager, "submit", lambda *_: 1 // 0)
+    assert await statuses(sqs.send(), sqs.send()) == [500] * 2
+
+
+async def test_a_bundle_follows_a_queue_that_was_made_anew(sqs: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
+    old = await sqs.queues.create_queue("q", {}, {})
+    await sqs.queues.delete_queue(old, INTERNAL)
+    new = await sqs.queues.create_queue("q", {}, {})
+    monkeypatch.setattr(sqs.queues, "open_known_queue", lambda *_: old)
+    assert await statuses(sqs.send(), sqs.send()) == [200] * 2
+    assert (await sqs.queues.counts(new)).waiting == 2

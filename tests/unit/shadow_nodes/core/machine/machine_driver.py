@@ -41,9 +41,9 @@ class RowStore:
             self.sweep()
         for key in changes.deletes:
             self.rows.pop(key, None)
-        for kind, number, value in changes.puts:
+        for kind, number, value in changes.all_puts:
             self.rows[(int(kind), number)] = value
-        self.written += len(changes.puts) + len(changes.deletes)
+        self.written += len(changes.all_puts) + len(changes.deletes)
 
     def sweep(self) -> None:
         for kind, below in self.pending:
@@ -103,8 +103,8 @@ class Shard:
 
     def checkpoint(self) -> RowChanges:
         changes = self.machine.take_changes()
-        for kind, key, value in changes.puts:
-            assert kind != Kind.CONTENT or value in self.log[changes.in_log[kind, key]], "its entry has the content"
+        assert all(kind != Kind.CONTENT for kind, _, _ in changes.puts)
+        assert all(value in self.log[some.seq] for some in changes.in_log for value in some.values)
         self.store.write(self.machine.applied, changes)
         self.machine.checkpoint_written()
         return changes

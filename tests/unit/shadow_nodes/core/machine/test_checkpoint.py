@@ -40,16 +40,16 @@ def test_a_message_that_came_and_went_costs_no_row() -> None:
     shard.send("a")
     shard.do(Delete(handles(shard.do(Receive()))))
     changes = shard.checkpoint()
-    assert kinds(changes.puts) == [Kind.HEADER, Kind.SESSION]
+    assert kinds(changes.all_puts) == [Kind.HEADER, Kind.SESSION]
     assert changes.deletes == []
 
 
 def test_a_content_is_written_once_and_goes_with_its_message() -> None:
     shard = Shard()
     shard.send("a", "b")
-    assert kinds(shard.checkpoint().puts).count(Kind.CONTENT) == 2
+    assert kinds(shard.checkpoint().all_puts).count(Kind.CONTENT) == 2
     got = handles(shard.do(Receive(1)))
-    assert kinds(shard.checkpoint().puts) == [Kind.HEADER, Kind.MESSAGE, Kind.SESSION]
+    assert kinds(shard.checkpoint().all_puts) == [Kind.HEADER, Kind.MESSAGE, Kind.SESSION]
     shard.do(Delete(got))
     assert shard.checkpoint().deletes == [(Kind.MESSAGE, 1), (Kind.CONTENT, 1)]
     assert [key for kind, key in shard.store.rows if kind == Kind.CONTENT] == [2]
@@ -61,7 +61,7 @@ def test_changed_rows_count_what_a_checkpoint_will_write() -> None:
     assert shard.machine.changed_rows() == 0
     shard.send(*"abcdefghij")
     assert shard.machine.changed_rows() == 22
-    assert len(shard.checkpoint().puts) == 22
+    assert len(shard.checkpoint().all_puts) == 22
     shard.do(Delete(handles(shard.do(Receive(10)))))
     assert shard.machine.changed_rows() == 22
     assert len(shard.checkpoint().deletes) == 20

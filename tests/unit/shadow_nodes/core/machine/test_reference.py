@@ -169,7 +169,7 @@ def run(fifo: bool, steps: list[Any], lazy: bool, seal: bool, release: int) -> N
             assert restarted.digest() == digest
             rows = restarted.changed_rows()
             changes = restarted.take_changes()
-            assert len(changes.puts) + len(changes.deletes) <= rows + 3 + len(changes.drop)
+            assert len(changes.all_puts) + len(changes.deletes) <= rows + 3 + len(changes.drop)
             assert restarted.changed_rows() == 0
             store.write(restarted.applied, changes)
             restarted.checkpoint_written()

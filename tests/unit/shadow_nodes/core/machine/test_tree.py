@@ -15,7 +15,7 @@ from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore
 
 
 def write(pages: Pages, store: RowStore) -> None:
-    changes = RowChanges([], [], [], {})
+    changes = RowChanges([], [], [], [])
     pages.take_changes(changes)
     assert set(changes.deletes) <= set(store.rows)
     store.write(LOG_START, changes)
