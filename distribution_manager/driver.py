@@ -42,6 +42,10 @@ from shadowq.protocol.versions import NEWEST, OLDEST
 TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long."""
+TURN_CALLS_FEW = 10
+RETURN_ROUNDS = 4
+"""While several operations are answered, a turn with few calls lasts so many rounds more: their clients will call again
+at once. An entry costs the cluster as much as twenty single sends, however small it is."""
 
 log = logging.getLogger(__name__)
 
@@ -191,11 +195,17 @@ class ManagerDriver:
         self.enter()
         self._last_steps.append(step)
 
-    def _end_turn(self, calls_before: int, until_ms: int) -> None:
-        """Waits another round if the last one has brought more calls. A single call does not wait."""
-        now = self.now()
-        if calls_before < self.calls_in_turn < TURN_CALLS_MAX and now.monotonic_ms < until_ms:
-            self._loop.call_soon(self._end_turn, self.calls_in_turn, until_ms)
+    def _end_turn(self, calls_before: int, until_ms: int, rounds_left: int = 0) -> None:
+        """Waits another round if the last one has brought more calls. A single call does not wait for others."""
+        now, calls = self.now(), self.calls_in_turn
+        waits = calls_before < calls < TURN_CALLS_MAX
+        if calls < TURN_CALLS_FEW:
+            rounds_left = RETURN_ROUNDS if len(self._answers) > 1 else rounds_left - 1
+            waits = waits or rounds_left > 0
+        elif self._answers:
+            waits = False  # the nodes have finished an entry: they get the next one before the answers are written
+        if waits and now.monotonic_ms < until_ms:
+            self._loop.call_soon(self._end_turn, calls, until_ms, rounds_left)
         else:
             self._flush(now)
         answers, self._answers = self._answers, []

@@ -12,7 +12,7 @@ import pytest
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.manager import CoreConfig
-from distribution_manager.driver import TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
+from distribution_manager.driver import RETURN_ROUNDS, TURN_CALLS_FEW, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from shadowq.net.name_resolution import Resolver
@@ -117,3 +117,26 @@ async def test_a_turn_goes_on_while_calls_keep_coming(
         rounds[0] += 1
         await asyncio.sleep(0)
     assert flushes[0] == flushed_after
+
+
+@pytest.mark.parametrize(
+    ("answers", "calls", "flushed_after"),
+    [(1, 1, 1), (2, 1, 1 + RETURN_ROUNDS), (2, TURN_CALLS_FEW, 1), (0, TURN_CALLS_FEW, 2)],
+    ids=["a lone client", "few calls wait for those who are answered", "many do not", "no answers"],
+)
+async def test_answers_decide_how_long_a_turn_lasts(
+    driver: ManagerDriver, monkeypatch: pytest.MonkeyPatch, answers: int, calls: int, flushed_after: int
+) -> None:
+    rounds, flushes, submitted = [0], [], []
+    monkeypatch.setattr(driver, "now", lambda: Now(0, 0))
+    monkeypatch.setattr(driver.core, "flush", lambda: flushes.append(rounds[0]))
+    monkeypatch.setattr(driver.core, "submit", lambda *arguments, key, origin: submitted.append(arguments[-1]))
+    laters = [driver.submit("00/0", None) for _ in range(answers + calls)]
+    driver.calls_in_turn = calls
+    for answered in submitted[:answers]:
+        answered(Mock(), Verdict.DONE, None, None)
+    while not flushes:
+        rounds[0] += 1
+        await asyncio.sleep(0)
+        assert not any(later.waits for later in laters[:answers]), "no answer waits for the end of the turn"
+    assert flushes == [flushed_after]
