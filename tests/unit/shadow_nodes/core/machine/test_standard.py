@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.machine import receiving
+from shadow_nodes.core.machine import paged_queue, receiving, sending, window
 from shadowq.protocol.commands import (
     ChangeVisibility,
     Configure,
@@ -215,3 +215,25 @@ def test_a_queue_that_changes_between_standard_and_fifo_keeps_its_messages() -> 
     shard.do(Delete([(1, 1)]))
     assert bodies(shard.do(Receive(10))) == ["b"]
     shard.restart()
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_messages_that_are_added_at_once_leave_the_same_state_as_one_by_one(
+    version: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 7)
+    monkeypatch.setattr(paged_queue, "PAGE_MESSAGES", 4)
+
+    def history() -> list[object]:
+        shard, seen = Shard(), list[object]()
+        shard.do(Upgrade(version))
+        for count in (2, 3, 10, 2, 9, 5, 10):
+            shard.do(Send([Content("é"[: n % 2] + "x" * n, b"a" * n, sender_id=f"s{n % 3}") for n in range(count)]))
+            seen += [shard.summary(), shard.machine.contents_bytes, shard.machine.digest(), shard.do(Receive(count))]
+            if count % 2:
+                seen.append(shard.checkpoint())
+        return seen
+
+    at_once = history()
+    monkeypatch.setattr(sending, "_need_no_attention", lambda *_: False)
+    assert history() == at_once
