@@ -372,15 +372,15 @@ class Faults(RareFaults, ShardFaults):
             if self._queues() != queues or world.creating() or self.etcd_is_outdated():
                 return
             now, changed = world.records(), self._sets() != sets
-            for queue in world.metadata().values():  # a shard that the backup lacks gets its first record again
-                for shard, place in zip(queue.shard_keys, queue.layout, strict=False):
-                    records.setdefault(shard, ShardRecord(replicas=place.replicas))
-            unsafe = any(self._lost(now[shard]) or self._quorum_has_left(records[shard], now[shard]) for shard in now)
+            first = self.first_records()
+            after = first | records  # a shard that the backup lacks gets its first record again
+            unsafe = any(self._lost(now[shard]) or self._quorum_has_left(after[shard], now[shard]) for shard in now)
             if changed and (unsafe or self._damaged()):
                 return
             kind = "etcd_restored_sets" if changed else "etcd_restored"
             self._count(kind)
             self.before_restore = now
+            self.planned_before_restores += [(shard, record) for shard, record in first.items() if shard not in now]
             cluster.restore(backup)
             if random.random() < 0.5:
                 for manager in world.manager_list:

@@ -37,6 +37,8 @@ class HealingFaults(FaultBase):
         """The number of changes of a shadow factor that may still be carried out."""
         self.before_restore: dict[str, ShardRecord] = {}
         """The shard records as they were before etcd was last restored to an older state."""
+        self.planned_before_restores: list[tuple[str, ShardRecord]] = []
+        """Shards that had no record yet when etcd was restored. A log may bring their layout back."""
 
     # --- nodes -----------------------------------------------------------------------------------------------------
 
@@ -103,12 +105,13 @@ class HealingFaults(FaultBase):
         queues = self.world.metadata()
         if self.world.plan.shards and not self._new_shards_bear_a_loss():
             return False
-        planned = {  # shards whose records the keeper has still to write
-            shard: ShardRecord(primary=place.replicas[0].node, replicas=place.replicas)
-            for queue in queues.values()
-            for shard, place in zip(queue.shard_keys, queue.layout, strict=False)
-        }
-        for shard, record in (planned | self.world.records()).items():
+        records = self.world.records()
+        planned = [
+            (shard, record)
+            for shard, record in (*self.first_records().items(), *self.planned_before_restores)
+            if shard not in records and queue_id_of(shard) in queues
+        ]
+        for shard, record in (*planned, *records.items()):
             outside = node.name != record.learner and all(replica.node != node.name for replica in record.replicas)
             if outside and not unnoticed:
                 continue
@@ -119,6 +122,14 @@ class HealingFaults(FaultBase):
             if node.name in lost or len(lost) + 1 > queue.shadow_factor // 2:
                 return False
         return True
+
+    def first_records(self) -> dict[str, ShardRecord]:
+        """By the layouts in etcd: what a keeper writes for each shard that has no record."""
+        return {
+            shard: ShardRecord(primary=place.replicas[0].node, replicas=place.replicas)
+            for queue in self.world.metadata().values()
+            for shard, place in zip(queue.shard_keys, queue.layout, strict=False)
+        }
 
     def _new_shards_bear_a_loss(self) -> bool:
         """A keeper may place a shard on any nodes, also on those whose loss it has not noticed yet."""

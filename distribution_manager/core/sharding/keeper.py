@@ -178,7 +178,8 @@ class Keeper:
             self._planner.present_place(shard, place) for shard, place in zip(queue.shard_keys, layout, strict=True)
         ]
         clients = leader.traffic.weights(self._env.now.monotonic_ms)
-        chosen = choose_open(queue, layout, self._wanted(queue), self._planner, clients)
+        without_quorum = self._without_quorum(ended)
+        chosen = choose_open(queue, layout, self._wanted(queue), self._planner, clients, without_quorum=without_quorum)
         for number in range(1, queue.shards):
             state = next_state(queue, number, ended.summaries.get(queue.shard(number)), wanted=number in chosen)
             layout[number] = replace(layout[number], state=state)
@@ -186,6 +187,20 @@ class Keeper:
             return queue
         number, version = queue.layout_number + 1, queue.version + 1
         return replace(queue, shards=len(layout), layout=tuple(layout), layout_number=number, version=version)
+
+    def _without_quorum(self, ended: _Round) -> list[int]:
+        """The numbers of the silent shards whose stores are away or lost.
+
+        Silence alone is not enough: a new shard is silent at first, so one after the other would be added.
+        """
+        records = self._env.directory.shards
+        return [
+            number
+            for number, shard in enumerate(ended.queue.shard_keys)
+            if shard not in ended.summaries
+            and shard in records
+            and not self._planner.reaches_quorum(records[shard][0].replicas)
+        ]
 
     def _missing_records(self, queue: QueueMetadata) -> list[Put]:
         """Of new shards, and of those that a restored etcd has lost."""

@@ -16,7 +16,7 @@ from distribution_manager.core.cluster.records import ManagerProcess, QueueMetad
 from distribution_manager.core.cluster.shard_layout import wanted_shards
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.placement.handoff import Handoffs
-from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements
+from distribution_manager.core.placement.placement import placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.placement.topology import Topology
 from shadowq.protocol.commands import ShardKey
@@ -81,13 +81,10 @@ class Planner:
         found = placements(sites, 1 + queue.shadow_factor, self._topology, {region: 1.0}, preferences=preferences)
         return self.place_on(found[0].replicas)
 
-    def check_reachable(self, place: ShardPlace) -> None:
-        """A node that is away may have another store than etcd says. A shard without a quorum of stores never opens.
-
-        Raises NotEnoughRegionsError.
-        """
-        if sum(self._env.linked(replica.node) for replica in place.replicas) < quorum(len(place.replicas)):
-            raise NotEnoughRegionsError("too few nodes can be reached for a new shard")
+    def reaches_quorum(self, replicas: Sequence[ReplicaId]) -> bool:
+        """Of these very stores. A node that is away may have another by now, and a shard without them never opens."""
+        reached = sum(self._env.incarnation(replica.node) == replica.incarnation for replica in replicas)
+        return reached >= quorum(len(replicas))
 
     def place_on(self, replicas: tuple[ReplicaId, ...]) -> ShardPlace:
         """The first of them is the primary."""

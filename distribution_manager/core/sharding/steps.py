@@ -8,12 +8,13 @@ only if it is empty then.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace
 from distribution_manager.core.cluster.shard_layout import QUEUE_SHARDS_MAX, is_closed
+from distribution_manager.core.placement.placement import NotEnoughRegionsError
 from distribution_manager.core.sharding.planner import Planner
 from shadowq.protocol.commands import ShardKey, ShardState, Summary
 
@@ -23,9 +24,18 @@ def has_layout(queue: QueueMetadata, shard: ShardKey, summary: Summary) -> bool:
 
 
 def choose_open(
-    queue: QueueMetadata, layout: list[ShardPlace], count: int, planner: Planner, clients: Mapping[str, float]
+    queue: QueueMetadata,
+    layout: list[ShardPlace],
+    count: int,
+    planner: Planner,
+    clients: Mapping[str, float],
+    *,
+    without_quorum: Container[int] = (),
 ) -> list[int]:
-    """The numbers of the shards that should be open. Adds new ones to ``layout``. Raises NotEnoughRegionsError."""
+    """The numbers of the shards that should be open. Adds new ones to ``layout``. Raises NotEnoughRegionsError.
+
+    ``without_quorum``: these may never open, so they are the last choice.
+    """
     chosen = [number for number, place in enumerate(layout) if place.state == "open"]
     regions = {layout[number].region for number in chosen}
     # a region that is new, or was away, gets a shard in place of another region's second one
@@ -41,12 +51,15 @@ def choose_open(
         region = planner.next_region(queue, [layout[number] for number in chosen], clients)
         spare = [number for number in range(len(layout)) if number not in chosen]
         place = planner.place_in(region, queue, layout)
-        there = [number for number in spare if layout[number].region == place.region]
-        if there or len(layout) >= QUEUE_SHARDS_MAX:
-            chosen.append((there or spare)[0])
-        else:
-            planner.check_reachable(place)
-            chosen.append(len(layout))
+        choices = [number for number in spare if layout[number].region == place.region]
+        if len(layout) >= QUEUE_SHARDS_MAX:
+            choices += spare
+        elif planner.reaches_quorum(place.replicas):
+            choices.append(len(layout))
+        if not choices:
+            raise NotEnoughRegionsError("too few nodes can be reached for a new shard")
+        chosen.append(min(choices, key=lambda number: number in without_quorum))
+        if chosen[-1] == len(layout):
             layout.append(replace(place, state="idle"))
     return chosen
 

@@ -51,6 +51,42 @@ def test_no_shard_is_placed_on_nodes_that_are_away() -> None:
         choose_open(world.stored, [planner.place_in("a", world.stored, [])], 3, planner, {})
 
 
+def test_a_queue_grows_past_an_idle_shard_that_has_lost_most_of_its_stores() -> None:
+    world = ShardedWorld(1)
+    world.add_node("d", "d")
+    world.run(1_000)
+    world.change(Shards="2")
+    world.reach("open", "open")
+    assert {replica.node for replica in world.stored.layout[1].replicas} == {*"abd"}
+    world.change(Shards="1")
+    world.reach("open", "idle")
+    world.crash("m2")  # a living owner would fill the new stores
+    for name in "ad":
+        world.replace_store(name)
+    world.start("m2")
+    world.run(3_000)
+    world.change(Shards="2")
+    world.reach("open", "idle", "open")
+    assert [place.region for place in world.stored.layout] == [*"abb"]
+    world.give("m2", "x")
+    assert world.take("m1") == ["x"]
+    world.run(10_000)
+    assert world.states == ("open", "idle", "open")
+
+
+def test_no_shard_is_added_for_one_that_is_merely_silent() -> None:
+    world = ShardedWorld(2)
+    world.change(Shards="1")
+    world.reach("open", "idle")
+    silent = world.stored.shard(1)
+    world.loses = lambda source, target, message: getattr(message, "shard", "") == silent
+    world.change(Shards="2")
+    world.run(10_000)
+    assert world.states == ("open", "idle")
+    world.loses = lambda source, target, message: False
+    world.reach("open", "open")
+
+
 def test_shards_that_a_restored_etcd_lacks_come_back_with_their_messages() -> None:
     world = ShardedWorld(1)
     backup = world.etcd.backup()
