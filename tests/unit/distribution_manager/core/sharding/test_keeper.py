@@ -79,7 +79,7 @@ def test_no_shard_is_added_for_one_that_is_merely_silent() -> None:
     world.change(Shards="1")
     world.reach("open", "idle")
     silent = world.stored.shard(1)
-    world.loses = lambda source, target, message: getattr(message, "shard", "") == silent
+    world.loses = lambda source, target, message: target == "m2" and source == "m1" and silent in repr(message)
     world.change(Shards="2")
     world.run(10_000)
     assert world.states == ("open", "idle")
