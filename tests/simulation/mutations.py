@@ -177,6 +177,24 @@ MUTATIONS = (
         "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
     ),
     Mutation(
+        "messages expire a second too late",
+        f"{NODE}/machine/maintenance.py",
+        "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
+        "    horizon_ms = state.now_ms - state.settings.retention_ms - 1_000\n",
+    ),
+    Mutation(
+        "the deduplication window is a second too long",
+        f"{NODE}/machine/state.py",
+        "DedupWindow(DEDUPLICATION_WINDOW_MS)",
+        "DedupWindow(DEDUPLICATION_WINDOW_MS + 1_000)",
+    ),
+    Mutation(
+        "the deduplication window is a second too short",
+        f"{NODE}/machine/state.py",
+        "DedupWindow(DEDUPLICATION_WINDOW_MS)",
+        "DedupWindow(DEDUPLICATION_WINDOW_MS - 1_000)",
+    ),
+    Mutation(
         "fence accepts the same epoch of another attempt",
         f"{NODE}/replica.py",
         "return token != self.promised and token.epoch <= self.promised.epoch",
