@@ -25,7 +25,7 @@ class Loop:
 
     def later(self, delay_us: float, action: Callable[..., Any], *args: Any) -> None:
         self._number += 1
-        heappush(self._heap, (self.now_us + max(0, int(delay_us)), self._number, action, args))
+        heappush(self._heap, (self.now_us + (int(delay_us) if delay_us > 0 else 0), self._number, action, args))
 
     def run(self, until_us: int) -> None:
         """Runs all actions up to this time, and those that they schedule."""

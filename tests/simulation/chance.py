@@ -64,7 +64,8 @@ class Chance:
             else:
                 frames[link.number] = (link, [message])
         for link, frame in frames.values():
-            self.traced(sender.name, link.other(sender).name, frame)
+            if self.trace is not None:
+                self.traced(sender.name, link.other(sender).name, frame)
             link.send(sender, link.encode(frame) if self.plan.codec else frame)
 
     def dial(self, manager: Process, peer: Process, first: object, failed: Action) -> TcpConnection:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import itertools
 import subprocess
 import sys
@@ -15,10 +16,18 @@ from tests.simulation.plan import make_plan
 from tests.simulation.world import Report, World
 
 TRACES = Path("build/sim-traces")
+YOUNG_OBJECTS_MAX = 200_000
+"""A run keeps most of its objects until it ends, so earlier collections would find little."""
 
 
 def run_seed(seed: int, profile: str = "all", tracing: bool = False) -> Report:
-    return World(make_plan(seed, profile), tracing).run()
+    threshold = gc.get_threshold()
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
+    try:
+        return World(make_plan(seed, profile), tracing).run()
+    finally:
+        gc.collect(0)  # frees the world without a look at the older objects of the process
+        gc.set_threshold(*threshold)
 
 
 def _run(argument: tuple[int, str]) -> tuple[Report, float]:

@@ -178,9 +178,9 @@ MUTATIONS = (
     ),
     Mutation(
         "messages expire a second too late",
-        f"{NODE}/machine/maintenance.py",
-        "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
-        "    horizon_ms = state.now_ms - state.settings.retention_ms - 1_000\n",
+        f"{MANAGER}/cluster/queue_attributes.py",
+        'retention_ms=int(attributes["MessageRetentionPeriod"]) * 1000,',
+        'retention_ms=int(attributes["MessageRetentionPeriod"]) * 1000 + 1000,',
     ),
     Mutation(
         "the deduplication window is a second too long",

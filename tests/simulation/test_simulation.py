@@ -1,7 +1,4 @@
-"""Runs a hundred seeds, some of each profile, and the seeds that once failed. One seed always gives one trace.
-
-``make test-long`` runs another hundred.
-"""
+"""Runs the first seeds of each profile, and the seeds that once failed. One seed always gives one trace."""
 
 from __future__ import annotations
 
@@ -15,9 +12,16 @@ import pytest
 from tests.simulation.cli import run_seed
 from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES, SHARD_PROFILES
 
-SEEDS = 200
-SHORT_SEEDS = 100
-PER_TEST = 10
+PARTS_OF_ALL = ("none", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
+SEEDS = {
+    "all": (20, 200),
+    "tasks": (4, 30),
+    **dict.fromkeys(PARTS_OF_ALL, (1, 5)),
+    **dict.fromkeys(("moves", "restores", "single", *AIMED_KINDS), (2, 5)),
+    **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (2, 15)),
+    **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
+}
+"""By profile: how many seeds ``make test`` runs, and how many there are with those of ``make test-long``."""
 ROOT = Path(__file__).parents[2]
 
 
@@ -28,51 +32,16 @@ def regressions() -> list[tuple[int, str]]:
     return [(int(seed), profile) for seed, profile in named]
 
 
-@pytest.mark.parametrize(
-    "first",
-    [
-        *range(1, SHORT_SEEDS + 1, PER_TEST),
-        *(pytest.param(first, marks=pytest.mark.long) for first in range(SHORT_SEEDS + 1, SEEDS + 1, PER_TEST)),
-    ],
-)
-def test_seeds(first: int) -> None:
-    reports = [run_seed(seed) for seed in range(first, first + PER_TEST)]
-    assert [(report.seed, report.violations) for report in reports if report.verdict != "valid"] == []
+def first_seeds() -> list[object]:
+    return [
+        pytest.param(seed, profile, marks=[pytest.mark.long] if seed > short else [])
+        for profile, (short, total) in SEEDS.items()
+        for seed in range(1, total + 1)
+    ]
 
 
-KINDS = ("none", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "healing", "moves", "restores")
-
-
-@pytest.mark.parametrize("profile", [*KINDS, *AIMED_KINDS])
-def test_profiles(profile: str) -> None:
-    reports = [run_seed(seed, profile) for seed in range(1, 6)]
-    assert [(report.seed, report.violations) for report in reports if report.verdict != "valid"] == []
-
-
-@pytest.mark.parametrize("seed", [*range(1, 9), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(9, 31))])
-def test_tasks(seed: int) -> None:
-    report = run_seed(seed, "tasks")
-    assert (report.verdict, report.violations) == ("valid", [])
-
-
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 16))])
-@pytest.mark.parametrize("profile", SHARD_PROFILES)
-def test_shards(profile: str, seed: int) -> None:
-    report = run_seed(seed, profile)
-    assert (report.verdict, report.violations) == ("valid", [])
-
-
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 16))])
-@pytest.mark.parametrize("profile", ASYNC_PROFILES)
-def test_asynchronous_queues(profile: str, seed: int) -> None:
-    report = run_seed(seed, profile)
-    assert (report.verdict, report.violations) == ("valid", [])
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 9))
-@pytest.mark.parametrize("profile", BALANCE_PROFILES)
-def test_regions_with_several_nodes(profile: str, seed: int) -> None:
+@pytest.mark.parametrize(("seed", "profile"), first_seeds())
+def test_seeds(seed: int, profile: str) -> None:
     report = run_seed(seed, profile)
     assert (report.verdict, report.violations) == ("valid", [])
 
@@ -80,8 +49,7 @@ def test_regions_with_several_nodes(profile: str, seed: int) -> None:
 @pytest.mark.parametrize(("seed", "profile"), regressions())
 def test_seeds_that_once_failed(seed: int, profile: str) -> None:
     report = run_seed(seed, profile)
-    assert report.violations == []
-    assert report.verdict == "valid"
+    assert (report.verdict, report.violations) == ("valid", [])
 
 
 def test_a_seed_gives_the_same_trace_under_any_string_hash() -> None:
