@@ -12,12 +12,12 @@ import pytest
 from tests.simulation.cli import run_seed
 from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES, SHARD_PROFILES
 
-PARTS_OF_ALL = ("none", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
+PARTS_OF_ALL = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned")
 SEEDS = {
     "all": (20, 200),
     "tasks": (4, 30),
     **dict.fromkeys(PARTS_OF_ALL, (1, 5)),
-    **dict.fromkeys(("moves", "restores", "single", *AIMED_KINDS), (2, 5)),
+    **dict.fromkeys(("healing", "moves", "restores", "single", *AIMED_KINDS), (2, 5)),
     **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (2, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
 }

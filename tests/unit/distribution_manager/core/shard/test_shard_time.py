@@ -55,6 +55,22 @@ def test_time_that_the_owner_s_clock_has_lost_is_not_made_up_at_the_next_takeove
     assert len(receive(world, "m2")) == 1
 
 
+def test_a_message_whose_timeout_ran_out_while_a_manager_s_clock_stood_still_is_not_given_out() -> None:
+    """P2: another consumer has it by then."""
+    world = World(managers=2)
+    world.ask(SEND)
+    world.run(1_000)
+    late, paused = world.submit(Receive(1, 500), manager="m2"), world.managers["m2"]
+    world.run(1)
+    paused.pause()
+    world.run(1_000)
+    assert [message.delivery for message in receive(world)] == [2]
+    paused.clock.boot_ms -= 1_000
+    paused.resume()
+    world.run(1_000)
+    assert late == [(Verdict.DONE, Batch([]), None)]
+
+
 @pytest.mark.parametrize("takeover", [False, True])
 def test_clocks_that_are_set_right_do_not_stop_a_shard(takeover: bool) -> None:
     world = World(managers=2)
