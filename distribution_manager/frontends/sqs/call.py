@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import msgspec
 
@@ -11,7 +12,7 @@ from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.frontends.http.messages import HttpRequest
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import (
@@ -21,6 +22,7 @@ from distribution_manager.frontends.sqs.errors import (
     invalid_value,
     missing_parameter,
 )
+from distribution_manager.later import Later
 from distribution_manager.queues.errors import (
     TRY_AGAIN,
     InvalidAttributeError,
@@ -36,6 +38,7 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
+from distribution_manager.request_log import RequestRecord
 from distribution_manager.usage.counts import Counts
 
 RECENT_MAX = 10_000
@@ -75,7 +78,8 @@ class Shared:
 class Call(msgspec.Struct, eq=False):
     """One request. ``action``: the permission that it needs. ``conditions``: what policies may ask about it.
 
-    ``query``: whether it came over the Query protocol.
+    ``query``: whether it came over the Query protocol. ``asked``: its parameters. ``number``: see Origin.
+    ``began_s``: by ``time.perf_counter``.
     """
 
     shared: Shared
@@ -85,6 +89,12 @@ class Call(msgspec.Struct, eq=False):
     conditions: Mapping[str, str]
     action: str
     query: bool
+    asked: Any
+    number: int
+    began_s: float
+    record: RequestRecord
+    response: Later[HttpResponse]
+    """For a call that waits for its bundle: see bundles.py. Its client cancels it by hanging up."""
     used: Counts
     """What the request adds to the usage. Operations on messages add theirs."""
     queue_name: str = ""
@@ -92,7 +102,6 @@ class Call(msgspec.Struct, eq=False):
     named_queue: str = ""
     """The queue that the request names, for the log. It may be any text."""
     received: Sequence[Message] = ()
-    trace_id: str = ""
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from operator import itemgetter
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import errors
+from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import TOTAL_TOO_LONG, Call, refusal_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.messages import failed_entry
@@ -20,10 +20,12 @@ from distribution_manager.frontends.sqs.models import (
     IdEntry,
     QueueRequest,
 )
-from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, is_plain, split_texts
+from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, split_texts
 from distribution_manager.frontends.sqs.validation import check_batch, check_visibility
 from distribution_manager.later import Later
+from distribution_manager.queues.receipts import handle_of
 from distribution_manager.queues.results import RefusalReason
+from shadowq.protocol.commands import ShardKey
 
 _GONE = "Message does not exist or is not available for visibility timeout change"
 """A FIFO queue refuses a handle because it has expired, a standard queue only because the message is gone."""
@@ -34,14 +36,35 @@ def delete_message(call: Call, queue: QueueMetadata, request: DeleteMessageReque
     if receipt is None:
         raise missing_parameter("ReceiptHandle")
 
-    def answer(refusal: RefusalReason | None) -> None:
-        if refusal is not None:
-            raise refusal_error(refusal, receipt)
-        call.used.deleted = 1
+    def answer(refusals: list[RefusalReason | None]) -> None:
+        if error := _delete_result(call, refusals[0]):
+            raise error
 
-    if is_plain(receipt):
-        return call.queues.delete_one(queue, receipt, call.principal).then(answer)
-    return delete_or_cancel(call, queue, [receipt]).then(itemgetter(0)).then(answer)
+    return delete_or_cancel(call, queue, [receipt]).then(answer)
+
+
+def _delete_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]] | None:
+    """Only a plain receipt has a handle. One with a result, or a ``cancel:``, has none."""
+    found = [one for call in calls if (one := handle_of(queue, call.asked.receipt_handle or ""))]
+    if len(found) < len(calls):
+        return None
+    deleting = calls[0].queues.delete_handles(queue, found[0][0], [one[1] for one in found], calls[0].principal)
+    return deleting.then(lambda refusals: list(map(_delete_result, calls, refusals)))
+
+
+def _shard_of_delete(queue: QueueMetadata, request: DeleteMessageRequest) -> ShardKey | None:
+    found = handle_of(queue, request.receipt_handle or "")
+    return None if found is None else found[0]
+
+
+DELETES = Bundling(_shard_of_delete, _delete_bundle)
+
+
+def _delete_result(call: Call, refusal: RefusalReason | None) -> SqsError | None:
+    if refusal is not None:
+        return refusal_error(refusal, call.asked.receipt_handle)
+    call.used.deleted = 1
+    return None
 
 
 def delete_message_batch(call: Call, queue: QueueMetadata, request: DeleteMessageBatchRequest) -> Later[BatchResult]:
