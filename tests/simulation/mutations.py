@@ -175,24 +175,28 @@ MUTATIONS = (
         f"{NODE}/machine/maintenance.py",
         "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
         "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
+        "locks",
     ),
     Mutation(
         "messages expire a second too late",
         f"{MANAGER}/cluster/queue_attributes.py",
         'retention_ms=int(attributes["MessageRetentionPeriod"]) * 1000,',
         'retention_ms=int(attributes["MessageRetentionPeriod"]) * 1000 + 1000,',
+        "locks",
     ),
     Mutation(
         "the deduplication window is a second too long",
         f"{NODE}/machine/state.py",
         "DedupWindow(DEDUPLICATION_WINDOW_MS)",
         "DedupWindow(DEDUPLICATION_WINDOW_MS + 1_000)",
+        "locks",
     ),
     Mutation(
         "the deduplication window is a second too short",
         f"{NODE}/machine/state.py",
         "DedupWindow(DEDUPLICATION_WINDOW_MS)",
         "DedupWindow(DEDUPLICATION_WINDOW_MS - 1_000)",
+        "locks",
     ),
     Mutation(
         "fence accepts the same epoch of another attempt",

@@ -12,32 +12,38 @@ import pytest
 from tests.simulation.cli import run_seed
 from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES, SHARD_PROFILES
 
-PARTS_OF_ALL = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned")
+KINDS = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
 SEEDS = {
-    "all": (20, 200),
+    "all": (30, 200),
     "tasks": (4, 30),
-    **dict.fromkeys(PARTS_OF_ALL, (1, 5)),
-    **dict.fromkeys(("healing", "moves", "restores", "single", *AIMED_KINDS), (2, 5)),
-    **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (2, 15)),
+    **dict.fromkeys((*KINDS, "moves", "restores", "single", *AIMED_KINDS), (1, 5)),
+    **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
 }
 """By profile: how many seeds ``make test`` runs, and how many there are with those of ``make test-long``."""
+SHORT_REGRESSIONS = 10
+"""``make test`` runs the newest seeds of seeds.txt. Changes of the plan have mostly made other runs of older ones."""
 ROOT = Path(__file__).parents[2]
 
 
-def regressions() -> list[tuple[int, str]]:
-    """(seed, profile) of each line of seeds.txt, which has the form ``seed profile: what the bug was``."""
-    lines = (Path(__file__).parent / "seeds.txt").read_text().splitlines()
-    named = [line.partition(":")[0].split() for line in lines if line and not line.startswith("#")]
-    return [(int(seed), profile) for seed, profile in named]
+def case(seed: int, profile: str, *, is_long: bool) -> object:
+    return pytest.param(seed, profile, marks=[pytest.mark.long] if is_long else [])
 
 
 def first_seeds() -> list[object]:
     return [
-        pytest.param(seed, profile, marks=[pytest.mark.long] if seed > short else [])
+        case(seed, profile, is_long=seed > short)
         for profile, (short, total) in SEEDS.items()
         for seed in range(1, total + 1)
     ]
+
+
+def regressions() -> list[object]:
+    """Each line of seeds.txt has the form ``seed profile: what the bug was``."""
+    lines = (Path(__file__).parent / "seeds.txt").read_text().splitlines()
+    named = [line.partition(":")[0].split() for line in lines if line and not line.startswith("#")]
+    older = len(named) - SHORT_REGRESSIONS
+    return [case(int(seed), profile, is_long=place < older) for place, (seed, profile) in enumerate(named)]
 
 
 @pytest.mark.parametrize(("seed", "profile"), first_seeds())
