@@ -244,7 +244,6 @@ MUTATIONS = (
         f"{MANAGER}/shard/leader.py",
         "takeover.time.floor_ms",
         "0",
-        also=((f"{MANAGER}/shard/shard_time.py", "max(offset_ms, floor_ms)", "offset_ms"),),
     ),
     Mutation(
         "empty answers are not confirmed",

@@ -252,6 +252,7 @@ def test_after_the_window_a_send_creates_a_new_message() -> None:
         ([(200, 1_700)], []),
         ([(200, 900), (1_000, 1_700)], []),
         ([(200, 900), (300, 1_000)], ["deduplication"]),
+        ([(200, 2_450)], []),
         ([(200, 3_000)], ["deduplication"]),
         ([], ["deduplication"]),
     ],

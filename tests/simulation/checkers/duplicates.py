@@ -51,7 +51,7 @@ def _check_answers(history: History) -> list[tuple[str, str]]:
                 assert other.completed_us is not None
                 assert op.completed_us is not None
                 if message_id == other_id:
-                    lost_us = shard_lost_ms(history, op.completed_us, other.invoked_us) * MS
+                    lost_us = shard_lost_ms(history, op.completed_us, other.completed_us) * MS
                     if other.invoked_us - op.completed_us > oldest_us + lost_us and _made(op, message_id):
                         found.append(("deduplication", f"{dedup}: op {other.number} was given a message too old"))
                 elif (

@@ -6,7 +6,7 @@ client ever got the message. No receive without an answer can have taken it.
 
 from __future__ import annotations
 
-from tests.simulation.checkers.common import acknowledged, cleared, lost_receives, receipts, shard_lost_ms
+from tests.simulation.checkers.common import acknowledged, cleared, end_us, lost_receives, receipts, shard_lost_ms
 from tests.simulation.history import History, QueueFacts
 
 MS = 1_000
@@ -26,7 +26,7 @@ def _check_late(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
     found = []
     for op, got in receipts(history):
         if op.queue == facts.queue and (since_us := acked.get(got.message_id)) is not None:
-            late_ms = history.skew_ms + shard_lost_ms(history, since_us, op.invoked_us) + ALLOWANCE_MS
+            late_ms = history.skew_ms + shard_lost_ms(history, since_us, end_us(op)) + ALLOWANCE_MS
             if op.invoked_us > since_us + (facts.retention_ms + late_ms) * MS:
                 found.append(("expiry", f"{got.body} came in op {op.number} after its retention"))
     return found
@@ -44,10 +44,10 @@ def _check_early(history: History, facts: QueueFacts) -> list[tuple[str, str]]:
     for op, message_id, body in acknowledged(history):
         if op.queue != facts.queue or message_id in seen or body in delayed or op.completed_us is None:
             continue
-        end_us = op.invoked_us + (facts.retention_ms - history.skew_ms - ALLOWANCE_MS) * MS
+        expires_us = op.invoked_us + (facts.retention_ms - history.skew_ms - ALLOWANCE_MS) * MS
         for receive in empty:
             answered_us = receive.completed_us
-            if answered_us is not None and op.completed_us < receive.invoked_us and answered_us < end_us:
+            if answered_us is not None and op.completed_us < receive.invoked_us and answered_us < expires_us:
                 if answered_us < lost_us:
                     found.append(("expiry", f"{body} was gone in receive {receive.number}, before its time"))
                 break

@@ -10,6 +10,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from shadow_nodes.core.shard_clock import UNCONFIRMED_MS_MAX
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.node_messages import Fence
+from shadowq.protocol.versions import OLDEST
 from tests.cluster.cluster import SHARD
 from tests.cluster.process import EPOCH_MS
 from tests.cluster.virtual_cluster import World
@@ -110,6 +111,15 @@ def test_clocks_that_are_set_back_while_a_new_owner_is_cut_off_make_no_time_pass
     for node in world.nodes:
         world.link("m2", node)
     assert_hidden_for_its_time(world, received_ms)
+
+
+def test_time_does_not_go_back_at_a_takeover_in_version_1() -> None:
+    """There a shard's time is Unix time, which may have been set back since the last entry."""
+    world = World(managers=2, version=OLDEST)
+    world.ask(SEND)
+    set_clocks(world, -3_000)
+    world.crash("m1")
+    assert len(receive(world, "m2")) == 1
 
 
 @pytest.mark.parametrize("takeover", [False, True])
