@@ -1,7 +1,4 @@
-"""Runs a hundred seeds, some of each profile, and the seeds that once failed. One seed always gives one trace.
-
-``make test-long`` runs another hundred.
-"""
+"""Runs the first seeds of each profile, and the seeds that once failed. One seed always gives one trace."""
 
 from __future__ import annotations
 
@@ -15,64 +12,42 @@ import pytest
 from tests.simulation.cli import run_seed
 from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES, SHARD_PROFILES
 
-SEEDS = 200
-SHORT_SEEDS = 100
-PER_TEST = 10
+KINDS = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
+SEEDS = {
+    "all": (30, 200),
+    "tasks": (4, 30),
+    **dict.fromkeys((*KINDS, "moves", "restores", "single", *AIMED_KINDS), (1, 5)),
+    **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
+    **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
+}
+"""By profile: how many seeds ``make test`` runs, and how many there are with those of ``make test-long``."""
+SHORT_REGRESSIONS = 10
+"""``make test`` runs the newest seeds of seeds.txt. Changes of the plan have mostly made other runs of older ones."""
 ROOT = Path(__file__).parents[2]
 
 
-def regressions() -> list[tuple[int, str]]:
-    """(seed, profile) of each line of seeds.txt, which has the form ``seed profile: what the bug was``."""
+def case(seed: int, profile: str, *, is_long: bool) -> object:
+    return pytest.param(seed, profile, marks=[pytest.mark.long] if is_long else [])
+
+
+def first_seeds() -> list[object]:
+    return [
+        case(seed, profile, is_long=seed > short)
+        for profile, (short, total) in SEEDS.items()
+        for seed in range(1, total + 1)
+    ]
+
+
+def regressions() -> list[object]:
+    """Each line of seeds.txt has the form ``seed profile: what the bug was``."""
     lines = (Path(__file__).parent / "seeds.txt").read_text().splitlines()
     named = [line.partition(":")[0].split() for line in lines if line and not line.startswith("#")]
-    return [(int(seed), profile) for seed, profile in named]
+    older = len(named) - SHORT_REGRESSIONS
+    return [case(int(seed), profile, is_long=place < older) for place, (seed, profile) in enumerate(named)]
 
 
-@pytest.mark.parametrize(
-    "first",
-    [
-        *range(1, SHORT_SEEDS + 1, PER_TEST),
-        *(pytest.param(first, marks=pytest.mark.long) for first in range(SHORT_SEEDS + 1, SEEDS + 1, PER_TEST)),
-    ],
-)
-def test_seeds(first: int) -> None:
-    reports = [run_seed(seed) for seed in range(first, first + PER_TEST)]
-    assert [(report.seed, report.violations) for report in reports if report.verdict != "valid"] == []
-
-
-KINDS = ("none", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "healing", "moves", "restores")
-
-
-@pytest.mark.parametrize("profile", [*KINDS, *AIMED_KINDS])
-def test_profiles(profile: str) -> None:
-    reports = [run_seed(seed, profile) for seed in range(1, 6)]
-    assert [(report.seed, report.violations) for report in reports if report.verdict != "valid"] == []
-
-
-@pytest.mark.parametrize("seed", [*range(1, 9), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(9, 31))])
-def test_tasks(seed: int) -> None:
-    report = run_seed(seed, "tasks")
-    assert (report.verdict, report.violations) == ("valid", [])
-
-
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 16))])
-@pytest.mark.parametrize("profile", SHARD_PROFILES)
-def test_shards(profile: str, seed: int) -> None:
-    report = run_seed(seed, profile)
-    assert (report.verdict, report.violations) == ("valid", [])
-
-
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 16))])
-@pytest.mark.parametrize("profile", ASYNC_PROFILES)
-def test_asynchronous_queues(profile: str, seed: int) -> None:
-    report = run_seed(seed, profile)
-    assert (report.verdict, report.violations) == ("valid", [])
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", range(1, 9))
-@pytest.mark.parametrize("profile", BALANCE_PROFILES)
-def test_regions_with_several_nodes(profile: str, seed: int) -> None:
+@pytest.mark.parametrize(("seed", "profile"), first_seeds())
+def test_seeds(seed: int, profile: str) -> None:
     report = run_seed(seed, profile)
     assert (report.verdict, report.violations) == ("valid", [])
 
@@ -80,8 +55,7 @@ def test_regions_with_several_nodes(profile: str, seed: int) -> None:
 @pytest.mark.parametrize(("seed", "profile"), regressions())
 def test_seeds_that_once_failed(seed: int, profile: str) -> None:
     report = run_seed(seed, profile)
-    assert report.violations == []
-    assert report.verdict == "valid"
+    assert (report.verdict, report.violations) == ("valid", [])
 
 
 def test_a_seed_gives_the_same_trace_under_any_string_hash() -> None:

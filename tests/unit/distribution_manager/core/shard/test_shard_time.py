@@ -10,6 +10,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from shadow_nodes.core.shard_clock import UNCONFIRMED_MS_MAX
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.node_messages import Fence
+from shadowq.protocol.versions import OLDEST
 from tests.cluster.cluster import SHARD
 from tests.cluster.process import EPOCH_MS
 from tests.cluster.virtual_cluster import World
@@ -65,6 +66,22 @@ def test_time_that_the_owner_s_clock_has_lost_is_not_made_up_at_the_next_takeove
     assert len(receive(world, "m2")) == 1
 
 
+def test_a_message_whose_timeout_ran_out_while_a_manager_s_clock_stood_still_is_not_given_out() -> None:
+    """P2: another consumer has it by then."""
+    world = World(managers=2)
+    world.ask(SEND)
+    world.run(1_000)
+    late, paused = world.submit(Receive(1, 500), manager="m2"), world.managers["m2"]
+    world.run(1)
+    paused.pause()
+    world.run(1_000)
+    assert [message.delivery for message in receive(world)] == [2]
+    paused.clock.boot_ms -= 1_000
+    paused.resume()
+    world.run(1_000)
+    assert late == [(Verdict.DONE, Batch([]), None)]
+
+
 def test_slow_answers_to_a_fence_make_up_no_time() -> None:
     """P2: the new owner's Unix clock is ahead of the shard's time, but by less than the answers take."""
     world = World(managers=2)
@@ -94,6 +111,15 @@ def test_clocks_that_are_set_back_while_a_new_owner_is_cut_off_make_no_time_pass
     for node in world.nodes:
         world.link("m2", node)
     assert_hidden_for_its_time(world, received_ms)
+
+
+def test_time_does_not_go_back_at_a_takeover_in_version_1() -> None:
+    """There a shard's time is Unix time, which may have been set back since the last entry."""
+    world = World(managers=2, version=OLDEST)
+    world.ask(SEND)
+    set_clocks(world, -3_000)
+    world.crash("m1")
+    assert len(receive(world, "m2")) == 1
 
 
 @pytest.mark.parametrize("takeover", [False, True])
