@@ -18,6 +18,7 @@ _OFFSET_BITS = 32
 _OFFSET_MASK = (1 << _OFFSET_BITS) - 1
 _PART = struct.Struct("<QII")
 """Place, bytes, crc32 of them."""
+LOG_PART_BYTES = _PART.size
 _SEGMENT_AND_SIZE = struct.Struct("<4xII4x")
 _SEARCHED_BYTES = 64
 """``bytes.find`` takes 10 ns per byte of a long value, so only the first bytes are searched for."""
@@ -72,7 +73,7 @@ def join_parts(parts: Iterable[bytes]) -> bytes | None:
 
 
 def split_parts(joined: bytes) -> list[LogPart]:
-    return [LogPart(joined[start : start + _PART.size]) for start in range(0, len(joined), _PART.size)]
+    return [LogPart(joined[start : start + LOG_PART_BYTES]) for start in range(0, len(joined), LOG_PART_BYTES)]
 
 
 def as_parts(values: list[bytes], data: bytes, data_place: Place) -> list[bytes]:

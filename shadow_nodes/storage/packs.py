@@ -1,8 +1,8 @@
 """*Packs*: one row of the database for the small values of consecutive keys. That saves most of the work for a row.
 
 Model: a pack is stored under its last key. Only rows that come after all others of their kind are packed, as those of
-new messages do. A pack never changes. The first change of any of its rows *opens* it: the pack is deleted, and the
-rows that remain are written singly. A backlog that is consumed in order leaves none of them.
+new messages do. A row that changes or goes *splits* its pack: the rows before it and those after it become packs of
+their own, unless they are too few. A changed row is stored singly.
 Invariants: no other row has a key within a pack. Its values are all plain, or all LogParts of one segment.
 """
 
@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator
+from itertools import pairwise
 
 import msgspec
 
-from shadow_nodes.storage.log_part import LogPart, join_parts, split_parts
+from shadow_nodes.storage.log_part import LOG_PART_BYTES, LogPart, join_parts, split_parts
 
 PACK_ROWS_MAX = 48
 """A part of the stored format: a search for a row looks so far for its pack."""
@@ -31,11 +32,36 @@ class Pack(bytes):
 
     __slots__ = ()
 
-    def rows(self, last_key: int) -> dict[int, bytes]:
-        """By key, in order. Raises msgspec.MsgspecError."""
-        content = _decode(self)
-        values = content if isinstance(content, list) else split_parts(content)
-        return dict(enumerate(values, last_key + 1 - len(values)))
+
+class OpenPack:
+    """A decoded pack. ``keys``: those of its rows."""
+
+    __slots__ = ("_content", "_step", "keys")
+
+    def __init__(self, pack: Pack, last_key: int) -> None:
+        """Raises msgspec.MsgspecError."""
+        self._content: bytes | list[bytes] = _decode(pack)
+        self._step = 1 if isinstance(self._content, list) else LOG_PART_BYTES
+        self.keys = range(last_key + 1 - len(self._content) // self._step, last_key + 1)
+
+    def value(self, key: int) -> bytes:
+        content, start = self._content, (key - self.keys.start) * self._step
+        return content[start] if isinstance(content, list) else LogPart(content[start : start + LOG_PART_BYTES])
+
+    def rows(self) -> dict[int, bytes]:
+        values = self._content if isinstance(self._content, list) else split_parts(self._content)
+        return dict(zip(self.keys, values, strict=True))
+
+    def without(self, keys: list[int]) -> dict[int, bytes]:
+        """The packs and single rows that remain when the rows with these sorted keys go."""
+        stored: dict[int, bytes] = {}
+        first, step = self.keys.start, self._step
+        for before, after in pairwise([first - 1, *keys, self.keys.stop]):
+            if after - before > PACK_ROWS_MIN:
+                stored[after - 1] = Pack(_encode(self._content[(before + 1 - first) * step : (after - first) * step]))
+            elif after - before > 1:
+                stored |= {key: self.value(key) for key in range(before + 1, after)}
+        return stored
 
 
 def packed(rows: dict[int, bytes], after_key: float) -> dict[int, bytes]:
@@ -67,7 +93,7 @@ def _pack_of(values: list[bytes]) -> Pack | None:
 
 
 def pack_ranges(keys: list[int]) -> Iterator[tuple[int, int]]:
-    """(first, last) of the ranges in which the packs are stored that may have these sorted keys."""
+    """Where to look for the packs that have these sorted keys: (first, last) of ranges of the table's keys."""
     first = before = keys[0]
     for key in keys:
         if key - before > PACK_ROWS_MAX:

@@ -35,7 +35,7 @@ from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn
 from shadow_nodes.storage.loading import load
 from shadow_nodes.storage.log_part import LogPart
-from shadow_nodes.storage.packs import PACK_ROWS_MAX, Pack
+from shadow_nodes.storage.packs import PACK_ROWS_MAX, OpenPack, Pack
 from shadow_nodes.storage.pieces import InPieces
 from shadow_nodes.storage.reserve import Reserve
 from shadow_nodes.storage.tables import (
@@ -434,8 +434,13 @@ class SqliteStore:
         with self._read_lock:
             last = key + PACK_ROWS_MAX - 1 if key <= state.packed_to.get(kind, -inf) else key
             found = self._reader.execute(_NEXT_ROW, (state.space, kind, key, last)).fetchone()
-            value = None if found is None else self._value(state.space, kind, *found)
-            return None if value is None else rows_in(found[0], value).get(key)
+            if found is None:
+                return None
+            value = self._value(state.space, kind, *found)
+        if type(value) is Pack:
+            pack = OpenPack(value, found[0])
+            return pack.value(key) if key in pack.keys else None
+        return value if found[0] == key else None
 
     def _value(self, space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
         """The value of a row that was just read, under the lock for reading. None: it was deleted meanwhile."""
@@ -449,9 +454,9 @@ class SqliteStore:
             return {}
         keys = sorted(key for key in keys if key >= state.drops.get(kind, key))
         with self.guarding("reading rows"), self._read_lock:
-            # first the packs: a write may open one meanwhile, but it packs no row that is there
-            packs = packs_with(self._reader, state.space, kind, keys) if kind in state.packed_to else {}
-            in_packs = {key: value for rows in packs.values() for key, value in rows.items()}
+            # first the packs: a write may take a row out of its pack meanwhile, but it packs no single row
+            packs = packs_with(self._reader, state.space, kind, keys) if kind in state.packed_to else ()
+            in_packs = {key: pack.value(key) for pack, found in packs for key in found}
             others = [key for key in keys if key not in in_packs]
             statement = (
                 "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ?"
@@ -460,8 +465,7 @@ class SqliteStore:
             with closing(self._reader.execute(statement, [state.space, kind, *others])) as cursor:
                 single = ((key, self._value(state.space, kind, key, crc, stored)) for key, crc, stored in cursor)
                 plain = ((key, value) for key, value in single if type(value) is not Pack)
-                values = merge(plain, ((key, in_packs[key]) for key in keys if key in in_packs), key=itemgetter(0))
-                return first_values(values, limit_bytes)
+                return first_values(merge(plain, in_packs.items(), key=itemgetter(0)), limit_bytes)
 
     def _refuse_hidden_row(self, shard: ShardKey, kind: int, key: int) -> None:
         """Raises CorruptError if the row exists, though the search did not find it.

@@ -14,6 +14,7 @@ from __future__ import annotations
 import sqlite3
 import struct
 from array import array
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from errno import EACCES, EBUSY, EIO, ENOMEM, ENOSPC
@@ -24,7 +25,7 @@ import msgspec
 
 from shadow_nodes.core.store_interface import ReplicaRecord, RowKey, StoreIdentity
 from shadow_nodes.storage.log_part import LogPart
-from shadow_nodes.storage.packs import Pack, pack_ranges
+from shadow_nodes.storage.packs import OpenPack, Pack, pack_ranges
 from shadow_nodes.storage.pieces import InPieces
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.protocol.node_messages import FormerStore, Position, StoreAge, Token
@@ -255,18 +256,18 @@ def checked_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> b
 
 def rows_in(key: int, value: bytes) -> dict[int, bytes]:
     """The rows for which a row of the table stands, by key: itself, or those of its pack."""
-    return value.rows(key) if type(value) is Pack else {key: value}
+    return OpenPack(value, key).rows() if type(value) is Pack else {key: value}
 
 
-def packs_with(connection: sqlite3.Connection, space: int, kind: int, keys: list[int]) -> dict[int, dict[int, bytes]]:
-    """The rows of each pack that has one of these keys, by the pack's key. Raises CorruptError."""
-    found, wanted = {}, set(keys)
-    for first, last in pack_ranges(sorted(keys)) if keys else ():
+def packs_with(
+    connection: sqlite3.Connection, space: int, kind: int, keys: list[int]
+) -> Iterator[tuple[OpenPack, list[int]]]:
+    """Each pack that has some of these sorted keys, and which it has. Raises CorruptError."""
+    for first, last in pack_ranges(keys) if keys else ():
         for key, crc, stored in connection.execute(_PACKS, (space, kind, first, last)).fetchall():
-            rows = rows_in(key, checked_value(space, kind, key, crc, stored))
-            if not wanted.isdisjoint(rows):
-                found[key] = rows
-    return found
+            pack = OpenPack(Pack(checked_value(space, kind, key, crc, stored)), key)
+            if found := keys[bisect_left(keys, pack.keys.start) : bisect_left(keys, pack.keys.stop)]:
+                yield pack, found
 
 
 def intact(crc: object, compute: Callable[..., int], *stored: Any) -> bool:

@@ -34,12 +34,13 @@ from shadow_nodes.core.store_interface import (
 )
 from shadow_nodes.storage.chunks import RowsByKind, by_kind
 from shadow_nodes.storage.log_part import LogPart, runs_of, segment_of
-from shadow_nodes.storage.packs import Pack, packed
+from shadow_nodes.storage.packs import OpenPack, Pack, packed
 from shadow_nodes.storage.pieces import WASTEFUL_BYTES, cut
 from shadow_nodes.storage.segment_use import SegmentUse
 from shadow_nodes.storage.shard_state import ShardState, Span
 from shadow_nodes.storage.tables import (
     IN_LOG,
+    PAGE_BYTES,
     PIECES_TABLE,
     SPAN_BYTES_MAX,
     SPAN_ENTRIES_MAX,
@@ -72,6 +73,9 @@ ROWS_ERASED_MAX = 64
 """Checkpoint rows that one step of ``reclaim_space`` erases."""
 ROW_BYTES_ERASED_MAX = 2 * MIB
 """A step ends after erasing this many bytes. SQLite reads all their pages, which takes about 5 ms."""
+_IN_LOG_OR_PACK = f"crc >= {IN_LOG}"
+_SMALL = f"length(value) <= {PAGE_BYTES}"
+"""Finds all LogParts and packs, even if their checksums are so damaged that they look like plain rows."""
 
 
 class Leftovers:
@@ -365,61 +369,74 @@ class StoreTransaction:
     # --- rows
 
     def _change_rows(self, state: ShardState, puts: RowsByKind, changes: RowChanges) -> ShardState:
-        """``puts`` stand for those of the changes."""
-        if changes.drop:
-            state = self._drop_rows(state, changes.drop)
+        """Of ``changes``, only the drops and the deletes count."""
+        for kind, below in changes.drop:
+            state = self._drop_rows(state, kind, below)
         deletes = defaultdict[int, list[int]](list)
         for kind, key in changes.deletes:
             deletes[kind].append(key)
         for kind in sorted(puts.keys() | deletes.keys()):
-            if puts.get(kind) or deletes[kind]:
-                state = self._change_kind(state, kind, puts.get(kind, {}), deletes[kind])
+            state = self._change_kind(state, kind, puts.get(kind, {}), deletes[kind])
         return state
 
-    def _drop_rows(self, state: ShardState, dropped: list[RowKey]) -> ShardState:
-        for kind, below in dropped:
-            before = state.drops.get(kind, 0)
-            # a pack is dropped as a whole, or not at all
-            for rows in self._packs_with(state, kind, [below]).values():
-                if below - 1 in rows:
-                    state = self._change_kind(state, kind, {}, [key for key in rows if key < below])
-            references = dict(state.references)
-            if references:
-                self._release_below(state.space, kind, before, below, references)
-            drops = state.drops | {kind: max(below, state.drops.get(kind, below))}
-            state = replace(state, drops=drops, references=references)
+    def _drop_rows(self, state: ShardState, kind: int, below: int) -> ShardState:
+        for pack, _ in self._packs_with(state, kind, [below]):  # no pack may have rows on both sides of the mark
+            state = self._remove_rows(state, kind, list(range(pack.keys.start, below)))
+        references = dict(state.references)
+        if references:
+            self._release_below(state.space, kind, state.drops.get(kind, 0), below, references)
         if state.record.shard not in self._leftovers.dropping:
             self._leftovers.add(self._leftovers.dropping, state.record.shard)
-        return state
+        drops = state.drops | {kind: max(below, state.drops.get(kind, below))}
+        return replace(state, drops=drops, references=references)
 
     def _change_kind(self, state: ShardState, kind: int, puts: dict[int, bytes], deletes: list[int]) -> ShardState:
-        space, count, references = state.space, state.rows.get(kind, 0), dict(state.references)
         if kind in state.drops and puts and min(puts) < state.drops[kind]:
-            # a new row below that key must not be erased with the old ones
-            count -= self._delete("space = ? AND kind = ? AND key < ?", (space, kind, state.drops[kind]))
-            state = replace(state, drops={other: below for other, below in state.drops.items() if other != kind})
+            state = self._erase_dropped(state, kind)  # a new row below the mark must not be erased with the old ones
         keys = sorted([*puts, *deletes])
-        last = self._last_key(space, kind) if len(keys) > STATEMENT_ROWS_MAX else inf
-        del keys[bisect_right(keys, last) :]
-        stored, puts = set(keys), dict(puts)
-        for pack_key, rows in self._packs_with(state, kind, keys).items():
-            stored.difference_update(rows)
-            stored.add(pack_key)
-            for key, value in rows.items():
-                puts.setdefault(key, value)
-        for key in deletes:
-            puts.pop(key, None)
-        if references:
-            self._release_rows(space, kind, stored, state.drops, references)
-        count -= self._delete_rows(space, kind, stored)
-        refer(references, kind, puts)
-        if self._contents.may_pack and last < inf:
-            puts = packed(puts, last)
-            if pack_keys := [key for key, value in puts.items() if type(value) is Pack]:
-                packed_to = max(*pack_keys, state.packed_to.get(kind, pack_keys[0]))
-                state = replace(state, packed_to=state.packed_to | {kind: packed_to})
-        self._insert_rows(space, kind, puts)
-        return replace(state, rows=state.rows | {kind: count + len(puts)}, references=references)
+        last = self._last_key(state.space, kind) if len(keys) > STATEMENT_ROWS_MAX else inf
+        state = self._remove_rows(state, kind, sorted(set(keys[: bisect_right(keys, last)])))
+        if deletes and (gone := puts.keys() & deletes):
+            puts = {key: value for key, value in puts.items() if key not in gone}
+        return self._add_rows(state, kind, puts, last) if puts else state
+
+    def _remove_rows(self, state: ShardState, kind: int, keys: list[int]) -> ShardState:
+        """Removes those of these rows that exist. The keys are sorted, and differ."""
+        single, pack_keys = set(keys), []
+        values: list[bytes] = []
+        remaining: dict[int, bytes] = {}
+        for pack, found in self._packs_with(state, kind, keys):
+            single.difference_update(found)
+            pack_keys.append(pack.keys[-1])
+            values += map(pack.value, found)
+            remaining |= pack.without(found)
+        references = state.references
+        if parts := [value for value in values if type(value) is LogPart] + self._single_parts(state, kind, single):
+            references = dict(references)
+            release(references, parts)
+        count = state.rows.get(kind, 0) - self._delete_rows(state.space, kind, [*single, *pack_keys]) + len(remaining)
+        if remaining:
+            self._insert_rows(state.space, kind, remaining)
+        return replace(state, rows=state.rows | {kind: count}, references=references)
+
+    def _add_rows(self, state: ShardState, kind: int, rows: dict[int, bytes], last_key: float) -> ShardState:
+        """None of these rows exists. Those after ``last_key`` may be packed."""
+        references, packed_to = referring(state.references, kind, rows), state.packed_to
+        if self._contents.may_pack and last_key < inf:
+            rows = packed(rows, last_key)
+            if pack_keys := [key for key, value in rows.items() if type(value) is Pack]:
+                packed_to = packed_to | {kind: max(*pack_keys, packed_to.get(kind, pack_keys[0]))}
+        self._insert_rows(state.space, kind, rows)
+        counts = state.rows | {kind: state.rows.get(kind, 0) + len(rows)}
+        return replace(state, rows=counts, references=references, packed_to=packed_to)
+
+    def _erase_dropped(self, state: ShardState, kind: int, below: int | None = None) -> ShardState:
+        """Erases the dropped rows of a kind below this key. None: all of them, and the mark."""
+        drops = dict(state.drops)
+        if below is None:
+            below = drops.pop(kind)
+        erased = self._delete("space = ? AND kind = ? AND key < ?", (state.space, kind, below))
+        return replace(state, rows=state.rows | {kind: state.rows.get(kind, 0) - erased}, drops=drops)
 
     def _last_key(self, space: int, kind: int) -> float:
         """A greater key is new, and needs no search. If the answer is damaged, none is."""
@@ -427,10 +444,10 @@ class StoreTransaction:
         (last,) = self._connection.execute(statement, (space, kind)).fetchone()
         return -inf if last is None else last if type(last) is int else inf
 
-    def _packs_with(self, state: ShardState, kind: int, keys: list[int]) -> dict[int, dict[int, bytes]]:
+    def _packs_with(self, state: ShardState, kind: int, keys: list[int]) -> Iterable[tuple[OpenPack, list[int]]]:
         """As ``packs_with``, without those that are dropped."""
         if kind not in state.packed_to:
-            return {}
+            return ()
         first, last = state.drops.get(kind, -inf), state.packed_to[kind]
         return packs_with(self._connection, state.space, kind, [key for key in keys if first <= key <= last])
 
@@ -445,7 +462,7 @@ class StoreTransaction:
     def _taken_in(self, state: ShardState, segment: int, read: Callable[[LogPart], bytes]) -> ShardState:
         references = dict(state.references)
         found = references.pop(segment)
-        condition = "space = ? AND (kind, key) >= (?, ?) AND (kind, key) <= (?, ?)"
+        condition = f"space = ? AND (kind, key) >= (?, ?) AND (kind, key) <= (?, ?) AND {_IN_LOG_OR_PACK}"
         parts = self._parts(condition, (state.space, *found.first, *found.last), state.drops)
         rows = dict(state.rows)
         for kind, values in by_kind(
@@ -478,7 +495,7 @@ class StoreTransaction:
         The condition is one of the table's rows: a pack is found by its last key.
         """
         found: list[tuple[int, int, LogPart]] = []
-        statement = f"SELECT space, kind, key, crc, value FROM rows WHERE {condition} AND crc >= {IN_LOG}"
+        statement = f"SELECT space, kind, key, crc, value FROM rows WHERE {condition}"
         for space, kind, last_key, crc, stored in self._connection.execute(statement, parameters):
             rows = rows_in(last_key, checked_value(space, kind, last_key, crc, stored))
             if last_key >= drops.get(kind, last_key):
@@ -493,18 +510,23 @@ class StoreTransaction:
         partly = [found for found in references.values() if found.first < (kind, below) and found.last >= (kind, first)]
         if partly:  # mostly one segment: no other rows are read, since there may be millions
             _, first = max((kind, first), min(found.first for found in partly))
-            condition = "space = ? AND kind = ? AND key >= ? AND key < ?"
+            condition = f"space = ? AND kind = ? AND key >= ? AND key < ? AND {_IN_LOG_OR_PACK}"
             parts = self._parts(condition, (space, kind, first, below), {})
             release(references, [part for _, _, part in parts if part.segment in references])
 
-    def _release_rows(
-        self, space: int, kind: int, keys: Iterable[int], drops: dict[int, int], references: dict[int, References]
-    ) -> None:
-        """These rows of the table will be deleted."""
-        first = min(found.first for found in references.values())
-        last = max(found.last for found in references.values())
-        for condition, parameters in _naming(space, kind, [key for key in keys if first <= (kind, key) <= last]):
-            release(references, [part for _, _, part in self._parts(condition, parameters, drops)])
+    def _single_parts(self, state: ShardState, kind: int, keys: Iterable[int]) -> list[LogPart]:
+        """The LogParts of these single rows.
+
+        Raises CorruptError. A damaged row must not be deleted unseen: it may be a pack, whose other rows are needed.
+        """
+        last = state.packed_to.get(kind, -inf)
+        for found in state.references.values():
+            if found.first[0] <= kind <= found.last[0]:
+                last = max(last, found.last[1] if found.last[0] == kind else inf)
+        parts: list[LogPart] = []
+        for condition, parameters in _naming(state.space, kind, [key for key in keys if key <= last]):
+            parts += [part for _, _, part in self._parts(f"{condition} AND {_SMALL}", parameters, state.drops)]
+        return parts
 
     def _delete_rows(self, space: int, kind: int, keys: Iterable[int]) -> int:
         """Returns how many rows of the table had these keys."""
@@ -627,13 +649,7 @@ class StoreTransaction:
                 (state.space, kind, below),
             )
         )
-        deleted = self._delete(
-            "space = ? AND kind = ? AND key < ?", (state.space, kind, below if end is None else end[0])
-        )
-        drops = state.drops
-        if end is None:
-            drops = {other: mark for other, mark in drops.items() if other != kind}
-        self.shards[shard] = replace(state, rows=state.rows | {kind: state.rows.get(kind, 0) - deleted}, drops=drops)
+        self.shards[shard] = self._erase_dropped(state, kind, None if end is None else end[0])
 
 
 def _naming(space: int, kind: int, keys: Iterable[int]) -> Iterator[tuple[str, list[int]]]:
@@ -644,10 +660,14 @@ def _naming(space: int, kind: int, keys: Iterable[int]) -> Iterator[tuple[str, l
         yield f"space = ? AND kind = ? AND key IN ({','.join('?' * len(some))})", [space, kind, *some]
 
 
-def refer(references: dict[int, References], kind: int, rows: dict[int, bytes]) -> None:
-    """Adds rows that are inserted."""
-    if (types := set(map(type, rows.values()))) != {LogPart}:
-        rows = {key: value for key, value in rows.items() if type(value) is LogPart} if LogPart in types else {}
+def referring(references: dict[int, References], kind: int, rows: dict[int, bytes]) -> dict[int, References]:
+    """The references when these rows are inserted."""
+    types = set(map(type, rows.values()))
+    if LogPart not in types:
+        return references
+    if len(types) > 1:
+        rows = {key: value for key, value in rows.items() if type(value) is LogPart}
+    references = dict(references)
     all_keys, start = list(rows), 0
     for segment, sizes in runs_of(rows.values()):
         keys = all_keys[start : start + len(sizes)]
@@ -656,6 +676,7 @@ def refer(references: dict[int, References], kind: int, rows: dict[int, bytes]) 
         if (before := references.get(segment)) is not None:
             first, last, size_bytes = min(first, before.first), max(last, before.last), size_bytes + before.size_bytes
         references[segment] = References(first, last, size_bytes)
+    return references
 
 
 def release(references: dict[int, References], parts: Iterable[LogPart]) -> None:

@@ -61,6 +61,26 @@ def test_a_backlog_that_is_consumed_in_order_has_few_single_rows(tmp_path: Path)
     backlog.store.close()
 
 
+def test_a_scattered_delete_writes_two_packs_and_not_all_their_rows(tmp_path: Path) -> None:
+    backlog = Backlog(LogStore(tmp_path))
+    backlog.add(10 * packs.PACK_ROWS_MAX)
+    backlog.add(0, changes=deleting(range(packs.PACK_ROWS_MAX // 2, backlog.next_key, packs.PACK_ROWS_MAX)))
+    assert backlog.table() == (40, 0)
+    assert_same(backlog.store, {SHARD: backlog.model})
+    backlog.store.close()
+
+
+@pytest.mark.parametrize("crc", [f"crc - {IN_PACK}", "0", "-crc"])
+def test_a_pack_that_looks_like_a_single_row_is_not_deleted_with_its_last_key(tmp_path: Path, crc: str) -> None:
+    store = LogStore(tmp_path)
+    backlog = Backlog(store)
+    backlog.add(packs.PACK_ROWS_MAX)
+    store._database._writer.execute(f"UPDATE rows SET crc = {crc} WHERE kind = {PLAIN}")
+    with pytest.raises(CorruptError):
+        backlog.add(0, changes=deleting(range(packs.PACK_ROWS_MAX, backlog.next_key)))
+    store.close()
+
+
 def test_the_store_of_release_0_1_gets_no_packs(tmp_path: Path) -> None:
     backlog = Backlog(SqliteStore(tmp_path))
     backlog.add(100)
