@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import cache
+from itertools import starmap
 from math import inf
 from typing import Any, NamedTuple, TypeVar
 from zlib import crc32
@@ -28,7 +29,6 @@ from shadow_nodes.core.store_interface import (
     ReplicaRecord,
     Row,
     RowChanges,
-    RowKey,
     ShardWrite,
     StoreIdentity,
 )
@@ -524,13 +524,14 @@ class StoreTransaction:
             if found.first[0] <= kind <= found.last[0]:
                 last = max(last, found.last[1] if found.last[0] == kind else inf)
         parts: list[LogPart] = []
-        for condition, parameters in _naming(state.space, kind, [key for key in keys if key <= last]):
+        keys = [key for key in keys if key <= last]
+        for condition, parameters in _naming(state.space, kind, keys) if keys else ():
             parts += [part for _, _, part in self._parts(f"{condition} AND {_SMALL}", parameters, state.drops)]
         return parts
 
     def _delete_rows(self, space: int, kind: int, keys: Iterable[int]) -> int:
         """Returns how many rows of the table had these keys."""
-        return sum(self._delete(condition, parameters) for condition, parameters in _naming(space, kind, keys))
+        return sum(starmap(self._delete, _naming(space, kind, keys)))
 
     def _delete(self, condition: str, parameters: Sequence[int]) -> int:
         """Deletes rows, with their pieces. Returns how many rows there were."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from errno import ENOSPC
 from pathlib import Path
 from random import Random
 
@@ -12,7 +13,8 @@ from shadow_nodes.storage import packs
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.storage.tables import IN_PACK
-from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadow_nodes.storage.transaction import StoreTransaction
+from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from tests.unit.shadow_nodes.storage.test_contract import SHARDS, Model, assert_same
 
 SHARD = SHARDS[0]
@@ -79,6 +81,26 @@ def test_a_pack_that_looks_like_a_single_row_is_not_deleted_with_its_last_key(tm
     with pytest.raises(CorruptError):
         backlog.add(0, changes=deleting(range(packs.PACK_ROWS_MAX, backlog.next_key)))
     store.close()
+
+
+def test_a_fold_that_finds_no_room_for_split_packs_can_be_repeated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError(ENOSPC, "the disk is full")
+
+    backlog = Backlog(LogStore(tmp_path))
+    backlog.add(3 * packs.PACK_ROWS_MAX)
+    changes = deleting(range(60, 130, 9))
+    changes.drop.append((CONTENT, 20))
+    changes.puts.append((PLAIN, 5, b"changed"))
+    with monkeypatch.context() as patch:
+        patch.setattr(StoreTransaction, "finish", full)
+        with pytest.raises(NoRoomError):
+            backlog.add(packs.PACK_ROWS_MAX, changes=changes)
+    backlog.store.reclaim_space()
+    assert_same(backlog.store, {SHARD: backlog.model})
+    backlog.store.close()
 
 
 def test_the_store_of_release_0_1_gets_no_packs(tmp_path: Path) -> None:
