@@ -175,7 +175,6 @@ MUTATIONS = (
         f"{NODE}/machine/maintenance.py",
         "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
         "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
-        "locks",
     ),
     Mutation(
         "messages expire a second too late",
