@@ -2,8 +2,8 @@
 
 Model: callbacks from links, etcd and clients call the core. A *turn* begins with such a call, and ends with a flush of
 the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one round
-of the loop, or several while clients' calls keep coming: a busy manager makes few, large entries. An idle one never
-waits.
+of the loop, or several while clients' calls keep coming or are expected: a busy manager makes few, large entries.
+A lone client never waits. Answers to clients are given out after each round.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long."""
 TURN_CALLS_FEW = 10
 RETURN_ROUNDS = 4
-"""While several operations are answered, a turn with few calls lasts so many rounds more: their clients will call again
-at once. An entry costs the cluster as much as twenty single sends, however small it is."""
+"""If several operations are answered in a turn that has few calls, it lasts so many rounds more. The clients that get
+the answers will call again at once, and an entry costs the cluster as much as twenty single sends, however small."""
 
 log = logging.getLogger(__name__)
 
@@ -196,7 +196,7 @@ class ManagerDriver:
         self._last_steps.append(step)
 
     def _end_turn(self, calls_before: int, until_ms: int, rounds_left: int = 0) -> None:
-        """Waits another round if the last one has brought more calls. A single call does not wait for others."""
+        """Waits another round if the last one has brought more calls, or if more are expected (RETURN_ROUNDS)."""
         now, calls = self.now(), self.calls_in_turn
         waits = calls_before < calls < TURN_CALLS_MAX
         if calls < TURN_CALLS_FEW:

@@ -3,12 +3,15 @@
 Model: calls that come in one turn (driver.py), from one caller, for one queue, wait until the end of the turn. That
 delays no call: nothing leaves the manager earlier. Their queue is then found once, and access is checked once. Those
 for one shard are a *bundle*, which becomes one operation. If anything is unusual, each of its calls goes alone.
+A call whose client hangs up is logged at once, and stays in its bundle.
 Invariants: a bundle is no larger than a batch of SQS. None of its calls was answered before another began, so any order
 among them is right. The operation log knows the request of each call.
 """
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial
@@ -29,11 +32,13 @@ from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 Outcome: TypeAlias = ApiResult | Exception | None
 """What became of one call of a bundle."""
 
+_log = logging.getLogger(__name__)
+
 
 class Bundling(NamedTuple):
     """How the calls of an operation are bundled.
 
-    ``shard_of``: the one to which a request goes, of a queue that has several. None: it has to go alone.
+    ``shard_of``: the shard of a request, if its queue has several. None: the request has to go alone.
     ``run``: carries out the calls as one operation. If it returns None, or raises SqsError or InvalidMessageError, it
     has done nothing.
     """
@@ -46,7 +51,7 @@ class Endpoint(Protocol):
     def run_alone(self, call: Call) -> Later[HttpResponse]: ...
 
     def answer_bundle(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
-        """Settles the ``response`` of each call. It gets one outcome for each, or one error for all."""
+        """Settles the ``response`` of each call whose client waits. It gets an outcome for each, or one error."""
 
 
 class Bundles:
@@ -59,6 +64,7 @@ class Bundles:
 
     def add(self, bundling: Bundling, call: Call) -> None:
         self._driver.calls_in_turn += 1
+        call.response.on_cancel = call.log_hang_up
         key = call.action, call.asked.queue_url, call.principal, call.request.remote, *call.conditions.items()
         if (found := self._waiting.get(key)) is not None:
             found[1].append(call)
@@ -71,15 +77,21 @@ class Bundles:
         waiting, self._waiting = self._waiting, {}
         for bundling, calls in waiting.values():
             try:
-                queue = calls[0].known_queue(calls[0].asked.queue_url)
-            except Exception:  # each call will get its own error
-                queue = None
-            if queue is None:
-                self._run_alone(calls)
-                continue
-            for some in (calls,) if queue.shards == 1 else self._by_shard(bundling, queue, calls):
-                for start in range(0, len(some), BATCH_MESSAGES_MAX):
-                    self._run(bundling, queue, some[start : start + BATCH_MESSAGES_MAX])
+                self._make_bundles(bundling, calls)
+            except Exception as error:
+                _give_up(calls, error)
+
+    def _make_bundles(self, bundling: Bundling, calls: list[Call]) -> None:
+        try:
+            queue = calls[0].known_queue(calls[0].asked.queue_url)
+        except Exception:  # each call will get its own error
+            queue = None
+        if queue is None:
+            self._run_alone(calls)
+            return
+        for some in (calls,) if queue.shards == 1 else self._by_shard(bundling, queue, calls):
+            for start in range(0, len(some), BATCH_MESSAGES_MAX):
+                self._run(bundling, queue, some[start : start + BATCH_MESSAGES_MAX])
 
     def _by_shard(self, bundling: Bundling, queue: QueueMetadata, calls: list[Call]) -> Iterable[list[Call]]:
         found = defaultdict[ShardKey | None, list[Call]](list)
@@ -98,20 +110,34 @@ class Bundles:
         except (SqsError, InvalidMessageError):
             work = None
         except Exception as error:
-            self._endpoint.answer_bundle(calls, error)
+            self._answer(calls, error)
             return
         finally:
             ORIGIN.reset(before)
         if work is None:
             self._run_alone(calls)
         else:
-            work.always(partial(self._endpoint.answer_bundle, calls))
+            work.always(partial(self._answer, calls))
+
+    def _answer(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
+        try:
+            self._endpoint.answer_bundle(calls, outcomes)
+        except (Exception, asyncio.CancelledError) as error:
+            _give_up(calls, error)
 
     def _run_alone(self, calls: list[Call]) -> None:
         for call in calls:
-            work = self._endpoint.run_alone(call)
             if call.response.waits:
+                work = self._endpoint.run_alone(call)
                 call.response.on_cancel = work.cancel
                 work.always(call.response.settle)
-            else:
-                work.cancel()
+
+
+def _give_up(calls: list[Call], error: BaseException) -> None:
+    """After a bug, the calls that still wait lose their connections. Otherwise they would wait for ever.
+
+    The bug must not end the turn, and with it the manager: clients would repeat the request at every other manager.
+    """
+    _log.error("requests of a bundle could not be answered", exc_info=error)
+    for call in calls:
+        call.response.settle(error)

@@ -22,6 +22,7 @@ from distribution_manager.frontends.sqs.errors import (
     invalid_value,
     missing_parameter,
 )
+from distribution_manager.frontends.sqs.models import QueueRequest
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import (
     TRY_AGAIN,
@@ -38,7 +39,7 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
-from distribution_manager.request_log import RequestRecord
+from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
 
 RECENT_MAX = 10_000
@@ -67,9 +68,12 @@ class Recent:
 class Shared:
     """What all calls of an endpoint share. ``now_ms`` is the wall clock; tests pass their own."""
 
-    def __init__(self, queues: QueueService, config: SqsConfig, now_ms: Callable[[], int] | None = None) -> None:
+    def __init__(
+        self, queues: QueueService, config: SqsConfig, now_ms: Callable[[], int] | None, request_log: RequestLog | None
+    ) -> None:
         self.queues = queues
         self.config = config
+        self.request_log = request_log
         self.now_ms = now_ms or (lambda: time.time_ns() // 1_000_000)
         self.purged = Recent(config.purge_interval_seconds)
         self.deleted = Recent(config.name_reuse_seconds)
@@ -105,11 +109,25 @@ class Call(msgspec.Struct, eq=False):
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
 
+    def log(self) -> None:
+        """The call has ended."""
+        record = self.record
+        record.unix_s, record.seconds = time.time(), time.perf_counter() - self.began_s
+        record.queue = self.queue_name or shortened(self.named_queue)
+        if self.shared.request_log is not None:
+            self.shared.request_log.add(record)
+
+    def log_hang_up(self) -> None:
+        if not self.named_queue and isinstance(self.asked, QueueRequest):  # the call has waited for its bundle
+            self.named_queue = _name_in(self.asked.queue_url or "")
+        self.record.status = HUNG_UP
+        self.log()
+
     def known_queue(self, url: str | None) -> QueueMetadata | None:
         """As ``queue``, without waiting. None: this manager has not heard of it."""
         if not url:
             raise missing_parameter("QueueUrl")
-        name = self.named_queue = url.rstrip("/").rpartition("/")[2]
+        name = self.named_queue = _name_in(url)
         queue = self.queues.open_known_queue(name, self.action, self.principal, self.conditions)
         if queue is not None:
             self.queue_name = queue.name
@@ -138,6 +156,10 @@ class Call(msgspec.Struct, eq=False):
             host = self.request.headers.get("host", "")
             base = f"{self.request.scheme}://{host if host.isascii() and host.isprintable() and host else 'localhost'}"
         return f"{base.rstrip('/')}/{config.account}/{name}"
+
+
+def _name_in(url: str) -> str:
+    return url.rstrip("/").rpartition("/")[2]
 
 
 # --- errors --------------------------------------------------------------------------------------------------------

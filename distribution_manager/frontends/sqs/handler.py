@@ -33,7 +33,7 @@ from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOp
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import drop_tracebacks
 from distribution_manager.queues.service import QueueService
-from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord, shortened
+from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.logs import printable
@@ -87,7 +87,7 @@ class SqsEndpoint:
         self.body_bytes_max = config.body_bytes_max
         self.body_seconds_max = config.body_seconds_max
         self._queues = queues
-        self._shared = Shared(queues, config, now_ms)
+        self._shared = Shared(queues, config, now_ms, request_log)
         self._authenticator = authenticator
         self._everyone = Principal(config.account)
         self._observe = observe
@@ -126,7 +126,7 @@ class SqsEndpoint:
         except Exception as error:
             response = _failure(request, error, record)
             record.seconds = time.perf_counter() - began_s
-            self._log(record, None)
+            self._log(record)
             self._observe(record.operation, record.code, [record.seconds], "")
             return Later.done(response)
         if operation.bundling is None or trace is not None:
@@ -148,7 +148,7 @@ class SqsEndpoint:
     def _answer(self, call: Call, outcome: models.ApiResult | BaseException | None) -> HttpResponse:
         record, code = call.record, ""
         if isinstance(outcome, asyncio.CancelledError):
-            self._hung_up(call)
+            call.log_hang_up()
             raise asyncio.CancelledError
         try:
             if isinstance(outcome, BaseException):
@@ -160,8 +160,7 @@ class SqsEndpoint:
             response = _failure(call.request, error, record)
             code, call.used.failed = record.code, 1
             drop_tracebacks(error)
-        record.seconds = time.perf_counter() - call.began_s
-        self._log(record, call)
+        call.log()
         self._count(call, call.used, code, [record.seconds])
         return response
 
@@ -170,12 +169,12 @@ class SqsEndpoint:
         each = [outcomes] * len(calls) if isinstance(outcomes, BaseException) else outcomes
         now_s, unix_s, succeeded = time.perf_counter(), time.time(), list[Call]()
         for call, outcome in zip(calls, each, strict=True):
-            if not call.response.waits:
-                self._hung_up(call)
-            elif isinstance(outcome, BaseException):
+            record = call.record
+            if record.status == HUNG_UP:
+                continue
+            if isinstance(outcome, BaseException):
                 call.response.settle(self._answer(call, outcome))
             else:
-                record = call.record
                 record.queue, record.unix_s, record.seconds = call.queue_name, unix_s, now_s - call.began_s
                 call.response.settle(_success(call, outcome))
                 succeeded.append(call)
@@ -185,10 +184,6 @@ class SqsEndpoint:
                 self._request_log.add_successes(records)
             used = Counts.total([call.used for call in succeeded])
             self._count(succeeded[0], used, "", [record.seconds for record in records])
-
-    def _hung_up(self, call: Call) -> None:
-        call.record.status, call.record.seconds = HUNG_UP, time.perf_counter() - call.began_s
-        self._log(call.record, call)
 
     def _count(self, call: Call, used: Counts, code: str, seconds: list[float]) -> None:
         """In the metrics and the usage: requests like this one. ``code``: of the error; "" for success."""
@@ -212,7 +207,7 @@ class SqsEndpoint:
     def _refused(self, request: HttpRequest | None, error: Exception, client: str) -> HttpResponse:
         record = self._new_record(next(self._requests), request, client)
         response = _failure(request, error, record)
-        self._log(record, None)
+        self._log(record)
         self._observe("", record.code, [0.0], "")
         return response
 
@@ -246,11 +241,10 @@ class SqsEndpoint:
             record.forwarded_for = printable(request.headers.getall("x-forwarded-for")[-1][end])[end]
         return record
 
-    def _log(self, record: RequestRecord, call: Call | None) -> None:
+    def _log(self, record: RequestRecord) -> None:
+        """For a request that was refused before it became a Call."""
         if self._request_log is not None:
             record.unix_s = time.time()
-            if call is not None:
-                record.queue = call.queue_name or shortened(call.named_queue)
             self._request_log.add(record)
 
 

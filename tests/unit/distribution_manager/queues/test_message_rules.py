@@ -16,6 +16,7 @@ from distribution_manager.queues.message_rules import (
     check_id,
     check_message,
     check_receive,
+    content_bytes,
     errors_of,
     pack_attributes,
     unpack_attributes,
@@ -97,6 +98,13 @@ def test_sizes(body: str, value: str, valid: bool) -> None:
     attributes = pack_attributes([("name", "String", value)]) if value else b""
     (error,) = errors_of(STANDARD, [Content(body, attributes)])
     assert (error is None) == valid
+
+
+@given(st.lists(st.sampled_from(["", "x", "é" * 600, "x" * 2_001, "\0", "\ud83d", "\ude00", "\uffff"]), max_size=4))
+def test_bodies_that_are_checked_together_fare_as_each_would_alone(bodies: list[str]) -> None:
+    messages = [Content(body) for body in bodies]
+    alone = [accepts(check_message, STANDARD, one, content_bytes(one)) for one in messages]
+    assert [error is None for error in errors_of(STANDARD, messages)] == alone
 
 
 @pytest.mark.parametrize("place", ["body", "trace_header", "group_id", "deduplication_id"])

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +18,8 @@ from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import Grant
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse
+from distribution_manager.frontends.sqs import handler
+from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.later import Later
@@ -24,7 +28,7 @@ from distribution_manager.queues.message_calls import message_from
 from distribution_manager.request_log import HUNG_UP, RequestLog
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
-from shadowq.protocol.commands import Content, Delete, Receive, Send, Upgrade
+from shadowq.protocol.commands import Content, Delete, Receive, Refusal, Send, Upgrade
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 CONFIG = SqsConfig()
@@ -171,6 +175,38 @@ async def test_a_client_that_hangs_up_harms_nobody(sqs: Endpoint, attributes: di
     assert sqs.meter.table == {("q", "a", "a"): Counts(operations=1, sent=1, sent_bytes=1)}
 
 
+@pytest.mark.parametrize("rounds", [0, 2])
+async def test_a_call_is_logged_when_its_client_hangs_up(
+    sqs: Endpoint, monkeypatch: pytest.MonkeyPatch, rounds: int
+) -> None:
+    """A manager that stops cuts its clients off, and does not wait for their operations."""
+    await sqs.queues.create_queue("q", {}, {})
+    monkeypatch.setattr(sqs.manager, "submit", lambda *_: Later())
+    gone = sqs.send()
+    for _ in range(rounds):
+        await asyncio.sleep(0)
+    gone.cancel()
+    assert [(record.status, record.queue) for record in sqs.log.successes] == [(HUNG_UP, "q")]
+
+
+async def test_calls_are_freed_without_the_garbage_collector(sqs: Endpoint) -> None:
+    def calls() -> int:
+        return sum(type(one) is Call for one in gc.get_objects(generation=0))
+
+    await sqs.queues.create_queue("q", {}, {})
+    gc.disable()
+    try:
+        before = calls()
+        sqs.send().cancel()
+        assert await statuses(sqs.send(), sqs.send()) == [200, 200]
+        assert await statuses(sqs.send(), sqs.send(""), sqs.send(QueueUrl="none")) == [200, 400, 400]
+        sqs.manager.refusal = Refusal.NO_ROOM
+        assert await statuses(sqs.send(), sqs.send()) == [503, 503]
+        assert calls() == before
+    finally:
+        gc.enable()
+
+
 async def test_a_fifo_queue_finds_duplicates_within_a_bundle(sqs: Endpoint) -> None:
     await sqs.queues.create_queue("q.fifo", FIFO, {})
     calls = [sqs.send(QueueUrl="q.fifo", MessageGroupId="g", MessageDeduplicationId=name) for name in "aba"]
@@ -213,6 +249,21 @@ async def test_a_failure_reaches_every_call(sqs: Endpoint, monkeypatch: pytest.M
     sqs.manager.on_fatal = lambda: pytest.fail("a request's bug has ended the manager")
     monkeypatch.setattr(sqs.manager, "submit", lambda *_: 1 // 0)
     assert await statuses(sqs.send(), sqs.send()) == [500] * 2
+
+
+@pytest.mark.parametrize(("broken", "text"), [("_success", "x"), ("_failure", "")])
+async def test_a_bug_in_an_answer_leaves_no_call_waiting_and_the_manager_alive(
+    sqs: Endpoint, monkeypatch: pytest.MonkeyPatch, caplog: Any, broken: str, text: str
+) -> None:
+    await sqs.queues.create_queue("q", {}, {})
+    fatal = sqs.manager.on_fatal = Mock()
+    monkeypatch.setattr(handler, broken, lambda *_: 1 // 0)
+    calls = sqs.send(text), sqs.send(text)
+    for _ in range(20):
+        await asyncio.sleep(0)
+    assert not fatal.called
+    assert not any(call.waits for call in calls)
+    assert "ZeroDivisionError" in caplog.text
 
 
 async def test_a_bundle_follows_a_queue_that_was_made_anew(sqs: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
