@@ -34,6 +34,7 @@ from shadow_nodes.storage.data_directory import (
 from shadow_nodes.storage.tables import (
     APPLICATION_ID,
     FORMAT_VERSION,
+    PACKS_MARK,
     PAGE_BYTES,
     PIECES_TABLE,
     SEPARATE_LOG_VERSION,
@@ -306,7 +307,7 @@ def refuse_other_tables(connection: sqlite3.Connection) -> None:
     connection.execute("PRAGMA writable_schema = ON")  # also returns definitions that this SQLite cannot parse
     found = connection.execute("SELECT name, sql FROM sqlite_schema WHERE type = 'table'").fetchall()
     connection.execute("PRAGMA writable_schema = OFF")
-    if dict(found) not in (TABLES, TABLES | {"pieces": PIECES_TABLE}):
+    if {name: sql for name, sql in found if sql not in (PIECES_TABLE, f"CREATE TABLE {PACKS_MARK}")} != TABLES:
         raise UnreadableError(f"the tables in {DATABASE} differ from those that this release creates")
 
 

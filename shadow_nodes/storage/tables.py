@@ -79,6 +79,11 @@ PIECES_TABLE = (
     " number INTEGER NOT NULL, piece BLOB NOT NULL, PRIMARY KEY(space, kind, key, number)) WITHOUT ROWID"
 )
 """A database without log entries gets it with its first piece. Release 0.1 would refuse it."""
+PACKS_MARK = "has_packs(unused INTEGER)"
+"""An empty table that a database gets with its first pack.
+
+Code that knows no packs then refuses the database. Otherwise it would take a pack for damage, and condemn the store.
+"""
 _PACKS = f"SELECT key, crc, value FROM rows WHERE space = ? AND kind = ? AND key BETWEEN ? AND ? AND crc >= {IN_PACK}"
 
 

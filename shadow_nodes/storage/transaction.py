@@ -40,6 +40,7 @@ from shadow_nodes.storage.segment_use import SegmentUse
 from shadow_nodes.storage.shard_state import ShardState, Span
 from shadow_nodes.storage.tables import (
     IN_LOG,
+    PACKS_MARK,
     PAGE_BYTES,
     PIECES_TABLE,
     SPAN_BYTES_MAX,
@@ -425,6 +426,8 @@ class StoreTransaction:
         if self._contents.may_pack and last_key < inf:
             rows = packed(rows, last_key)
             if pack_keys := [key for key, value in rows.items() if type(value) is Pack]:
+                if not packed_to:
+                    self._connection.execute(f"CREATE TABLE IF NOT EXISTS {PACKS_MARK}")
                 packed_to = packed_to | {kind: max(*pack_keys, packed_to.get(kind, pack_keys[0]))}
         self._insert_rows(state.space, kind, rows)
         counts = state.rows | {kind: state.rows.get(kind, 0) + len(rows)}

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, RowChanges, RowsInLog, ShardWrite
-from shadow_nodes.storage import packs
+from shadow_nodes.storage import packs, sqlite_files
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.storage.tables import IN_PACK
@@ -101,6 +101,20 @@ def test_a_fold_that_finds_no_room_for_split_packs_can_be_repeated(
     backlog.store.reclaim_space()
     assert_same(backlog.store, {SHARD: backlog.model})
     backlog.store.close()
+
+
+def test_code_that_knows_no_packs_refuses_them_and_keeps_the_store(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backlog = Backlog(LogStore(tmp_path))
+    backlog.add(100)
+    backlog.store.close()
+    with monkeypatch.context() as older, pytest.raises(UnreadableError, match="tables"):  # noqa: PT012
+        older.setattr(sqlite_files, "PACKS_MARK", "")
+        LogStore(tmp_path)
+    store = LogStore(tmp_path)
+    assert_same(store, {SHARD: backlog.model})
+    store.close()
 
 
 def test_the_store_of_release_0_1_gets_no_packs(tmp_path: Path) -> None:
