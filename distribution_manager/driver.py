@@ -43,9 +43,9 @@ TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long."""
 TURN_CALLS_FEW = 10
+"""A turn with fewer calls would make a small entry, which costs the nodes a write and a sync like a large one."""
 RETURN_ROUNDS = 4
-"""If several operations are answered in a turn that has few calls, it lasts so many rounds more. The clients that get
-the answers will call again at once, and an entry costs the cluster as much as twenty single sends, however small."""
+"""If such a turn answers several operations, it lasts so many rounds more. Those clients will call again at once."""
 
 log = logging.getLogger(__name__)
 

@@ -362,7 +362,7 @@ class MessageTable:
         for key, content in self._new.items():
             message = self.messages.get(key)
             if message is None:
-                self.contents_bytes -= len(content.body) + len(content.attributes)
+                self.contents_bytes -= content_bytes(content)
             else:
                 message.content = content
                 self._resident.append(key)

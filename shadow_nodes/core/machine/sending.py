@@ -49,7 +49,7 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
 
 
 def _need_no_attention(state: State, contents: list[Content]) -> bool:
-    """Whether ``_add`` would only put them into the queue, visible. That is done for all at once, in half the time."""
+    """Whether ``_add`` would only put them into the queue, visible. They are then added all at once."""
     settings = state.settings
     if state.task_mode or settings.delay_ms or settings.subscribers:
         return False
