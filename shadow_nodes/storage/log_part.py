@@ -9,8 +9,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Iterator
 from itertools import groupby
-from operator import itemgetter
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 PART_BYTES_MIN = 64
 """Smaller values are stored in their rows: a LogPart would save little."""
@@ -19,7 +19,6 @@ _OFFSET_MASK = (1 << _OFFSET_BITS) - 1
 _PART = struct.Struct("<QII")
 """Place, bytes, crc32 of them."""
 LOG_PART_BYTES = _PART.size
-_SEGMENT_AND_SIZE = struct.Struct("<4xII4x")
 _SEARCHED_BYTES = 64
 """``bytes.find`` takes 10 ns per byte of a long value, so only the first bytes are searched for."""
 _FALSE_FINDS_MAX = 32
@@ -60,16 +59,26 @@ class LogPart(bytes):
         return self.unpacked()[1]
 
 
-def runs_of(parts: Iterable[bytes]) -> Iterator[tuple[int, list[int]]]:
+def runs_of(parts: Iterable[bytes]) -> Iterator[tuple[int, tuple[int, ...]]]:
     """(segment, the sizes of the values) for each run of LogParts in one segment."""
-    for segment, run in groupby(_SEGMENT_AND_SIZE.iter_unpack(b"".join(parts)), itemgetter(0)):
-        yield segment, list(map(itemgetter(1), run))
+    segments, sizes = _segments_and_sizes(b"".join(parts))
+    end = 0
+    for segment, run in groupby(segments):
+        start, end = end, end + len(list(run))
+        yield segment, sizes[start:end]
 
 
 def join_parts(parts: Iterable[bytes]) -> bytes | None:
     """LogParts, one after the other. None: they are not all of one segment."""
     joined = b"".join(parts)
-    return joined if len(set(map(itemgetter(0), _SEGMENT_AND_SIZE.iter_unpack(joined)))) == 1 else None
+    segments, _ = _segments_and_sizes(joined)
+    return joined if len(set(segments)) == 1 else None
+
+
+def _segments_and_sizes(joined: bytes) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Of LogParts that are one after the other."""
+    numbers = struct.unpack(f"<{len(joined) // 4}I", joined)  # offset, segment, size, crc32; and so on
+    return numbers[1::4], numbers[2::4]
 
 
 def split_parts(joined: bytes) -> list[LogPart]:

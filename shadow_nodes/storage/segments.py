@@ -24,7 +24,8 @@ from contextlib import contextmanager, suppress
 from errno import ENOSPC
 from pathlib import Path
 from typing import NamedTuple
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, OpenFile, sync_directory
 from shadow_nodes.storage.log_part import LogPart, Place, offset_of, place_at, segment_of
