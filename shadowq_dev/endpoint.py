@@ -19,7 +19,8 @@ from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import parse_qs
 
-from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem, Respond
+from distribution_manager.frontends.http.server import Work, respond_after
 from distribution_manager.frontends.sqs.config import SqsConfig
 from shadowq.protocol.errors import ConfigError
 from shadowq_dev.clusters import Clusters
@@ -54,6 +55,9 @@ class Endpoint:
             ("POST", "/_localstack/state/reset"): self._reset,
             ("POST", "/moto-api/reset"): self._reset,
         }
+
+    def begin(self, request: HttpRequest, respond: Respond) -> Work:
+        return respond_after(self.handle(request), request, respond)
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
         if is_for_sts(request):

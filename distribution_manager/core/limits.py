@@ -5,6 +5,7 @@ from __future__ import annotations
 from shadowq.protocol.ids import INDEX_BITS
 from shadowq.protocol.limits import (
     APPEND_BYTES_MAX,
+    BUNDLE_MESSAGES_MAX,
     CLOCK_SKEW_MAX_MS,
     ENTRY_BYTES_MAX,
     HEARTBEAT_INTERVAL_MS,
@@ -183,7 +184,7 @@ DEPENDENCY_WEIGHT_BYTES = 1_024
 SCHEDULE_CHECK_MS = 10_000
 """How often an owner looks at schedules at least: clocks may be set while it waits."""
 
-assert MESSAGES_PER_ACCEPT_MAX <= 1 << INDEX_BITS, "each message needs an id of its own, made from the operation's id"
+assert max(MESSAGES_PER_ACCEPT_MAX, BUNDLE_MESSAGES_MAX) <= 1 << INDEX_BITS, "each message of an operation needs an id"
 assert ENTRY_BYTES_MAX < BYTES_UNDER_WAY_MAX < WINDOW_BYTES_MAX
 assert APPEND_BYTES_MAX < WINDOW_BYTES_MAX
 assert 250 < STALL_MS < SILENCE_BOUND_MS, "a quorum 250 ms away must not look like a lost one"

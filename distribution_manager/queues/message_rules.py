@@ -25,7 +25,7 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
 from shadowq.protocol.commands import Content
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
 from shadowq.v1 import TEXT_BYTES_MAX
 
 ATTRIBUTES_MAX = 10
@@ -45,13 +45,18 @@ _is_attribute_name = re.compile(r"[\w.-]+").fullmatch
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,4})?", re.ASCII).fullmatch
 
 
+def messages_max(queue: QueueMetadata) -> int:
+    """In one operation. Each send to a FIFO queue forgets only enough old deduplication ids for a batch."""
+    return BATCH_MESSAGES_MAX if queue.fifo else BUNDLE_MESSAGES_MAX
+
+
 def errors_of(queue: QueueMetadata, messages: Sequence[Content]) -> list[InvalidMessageError | None]:
     """For each message of one send, why it cannot be sent to this queue.
 
     Raises InvalidMessageError if the messages are too many, or too large together.
     """
-    if len(messages) > BATCH_MESSAGES_MAX:
-        raise InvalidMessageError(f"One send has at most {BATCH_MESSAGES_MAX} messages, not {len(messages)}.")
+    if len(messages) > messages_max(queue):
+        raise InvalidMessageError(f"One send has at most {messages_max(queue)} messages, not {len(messages)}.")
     if _are_only_valid_bodies(queue, messages):
         return [None] * len(messages)
     errors: list[InvalidMessageError | None] = []

@@ -185,7 +185,7 @@ class Configure(Value, frozen=True, tag=2):
 
 
 class Send(Value, frozen=True, tag=3):
-    """One client call, at most BATCH_MESSAGES_MAX messages."""
+    """One client call, or a bundle of calls: see BATCH_MESSAGES_MAX and BUNDLE_MESSAGES_MAX."""
 
     messages: list[Content]
 
@@ -221,7 +221,7 @@ class Receive(Value, frozen=True, tag=4):
 
 
 class Delete(Value, frozen=True, tag=5):
-    """``handles``: (message key, delivery number) of each. One client call."""
+    """``handles``: (message key, delivery number) of each. One client call, or a bundle of calls."""
 
     handles: list[tuple[int, int]]
     results: tuple[str, ...] = ()

@@ -46,6 +46,8 @@ SESSION_IDLE_MS = 120_000
 # --- queue state machine -------------------------------------------------------------------------------------------
 
 BATCH_MESSAGES_MAX = 10
+BUNDLE_MESSAGES_MAX = 64
+"""In a Send or Delete that a manager makes of single calls for a standard queue."""
 RECEIVE_MESSAGES_MAX = 10
 DEDUPLICATION_WINDOW_MS = 300_000
 RECEIVE_ATTEMPT_WINDOW_MS = 300_000

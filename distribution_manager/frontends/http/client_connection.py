@@ -15,15 +15,13 @@ import logging
 import math
 import socket
 from collections import deque
-from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX, BadRequestError, RequestReader
-from distribution_manager.later import Later
 
 if TYPE_CHECKING:
-    from distribution_manager.frontends.http.server import HttpServer
+    from distribution_manager.frontends.http.server import HttpServer, Work
 
 PIPELINED_MAX = 16
 """Reading pauses when this many requests wait. The requests of the last piece may exceed it."""
@@ -73,7 +71,7 @@ class HttpConnection(asyncio.Protocol):
         """Received, but not parsed yet."""
         self._exchanges: deque[_Exchange] = deque()
         self._running: HttpRequest | None = None
-        self._work: Later[None] | None = None
+        self._work: Work | None = None
         self._partial: HttpRequest | None = None
         """The request whose body is arriving. It was admitted, or it was refused and its body is dropped."""
         self._refused = False
@@ -348,22 +346,24 @@ class HttpConnection(asyncio.Protocol):
 
     def handle(self, request: HttpRequest) -> None:
         if self.transport is not None:
-            server = self._server
-            self._work = Later.of(server.application.handle(request)).always(partial(server.answers.add, self))
+            self._work = self._server.application.begin(request, self._respond)
 
-    def answer(self, outcome: HttpResponse | BaseException) -> None:
-        if self.transport is None:
+    def _respond(self, request: HttpRequest, outcome: HttpResponse | BaseException) -> None:
+        """The application may be answering many clients: no error here may reach it."""
+        if request is not self._running:
             return
-        if not isinstance(outcome, HttpResponse):
-            _log.error("a request got no answer", exc_info=outcome)
+        self._running = self._work = None
+        try:
+            if not isinstance(outcome, HttpResponse):
+                raise outcome
+            self._write(request, outcome)
+            if self._exchanges or self._unread or self._continue or self.reading_paused:
+                self._go_on()
+            if self._held and not self._exchanges:
+                self._report()
+        except (Exception, asyncio.CancelledError):
+            _log.exception("a request got no answer")
             self.cut_off()
-            return
-        request, self._running, self._work = self._running, None, None
-        self._write(request, outcome)
-        if self._exchanges or self._unread or self._continue or self.reading_paused:
-            self._go_on()
-        if self._held and not self._exchanges:
-            self._report()
 
     def _write(self, request: HttpRequest | None, response: HttpResponse, *, last: bool = False) -> None:
         transport = self.transport

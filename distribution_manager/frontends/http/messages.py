@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from http import HTTPStatus
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -130,3 +130,7 @@ class HttpResponse(msgspec.Struct, gc=False):
             lines = f"{lines}{name}: {value}\r\n"
         head = f"{lines}{server_lines}Content-Length: {len(self.body)}\r\n\r\n".encode()
         return head if method == _BODILESS_METHOD else head + self.body
+
+
+Respond: TypeAlias = Callable[[HttpRequest, HttpResponse | BaseException], None]
+"""Gives a request its response, or the error of a bug. Only the first call for a request counts. It raises nothing."""

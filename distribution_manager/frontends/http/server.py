@@ -7,16 +7,23 @@ import time
 from collections.abc import Awaitable
 from dataclasses import dataclass
 from email.utils import formatdate
+from functools import partial
 from typing import Protocol
 
 from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.client_connection import HttpConnection
-from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.http.rounds import Round
+from distribution_manager.later import Later
 from shadowq.protocol.limits import MIB
 
 CONNECTIONS_MAX_DEFAULT = 10_000
 UNCHECKED_BYTES_MAX_DEFAULT = 256 * MIB
+
+
+class Work(Protocol):
+    def cancel(self) -> None:
+        """The client has hung up before it got a response."""
 
 
 class Application(Protocol):
@@ -25,17 +32,19 @@ class Application(Protocol):
     body_bytes_max: int
     body_seconds_max: float
 
-    def handle(self, request: HttpRequest) -> Awaitable[HttpResponse]:
-        """Answers a complete request. Cancelled when the client disconnects. Raises nothing.
-
-        A ``Later`` costs no task.
-        """
+    def begin(self, request: HttpRequest, respond: Respond) -> Work | None:
+        """Answers a complete request with ``respond``. None: it has done that already. Raises nothing."""
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Called before the body has arrived. Returns an answer if the request is refused whatever its body is."""
 
     def problem_response(self, request: HttpRequest | None, problem: Problem, client: str) -> HttpResponse:
         """Makes the answer for a problem. ``request``: has no body; None if its head could not be read."""
+
+
+def respond_after(work: Awaitable[HttpResponse], request: HttpRequest, respond: Respond) -> Later[None]:
+    """For ``Application.begin``. A coroutine costs a task, a Later does not."""
+    return Later.of(work).always(partial(respond, request))
 
 
 @dataclass(frozen=True)
@@ -69,7 +78,6 @@ class HttpServer:
         self.loop = asyncio.get_running_loop()
         self.connections: set[HttpConnection] = set()
         self.requests = Round(self.loop, HttpConnection.handle)
-        self.answers = Round(self.loop, HttpConnection.answer)
         self.refused = 0
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(bounds.unchecked_bytes_max)

@@ -1,11 +1,11 @@
-"""Makes batches of a client's single sends, and of its single deletes, as the client itself could have done.
+"""Makes batches of a client's single sends, and of its single deletes.
 
 Model: calls that come in one turn (driver.py), from one caller, for one queue, wait until the end of the turn. That
 delays no call: nothing leaves the manager earlier. Their queue is then found once, and access is checked once. Those
 for one shard are a *bundle*, which becomes one operation. If anything is unusual, each of its calls goes alone.
 A call whose client hangs up is logged at once, and stays in its bundle.
-Invariants: a bundle is no larger than a batch of SQS. None of its calls was answered before another began, so any order
-among them is right. The operation log knows the request of each call.
+Invariants: a bundle has no more bytes than a batch of SQS; for a FIFO queue, no more messages either. None of its calls
+was answered before another began, so any order among them is right. The operation log knows the request of each call.
 """
 
 from __future__ import annotations
@@ -13,24 +13,28 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
+from operator import attrgetter
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from distribution_manager.core.cluster.manager_messages import Origin
+from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.driver import ORIGIN, ManagerDriver
-from distribution_manager.frontends.http.messages import HttpResponse
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.models import ApiResult
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.message_rules import messages_max
+from distribution_manager.request_log import HUNG_UP
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 Outcome: TypeAlias = ApiResult | Exception | None
 """What became of one call of a bundle."""
+
+_BODY = attrgetter("request.body")
 
 _log = logging.getLogger(__name__)
 
@@ -48,10 +52,10 @@ class Bundling(NamedTuple):
 
 
 class Endpoint(Protocol):
-    def run_alone(self, call: Call) -> Later[HttpResponse]: ...
+    def run_alone(self, call: Call) -> Later[None]: ...
 
     def answer_bundle(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
-        """Settles the ``response`` of each call whose client waits. It gets an outcome for each, or one error."""
+        """Responds to each call whose client waits. It gets an outcome for each, or one error."""
 
 
 class Bundles:
@@ -64,7 +68,6 @@ class Bundles:
 
     def add(self, bundling: Bundling, call: Call) -> None:
         self._driver.calls_in_turn += 1
-        call.response.on_cancel = call.log_hang_up
         key = call.action, call.asked.queue_url, call.principal, call.request.remote, *call.conditions.items()
         if (found := self._waiting.get(key)) is not None:
             found[1].append(call)
@@ -90,8 +93,8 @@ class Bundles:
             self._run_alone(calls)
             return
         for some in (calls,) if queue.shards == 1 else self._by_shard(bundling, queue, calls):
-            for start in range(0, len(some), BATCH_MESSAGES_MAX):
-                self._run(bundling, queue, some[start : start + BATCH_MESSAGES_MAX])
+            for bundle in _split(some, messages_max(queue)):
+                self._run(bundling, queue, bundle)
 
     def _by_shard(self, bundling: Bundling, queue: QueueMetadata, calls: list[Call]) -> Iterable[list[Call]]:
         found = defaultdict[ShardKey | None, list[Call]](list)
@@ -127,10 +130,16 @@ class Bundles:
 
     def _run_alone(self, calls: list[Call]) -> None:
         for call in calls:
-            if call.response.waits:
-                work = self._endpoint.run_alone(call)
-                call.response.on_cancel = work.cancel
-                work.always(call.response.settle)
+            if call.record.status != HUNG_UP:
+                call.alone = self._endpoint.run_alone(call)
+
+
+def _split(calls: list[Call], calls_max: int) -> Iterator[list[Call]]:
+    """Into bundles whose requests have no more bytes together than a batch of SQS may have."""
+    largest_bytes = max(map(len, map(_BODY, calls)))
+    count = max(1, min(calls_max, MESSAGE_BYTES_MAX // max(1, largest_bytes)))
+    for start in range(0, len(calls), count):
+        yield calls[start : start + count]
 
 
 def _give_up(calls: list[Call], error: BaseException) -> None:
@@ -140,4 +149,4 @@ def _give_up(calls: list[Call], error: BaseException) -> None:
     """
     _log.error("requests of a bundle could not be answered", exc_info=error)
     for call in calls:
-        call.response.settle(error)
+        call.respond(call.request, error)

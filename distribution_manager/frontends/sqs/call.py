@@ -12,7 +12,7 @@ from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
+from distribution_manager.frontends.http.messages import HttpRequest, Respond
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import (
@@ -97,8 +97,7 @@ class Call(msgspec.Struct, eq=False):
     number: int
     began_s: float
     record: RequestRecord
-    response: Later[HttpResponse]
-    """For a call that waits for its bundle: see bundles.py. Its client cancels it by hanging up."""
+    respond: Respond
     used: Counts
     """What the request adds to the usage. Operations on messages add theirs."""
     queue_name: str = ""
@@ -108,6 +107,15 @@ class Call(msgspec.Struct, eq=False):
     received: Sequence[Message] = ()
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
+    alone: Later[None] | None = None
+    """Its work, if it has waited for a bundle and then had to go alone: see bundles.py."""
+
+    def cancel(self) -> None:
+        """The client of a call that was given to the bundles has hung up."""
+        if self.alone is None:
+            self.log_hang_up()
+        else:
+            self.alone.cancel()
 
     def log(self) -> None:
         """The call has ended."""

@@ -13,15 +13,19 @@ from distribution_manager.queues.message_rules import Attribute
 
 _LENGTH = Struct(">I").pack
 _STRING, _BINARY = b"\x01", b"\x02"
+_new_md5 = md5(usedforsecurity=False).copy
+"""For a digest that is no copy, OpenSSL looks the algorithm up again."""
 
 
 def text_md5(text: str) -> str:
-    return md5(text.encode(), usedforsecurity=False).hexdigest()
+    digest = _new_md5()
+    digest.update(text.encode())
+    return digest.hexdigest()
 
 
 def attributes_md5(attributes: list[Attribute]) -> str:
     """``attributes`` sorted by name."""
-    digest = md5(usedforsecurity=False)
+    digest = _new_md5()
     for name, data_type, value in attributes:
         transport, encoded = (_BINARY, value) if isinstance(value, bytes) else (_STRING, value.encode())
         name_bytes, type_bytes = name.encode(), data_type.encode()

@@ -21,7 +21,8 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
 from distribution_manager.driver import ORIGIN
-from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
+from distribution_manager.frontends.http.server import Work, respond_after
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.bundles import Bundles, Outcome
@@ -99,6 +100,14 @@ class SqsEndpoint:
         self._bundles = Bundles(queues.driver, self, self._request_prefix)
 
     def handle(self, request: HttpRequest) -> Later[HttpResponse]:
+        """As ``begin``, for callers that await the response."""
+        response: Later[HttpResponse] = Later()
+        work = self.begin(request, lambda _, outcome: response.settle(outcome))
+        if work is not None and response.waits:
+            response.on_cancel = work.cancel
+        return response
+
+    def begin(self, request: HttpRequest, respond: Respond) -> Work | None:
         began_s, number, query = time.perf_counter(), next(self._requests), not _is_json(request)
         record = self._new_record(number, request, request.remote)
         try:
@@ -119,7 +128,7 @@ class SqsEndpoint:
                 number,
                 began_s,
                 record,
-                Later(),
+                respond,
                 Counts(1),
             )
             trace = None if self._traced is None else self._traced.sample(call)
@@ -128,22 +137,24 @@ class SqsEndpoint:
             record.seconds = time.perf_counter() - began_s
             self._log(record)
             self._observe(record.operation, record.code, [record.seconds], "")
-            return Later.done(response)
+            respond(request, response)
+            return None
         if operation.bundling is None or trace is not None:
             return self.run_alone(call, trace)
         self._bundles.add(operation.bundling, call)
-        return call.response
+        return call
 
-    def run_alone(self, call: Call, trace: Sampled | None = None) -> Later[HttpResponse]:
+    def run_alone(self, call: Call, trace: Sampled | None = None) -> Later[None]:
         operation = OPERATIONS[call.record.operation]
         before = ORIGIN.set(Origin(call.request.remote, self._request_prefix, call.number))
         try:
             work = operation.run(call, call.asked) if self._traced is None else self._traced.run(operation, call, trace)
-            return Later.of(work).always(partial(self._answer, call))
+            response = Later.of(work).always(partial(self._answer, call))
         except Exception as error:
-            return Later.done(self._answer(call, error))
+            response = Later.done(self._answer(call, error))
         finally:
             ORIGIN.reset(before)
+        return respond_after(response, call.request, call.respond)
 
     def _answer(self, call: Call, outcome: models.ApiResult | BaseException | None) -> HttpResponse:
         record, code = call.record, ""
@@ -173,10 +184,10 @@ class SqsEndpoint:
             if record.status == HUNG_UP:
                 continue
             if isinstance(outcome, BaseException):
-                call.response.settle(self._answer(call, outcome))
+                call.respond(call.request, self._answer(call, outcome))
             else:
                 record.queue, record.unix_s, record.seconds = call.queue_name, unix_s, now_s - call.began_s
-                call.response.settle(_success(call, outcome))
+                call.respond(call.request, _success(call, outcome))
                 succeeded.append(call)
         if succeeded:
             records = [call.record for call in succeeded]

@@ -12,6 +12,7 @@ from typing import Protocol
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value
 from distribution_manager.frontends.sqs.models import AttributeValue, AttributeValues
+from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.queues.message_rules import (
     USER_ATTRIBUTE,
     VISIBILITY_MS_MAX,
@@ -60,7 +61,7 @@ def attributes_size(given: AttributeValues) -> int:
 
 
 def trace_header(given: AttributeValues) -> str:
-    """The value of AWSTraceHeader, the only system attribute that a sender may give. Its size does not count."""
+    """The value of AWSTraceHeader, the only system attribute that a sender may give. It has a bound of its own."""
     for name in given:
         if name != TRACE_HEADER:
             raise invalid_parameter(f"Message system attribute name '{name}' is invalid.")
@@ -73,6 +74,10 @@ def trace_header(given: AttributeValues) -> str:
         raise invalid_parameter(
             f"The message system attribute '{TRACE_HEADER}' is reserved for AWS X-Ray trace header. "
             "The type must be 'String'."
+        )
+    if len(attribute[2]) > TRACE_HEADER_CHARACTERS_MAX:
+        raise invalid_parameter(
+            f"The message system attribute '{TRACE_HEADER}' has at most {TRACE_HEADER_CHARACTERS_MAX} characters."
         )
     return attribute[2]
 

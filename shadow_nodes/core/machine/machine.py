@@ -165,10 +165,10 @@ class Machine:
         state.table.next_entry(entry.seq)
         sessions = [state.sessions.enter(session, now_ms) for session in entry.sessions]
         if state.task_mode:
-            timers.before_entry(state, len(entry.operations))
+            timers.before_entry(state, entry)
         results = [self._once(sessions[operation.session], operation) for operation in entry.operations]
         if state.task_mode:
-            timers.after_entry(state, len(entry.operations))
+            timers.after_entry(state, entry)
         if state.tail.count:
             # as many may expire as have come, so that no sender is too fast for the retention period
             maintenance.expire(state, state.tail.count - tail_before)

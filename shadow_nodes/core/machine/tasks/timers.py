@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice, takewhile
+from math import ceil
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -16,12 +17,13 @@ from msgspec.structs import replace
 from shadow_nodes.core.machine.state import TICK_INTERVAL_MS, State
 from shadow_nodes.core.machine.tasks import arriving, dependencies, ending, lanes, retiming, taking
 from shadow_nodes.core.machine.tree import Tree
-from shadowq.protocol.commands import Summary
+from shadowq.protocol.commands import Delete, Entry, Send, Summary
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.tasks import Phase
 
 WORK_PER_ENTRY = 250
-"""Of each kind, and BATCH_MESSAGES_MAX more for each operation."""
+WORK_PER_BATCH = BATCH_MESSAGES_MAX
+"""Of each kind. An operation counts as one batch, and a bundle as the batches that it would fill."""
 OUTBOX_FULL_MESSAGES = EXPIRE_PER_ENTRY_MAX
 """With so many messages in the outbox, which is in memory, work waits that could add more."""
 AT_ONCE_MS = 1
@@ -30,8 +32,17 @@ AT_ONCE_MS = 1
 T = TypeVar("T")
 
 
-def before_entry(state: State, operations: int) -> None:
-    index, now_ms, budget = state.index, state.now_ms, WORK_PER_ENTRY + BATCH_MESSAGES_MAX * operations
+def _budget(entry: Entry) -> int:
+    batches = 0
+    for operation in entry.operations:
+        command = operation.command
+        named = command.messages if isinstance(command, Send) else command.handles if type(command) is Delete else ()
+        batches += max(1, ceil(len(named) / BATCH_MESSAGES_MAX))
+    return WORK_PER_ENTRY + WORK_PER_BATCH * batches
+
+
+def before_entry(state: State, entry: Entry) -> None:
+    index, now_ms, budget = state.index, state.now_ms, _budget(entry)
     for _, key in _due(index.flights, now_ms, budget):
         task = index.tasks[key]
         taking.give_back(state, task, task.delivery)
@@ -51,8 +62,8 @@ def before_entry(state: State, operations: int) -> None:
             ending.expire(state, index.tasks[key])
 
 
-def after_entry(state: State, operations: int) -> None:
-    index, budget = state.index, WORK_PER_ENTRY + BATCH_MESSAGES_MAX * operations
+def after_entry(state: State, entry: Entry) -> None:
+    index, budget = state.index, _budget(entry)
     if arriving.adopts_all(state):
         arriving.adopt_oldest(state, budget)
     for _ in range(2 * budget):  # a task with one dependent takes two steps

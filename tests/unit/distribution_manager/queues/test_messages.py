@@ -11,7 +11,7 @@ from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.queues.errors import InvalidMessageError, InvalidReceiveError
 from distribution_manager.queues.results import SentMessage
 from shadowq.protocol.commands import Content
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 
@@ -33,7 +33,7 @@ async def test_an_invalid_message_fails_alone(manager: MemoryManager) -> None:
 
 
 @pytest.mark.parametrize(
-    "contents", [[Content("x")] * (BATCH_MESSAGES_MAX + 1), [Content("x" * (MESSAGE_BYTES_MAX // 2 + 1))] * 2]
+    "contents", [[Content("x")] * (BUNDLE_MESSAGES_MAX + 1), [Content("x" * (MESSAGE_BYTES_MAX // 2 + 1))] * 2]
 )
 async def test_a_send_that_is_too_large(manager: MemoryManager, contents: list[Content]) -> None:
     queue = await manager.queues.create_queue("orders", {}, {})

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from distribution_manager.driver import Answer
-from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX
-from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer
+from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer, Work, respond_after
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import ACCESS_DENIED, SqsError
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
@@ -51,6 +51,9 @@ class Echo:
         self.cancelled = asyncio.Event()
         self.connections: list[object] = []
 
+    def begin(self, request: HttpRequest, respond: Respond) -> Work:
+        return respond_after(self.handle(request), request, respond)
+
     async def handle(self, request: HttpRequest) -> HttpResponse:
         self.seen.append(request.path)
         self.connections.append(request.connection)
@@ -72,6 +75,18 @@ class Echo:
 
     def problem_response(self, request: HttpRequest | None, problem: Problem, client: str) -> HttpResponse:
         return HttpResponse(problem.reason.encode(), {"X-Path": request.path if request else ""}, problem.status)
+
+
+class Twice(Echo):
+    """Responds to each request twice: at once, and again when the next one begins."""
+
+    before: HttpRequest | None = None
+
+    def begin(self, request: HttpRequest, respond: Respond) -> None:
+        if self.before is not None:
+            respond(self.before, HttpResponse(b"late", {}))
+        self.before = request
+        respond(request, HttpResponse(request.path.encode(), {}))
 
 
 class Guard:
@@ -180,6 +195,12 @@ async def test_an_answer_and_the_requests_connection(start: Start) -> None:
     assert connection.transport is not None
     writer.close()
     await until(lambda: connection.transport is None)
+
+
+async def test_a_second_response_reaches_no_later_request(start: Start) -> None:
+    reader, writer = await (await start(Twice())).connect()
+    writer.write(get("/a") + get("/b") + get("/c"))
+    assert [(await answer(reader))[2] for _ in range(3)] == [b"/a", b"/b", b"/c"]
 
 
 async def test_requests_that_arrive_byte_by_byte(start: Start) -> None:

@@ -98,13 +98,27 @@ async def results(*calls: Later[HttpResponse]) -> list[Any]:
 
 async def test_each_send_gets_the_id_of_its_own_message(sqs: Endpoint) -> None:
     queue = await sqs.queues.create_queue("q", {}, {})
-    sent = await results(*(sqs.send(f"{number}") for number in range(21)))
+    sent = await results(*(sqs.send(f"{number}") for number in range(129)))
     numbers = [(origin.number, *origin.bundled) for origin in sqs.submitted]
-    assert numbers == [tuple(range(1, 11)), tuple(range(11, 21)), (21,)]
-    received = [one for _ in range(3) for one in await sqs.queues.receive(queue, INTERNAL, max_messages=10)]
+    assert numbers == [tuple(range(1, 65)), tuple(range(65, 129)), (129,)]
+    received = [one for _ in range(13) for one in await sqs.queues.receive(queue, INTERNAL, max_messages=10)]
     assert [(one.message_id, one.content.body) for one in received] == [
         (one["MessageId"], f"{number}") for number, one in enumerate(sent)
     ]
+
+
+@pytest.mark.parametrize(("name", "text"), [("q", "x" * 100_000), ("q.fifo", "x")], ids=["large", "FIFO"])
+async def test_smaller_bundles(sqs: Endpoint, name: str, text: str) -> None:
+    await sqs.queues.create_queue(name, {} if name == "q" else FIFO | {"ContentBasedDeduplication": "true"}, {})
+    assert await statuses(*(sqs.send(text, QueueUrl=name, MessageGroupId="g") for _ in range(25))) == [200] * 25
+    assert [1 + len(origin.bundled) for origin in sqs.submitted] == [10, 10, 5]
+
+
+async def test_a_trace_header_has_a_bound(sqs: Endpoint) -> None:
+    """Otherwise a bundle, or the result of a receive, could be larger than any frame."""
+    await sqs.queues.create_queue("q", {}, {})
+    headers = [{"AWSTraceHeader": {"DataType": "String", "StringValue": "x" * size}} for size in (1_024, 1_025)]
+    assert await statuses(*(sqs.send(MessageSystemAttributes=one) for one in headers)) == [200, 400]
 
 
 async def test_each_call_is_logged_and_counted(sqs: Endpoint) -> None:
@@ -271,5 +285,5 @@ async def test_a_bundle_follows_a_queue_that_was_made_anew(sqs: Endpoint, monkey
     await sqs.queues.delete_queue(old, INTERNAL)
     new = await sqs.queues.create_queue("q", {}, {})
     monkeypatch.setattr(sqs.queues, "open_known_queue", lambda *_: old)
-    assert await statuses(sqs.send(), sqs.send()) == [200] * 2
-    assert (await sqs.queues.counts(new)).waiting == 2
+    assert await statuses(*(sqs.send() for _ in range(64))) == [200] * 64
+    assert (await sqs.queues.counts(new)).waiting == 64

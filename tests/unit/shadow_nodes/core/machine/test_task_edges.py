@@ -21,7 +21,7 @@ from shadowq.protocol.commands import (
     Upgrade,
 )
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
+from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.tasks import Limits, Subscriber, TaskOptions, TaskRules
 from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies, handles
 
@@ -49,6 +49,14 @@ def test_the_older_backlog_of_a_group_at_its_limit_hides_no_other_group() -> Non
         shard.do(Tick())
     assert bodies(shard.do(Receive(10))) == ["a", "b"]
     assert not shard.summary().ready, "or waiting receives would fill the log"
+
+
+def test_expiry_keeps_up_with_bundles() -> None:
+    shard = upgraded(retention_ms=1_000)
+    for _ in range(3):
+        shard.now += 1_000
+        shard.do_all(*[Send([Content("a", group_id="a")] * BUNDLE_MESSAGES_MAX)] * 10)
+        assert shard.machine.messages() == 10 * BUNDLE_MESSAGES_MAX
 
 
 def test_a_fifo_queue_is_not_empty_in_the_entry_that_begins_task_mode() -> None:

@@ -84,7 +84,7 @@ def check_entry(state: State, entry: Entry, results: list[object], ready: int, d
 def test_no_answer_depends_on_memory_or_restarts(fifo: bool, seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree, "PAGE_ITEMS_MAX", 3)
     monkeypatch.setattr(tree, "PAGES_CACHED_MAX", 0)
-    monkeypatch.setattr(timers, "BATCH_MESSAGES_MAX", 0)
+    monkeypatch.setattr(timers, "WORK_PER_BATCH", 0)
     for seed in seeds:
         chance = random.Random(seed)
         monkeypatch.setattr(timers, "WORK_PER_ENTRY", chance.choice([1, 100]))
