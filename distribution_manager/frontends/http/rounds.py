@@ -1,7 +1,7 @@
 """Does one kind of work for all connections in a row, in the event loop's next round.
 
-Model: the loop first reads from all connections, then handles their requests; later it writes their answers. The same
-code then runs many times in a row, from the processor's caches. And the loop has one callback, not one for each.
+Model: the loop first reads from all connections, then handles their requests. The same code then runs many times in a
+row, from the processor's caches. And the loop has one callback, not one for each.
 """
 
 from __future__ import annotations

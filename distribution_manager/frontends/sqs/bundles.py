@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable
 from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple, Protocol, TypeAlias
@@ -93,7 +93,7 @@ class Bundles:
             self._run_alone(calls)
             return
         for some in (calls,) if queue.shards == 1 else self._by_shard(bundling, queue, calls):
-            for bundle in _split(some, messages_max(queue)):
+            for bundle in _split(some, queue):
                 self._run(bundling, queue, bundle)
 
     def _by_shard(self, bundling: Bundling, queue: QueueMetadata, calls: list[Call]) -> Iterable[list[Call]]:
@@ -134,12 +134,13 @@ class Bundles:
                 call.alone = self._endpoint.run_alone(call)
 
 
-def _split(calls: list[Call], calls_max: int) -> Iterator[list[Call]]:
-    """Into bundles whose requests have no more bytes together than a batch of SQS may have."""
-    largest_bytes = max(map(len, map(_BODY, calls)))
-    count = max(1, min(calls_max, MESSAGE_BYTES_MAX // max(1, largest_bytes)))
-    for start in range(0, len(calls), count):
-        yield calls[start : start + count]
+def _split(calls: list[Call], queue: QueueMetadata) -> list[list[Call]]:
+    """Into bundles that one operation can hold, judged by the largest request."""
+    if len(calls) == 1:
+        return [calls]
+    largest_bytes = max(1, *map(len, map(_BODY, calls)))
+    count = max(1, min(messages_max(queue), MESSAGE_BYTES_MAX // largest_bytes))
+    return [calls[start : start + count] for start in range(0, len(calls), count)]
 
 
 def _give_up(calls: list[Call], error: BaseException) -> None:
