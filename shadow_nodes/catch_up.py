@@ -223,7 +223,9 @@ class CatchUp:
             await self._stage_all(pull.shard, number, checkpoint, stream, claim)
             self._driver.guard(lambda: installed.append(core.copies.install(pull, number, checkpoint)))
         finally:
-            if installed != [True]:
+            if installed == [True]:
+                log.info("copied the snapshot from %s", pull.source, extra={"shard": pull.shard})
+            else:
                 core.room.reserve_memory(pull.shard, 0)
                 await self._change_store(self._driver.core.store.unstage, pull.shard, number)
 

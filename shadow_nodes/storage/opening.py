@@ -84,7 +84,10 @@ def _open(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
     store = SqliteStore(path_dir, lock)
     if may_change:
         log.info("the store gets a new format, which may take minutes")
-        return in_new_format(store)
+        opened = in_new_format(store)
+        if opened is not store:
+            log.info("the store has the new format")
+        return opened
     return store
 
 
@@ -105,7 +108,10 @@ def in_new_format(store: SqliteStore) -> SqliteStore | LogStore:
     except (NoRoomError, OSError) as error:
         if not isinstance(error, NoRoomError) and not is_full(error):
             raise
-        log.warning("the store keeps its former format: the disk has no room for a copy")
+        log.warning(
+            "the store keeps its former format, which is slower: the disk has no room for a copy. "
+            "Make room, and restart the node"
+        )
         return store
     store.close(keeps_lock=True)
     adopt_copy(path_dir)

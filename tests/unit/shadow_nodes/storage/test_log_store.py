@@ -351,8 +351,9 @@ def test_a_crash_while_the_format_changes_loses_nothing(
 
 
 def test_a_store_without_room_for_a_copy_keeps_its_format(
-    former: tuple[Path, list[object]], monkeypatch: pytest.MonkeyPatch
+    former: tuple[Path, list[object]], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level("INFO")
     path_dir, found = former
     allow_new_format(path_dir)
 
@@ -362,7 +363,9 @@ def test_a_store_without_room_for_a_copy_keeps_its_format(
     with monkeypatch.context() as patch:
         patch.setattr(opening, "copy_store", refuse)
         assert reopened(path_dir) == (SqliteStore, found)
+    assert "Make room, and restart the node" in caplog.messages[-1]
     assert reopened(path_dir) == (LogStore, found)
+    assert caplog.messages[-1] == "the store has the new format"
 
 
 def test_erasing_a_shard_does_no_work_for_the_others(tmp_path: Path) -> None:
