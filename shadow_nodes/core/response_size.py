@@ -2,27 +2,33 @@
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine.message import content_bytes
-from shadowq.protocol.commands import Batch, Exported, OutboxMessage, Result, Statuses
-from shadowq.protocol.limits import ENTRY_BYTES_MAX
+from shadowq.protocol.commands import Batch, Exported, OutboxMessage, Result, Statuses, weight_bytes
+from shadowq.protocol.limits import ENTRY_BYTES_MAX, MESSAGE_WEIGHT_BYTES
+from shadowq.protocol.tasks import Status
 
 
 def result_bytes(result: Result | None) -> int:
-    """The bytes of clients' texts in a result. Everything else in it is small."""
+    """What a result counts against the bound: mostly the texts of clients."""
     if isinstance(result, Batch):
-        return sum(content_bytes(one.content) + len(one.progress) for one in result.messages)
+        return weight_bytes([one.content for one in result.messages]) + sum(
+            len(one.progress) for one in result.messages
+        )
     if isinstance(result, Statuses):
-        return sum(len(one.progress) + len(one.result) for one in result.found if one is not None)
+        return sum(_status_bytes(one) for one in result.found if one is not None)
     if isinstance(result, Exported):
-        return sum(content_bytes(one.content) for one in result.messages)
+        return weight_bytes([one.content for one in result.messages])
     return 0
+
+
+def _status_bytes(status: Status) -> int:
+    return MESSAGE_WEIGHT_BYTES + sum(map(len, (status.reason, status.progress, status.result, *status.waits_for)))
 
 
 def first_that_fit(messages: list[OutboxMessage]) -> list[OutboxMessage]:
     """The first messages, at least one, that fit into one operation."""
     size_bytes = 0
     for index, message in enumerate(messages):
-        size_bytes += content_bytes(message.content)
+        size_bytes += weight_bytes([message.content])
         if index and size_bytes > ENTRY_BYTES_MAX:
             return messages[:index]
     return messages

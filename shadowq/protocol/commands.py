@@ -14,6 +14,7 @@ from typing import Literal
 
 import msgspec
 
+from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
 from shadowq.protocol.tasks import NO_RULES, Status, Subscriber, TaskOptions, TaskRules, WorkReport
 from shadowq.protocol.value import Value as Value  # noqa: PLC0414
 
@@ -94,6 +95,14 @@ class Content(Value, frozen=True):
     trace_header: str = ""
     delay_ms: int | None = None
     task: TaskOptions | None = None
+
+
+def weight_bytes(contents: list[Content]) -> int:
+    """What these messages count against the bounds on entries and results. A character counts as one byte."""
+    size_bytes = 0
+    for content in contents:
+        size_bytes += len(content.body) + len(content.attributes) + len(content.trace_header)
+    return max(size_bytes, MESSAGE_WEIGHT_BYTES * len(contents))
 
 
 class OutboxMessage(Value, frozen=True):

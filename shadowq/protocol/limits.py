@@ -11,6 +11,8 @@ ENTRY_BYTES_MAX = 1 * MIB
 """No further operation is added to an entry whose payload has reached this size."""
 ENTRY_OPERATIONS_MAX = 1_000
 """An entry carries at most this many operations."""
+MESSAGE_WEIGHT_BYTES = 128
+"""In entries and results, a message or a handle counts as at least so many bytes: for its ids, and for the work."""
 CALLERS_REPEATED_ENTRIES = 64
 """An entry describes its callers, except those that one of the entries less than this many before it has described in
 the same epoch."""

@@ -45,8 +45,9 @@ from shadowq.protocol.commands import (
     Session,
     Submit,
     encode,
+    weight_bytes,
 )
-from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, ENTRY_BYTES_MAX, ENTRY_OPERATIONS_MAX
+from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, ENTRY_BYTES_MAX, ENTRY_OPERATIONS_MAX, MESSAGE_WEIGHT_BYTES
 
 UNIX_STEP_MS = 1_000
 """From this difference on, an entry corrects the offset to Unix time."""
@@ -102,18 +103,16 @@ class Sequencer:
     def offer(self, request: Request) -> None:
         command = request.command
         if isinstance(command, Send):
-            request.size_bytes = 0
-            for content in command.messages:
-                request.size_bytes += len(content.body) + len(content.attributes)
+            request.size_bytes = weight_bytes(command.messages)
             if type(command) is Submit:
                 dependencies = sum(len(item.task.after) for item in command.messages if item.task)
                 request.size_bytes += DEPENDENCY_WEIGHT_BYTES * dependencies
         elif isinstance(command, Accept):
-            request.size_bytes = sum(len(item.content.body) + len(item.content.attributes) for item in command.messages)
+            request.size_bytes = weight_bytes([item.content for item in command.messages])
         elif isinstance(command, Receive):
             self.expected_messages += command.max_messages
         elif isinstance(command, Delete):
-            request.size_bytes = sum(map(len, command.results)) if command.results else 0
+            request.size_bytes = MESSAGE_WEIGHT_BYTES * len(command.handles) + sum(map(len, command.results))
         elif isinstance(command, ChangeVisibility):
             request.size_bytes = sum(map(len, command.progress))
         elif isinstance(command, Report):

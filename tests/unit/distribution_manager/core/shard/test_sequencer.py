@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import sys
 
+import pytest
+
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.limits import (
     BYTES_UNDER_WAY_MAX,
@@ -15,13 +17,21 @@ from distribution_manager.core.limits import (
     STALL_MS,
     SWEEP_INTERVAL_MS,
 )
-from shadowq.protocol.commands import Batch, Content, Receive, Send, Submit
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, OPERATION_HOLD_MS, SILENCE_BOUND_MS
+from shadowq.protocol.commands import Accept, Batch, Command, Content, Delete, OutboxMessage, Receive, Send, Submit
+from shadowq.protocol.limits import (
+    BUNDLE_MESSAGES_MAX,
+    ENTRY_BYTES_MAX,
+    HEARTBEAT_INTERVAL_MS,
+    MESSAGE_WEIGHT_BYTES,
+    OPERATION_HOLD_MS,
+    SILENCE_BOUND_MS,
+)
 from shadowq.protocol.tasks import TaskOptions
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import Answer, World
 
 SEND = Send([Content("body")])
+TRACED = Content("x", trace_header="t" * 1_024)
 MESSAGES = 30
 UNREFERENCED = 2
 """The result of sys.getrefcount for an object that only a local variable holds."""
@@ -66,6 +76,34 @@ def test_replicas_get_a_bounded_number_of_dependencies_at_once() -> None:
     assert leader.waiting >= fit - 2
     world.run(1_000)
     assert {answer[0][0] for answer in answers} == {Verdict.DONE}
+
+
+@pytest.mark.parametrize(
+    ("command", "weight_bytes"),
+    [
+        (Send([TRACED] * BUNDLE_MESSAGES_MAX), len(TRACED.trace_header)),
+        (
+            Accept("source", [OutboxMessage(1, (1, 1, 0), TRACED, 0, "q")] * BUNDLE_MESSAGES_MAX),
+            len(TRACED.trace_header),
+        ),
+        (Send([Content("x")] * BUNDLE_MESSAGES_MAX), MESSAGE_WEIGHT_BYTES),
+        (Delete([(1, 1)] * BUNDLE_MESSAGES_MAX), MESSAGE_WEIGHT_BYTES),
+    ],
+    ids=["trace headers", "trace headers of copies", "small sends", "deletes"],
+)
+def test_messages_with_small_bodies_fill_an_entry(command: Command, weight_bytes: int) -> None:
+    """Otherwise an entry could have 64,000 messages, and be larger than any frame."""
+    world = World()
+    world.ask(SEND)
+    world.deaf = {"a", "b", "c"}
+    world.submit(SEND)
+    world.run(STALL_MS + 1)
+    leader = world.managers["m1"].core.ownership.leader(SHARD)
+    assert leader is not None
+    fit = ENTRY_BYTES_MAX // weight_bytes // BUNDLE_MESSAGES_MAX
+    for _ in range(2 * fit):
+        world.submit(command)
+    assert len(leader._sequencer._take()) == fit
 
 
 # --- without a quorum ----------------------------------------------------------------------------------------------
