@@ -19,6 +19,7 @@ from shadowq.protocol.commands import (
     Send,
     Sent,
 )
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
 from tests.cluster.loop import MS
 from tests.simulation.backend import ETCD_SILENT, Backend
 from tests.simulation.history import GotMessage, Op, SentMessage
@@ -30,12 +31,14 @@ if TYPE_CHECKING:
 VISIBLE_MS = (300, 1_000, 3_000, 8_000)
 DEAD = "connection refused"
 DEDUPS = 6
+BUNDLES = (BATCH_MESSAGES_MAX + 1, 33, BUNDLE_MESSAGES_MAX, BUNDLE_MESSAGES_MAX)
 Work = Callable[[Backend, Op, Callable[[str, Any], None]], None]
 
 
 class Client:
     takes: tuple[int, ...] = (1, 1, 3, 10)
     batches: tuple[int, ...] = (1, 1, 1, 2, 5)
+    bundle_share = 0.1
     waits_ms: tuple[int, ...] = (0, 0, 500, 2_500)
     groups = 3
     backend = Backend
@@ -145,7 +148,11 @@ class Client:
         return ()
 
     def _messages(self, fifo: bool) -> list[SentMessage]:
-        return [self._message(fifo) for _ in range(self.random.choice(self.batches))]
+        bundled = self.world.plan.bundles and not fifo and self.random.random() < self.bundle_share
+        messages = [self._message(fifo) for _ in range(self.random.choice(BUNDLES if bundled else self.batches))]
+        if bundled and self.random.random() < 0.7:  # replicas add such messages all at once
+            return [SentMessage(message.body) for message in messages]
+        return messages
 
     def _message(self, fifo: bool) -> SentMessage:
         self._bodies += 1
@@ -208,7 +215,8 @@ class Client:
         if not self.held:
             return None
         name, queue, _, _ = self.random.choice(self.held)
-        mine = [item for item in self.held if item[1] == queue][: self.random.choice((1, 1, 3, 10))]
+        most = BUNDLE_MESSAGES_MAX if self.world.plan.bundles and not name.endswith(".fifo") else BATCH_MESSAGES_MAX
+        mine = [item for item in self.held if item[1] == queue][: self.random.choice((1, 1, 3, most))]
         return name, queue, [(key, delivery) for _, _, key, delivery in mine]
 
     def _delete(self, _name: str) -> None:

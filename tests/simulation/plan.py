@@ -80,6 +80,8 @@ BALANCE_PROFILES = {
     "calm-balance": ("moves", "single", "calm-shards", "calm-async"),
 }
 """Each is one of these other profiles, with several nodes in its regions."""
+BUNDLE_PROFILES = ("all", "all", "deep", "tasks", "tasks", "shards", "calm-shards", "async", "calm-async", "single")
+"""The profile ``bundles`` is one of these, with sends and deletes as large as a manager makes them of single calls."""
 ALL_KINDS = (
     "node_full",
     "all_full",
@@ -146,6 +148,7 @@ class Plan(msgspec.Struct):
     asynchronous: bool = False
     tasks: TaskPlan | None = None
     shards: bool = False
+    bundles: bool = False
     balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
 
 
@@ -155,6 +158,8 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
         return _asynchronous(make_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
     if profile in BALANCE_PROFILES:
         return _with_more_nodes(make_plan(seed, random.choice(BALANCE_PROFILES[profile])), random)
+    if profile == "bundles":
+        return _with_bundles(seed, random.choice(BUNDLE_PROFILES), random)
     if profile == "tasks":
         return _with_tasks(make_plan(seed), random)
     if profile in SHARD_PROFILES:
@@ -298,6 +303,14 @@ def _asynchronous(plan: Plan, random: Random) -> Plan:
         clients=7,
         think_us=100 * MS,
     )
+
+
+def _with_bundles(seed: int, profile: str, random: Random) -> Plan:
+    """A plan of this profile in which all queues get large bundles: none is a FIFO queue, and none has a size."""
+    while True:
+        plan = make_plan(random.getrandbits(32), profile)
+        if not any(queue["name"].endswith(".fifo") or SIZES.keys() & queue["attributes"] for queue in plan.queues):
+            return msgspec.structs.replace(plan, seed=seed, bundles=True)
 
 
 def _with_more_nodes(plan: Plan, random: Random) -> Plan:

@@ -19,6 +19,7 @@ SEEDS = {
     **dict.fromkeys((*KINDS, "moves", "restores", "single", *AIMED_KINDS), (1, 5)),
     **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
+    "bundles": (0, 15),
 }
 """By profile: how many seeds ``make test`` runs, and how many there are with those of ``make test-long``."""
 SHORT_REGRESSIONS = 10

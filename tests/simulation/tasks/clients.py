@@ -59,6 +59,8 @@ class TaskClient(Client):
         return replace(message, group=self.random.choice(("", "big", "big", "big", "big", "small", message.body)))
 
     def _send_command(self, contents: list[Content]) -> Send:
+        if len(contents) > max(self.batches):
+            return Send(contents)  # a message that asks for something is never bundled
         step = -1 if not self._fifo and self.random.random() < 0.3 else 1  # backwards, names refer to later entries
         contents = [self._with_attributes(content) for content in contents[::step]][::step]
         return (Submit if any(content.task for content in contents) else Send)(contents)
