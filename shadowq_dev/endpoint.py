@@ -20,7 +20,7 @@ from typing import Any, Final
 from urllib.parse import parse_qs
 
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem, Respond
-from distribution_manager.frontends.http.server import Work, respond_after
+from distribution_manager.frontends.http.server import Cancellable, respond_after
 from distribution_manager.frontends.sqs.config import SqsConfig
 from shadowq.protocol.errors import ConfigError
 from shadowq_dev.clusters import Clusters
@@ -56,7 +56,7 @@ class Endpoint:
             ("POST", "/moto-api/reset"): self._reset,
         }
 
-    def begin(self, request: HttpRequest, respond: Respond) -> Work:
+    def begin(self, request: HttpRequest, respond: Respond) -> Cancellable:
         return respond_after(self.handle(request), request, respond)
 
     async def handle(self, request: HttpRequest) -> HttpResponse:

@@ -46,7 +46,10 @@ _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,4})?", re.ASCII).ful
 
 
 def messages_max(queue: QueueMetadata) -> int:
-    """In one operation. Each send to a FIFO queue forgets only enough old deduplication ids for a batch."""
+    """How many messages one operation may have.
+
+    A FIFO queue allows only a batch: its replicas forget a fixed number of old deduplication ids with each send.
+    """
     return BATCH_MESSAGES_MAX if queue.fifo else BUNDLE_MESSAGES_MAX
 
 

@@ -1,5 +1,6 @@
-"""The production store: SQLite in WAL mode. Every write is one transaction, and durable when it returns.
+"""SQLite in WAL mode: the database of a LogStore, or a whole store in the format of release 0.1.
 
+Every write is one transaction, and durable when it returns.
 Model: one connection writes, protected by a lock. One connection reads log entries and single rows. Reading all rows of
 a checkpoint takes a connection of its own. The index of the log is kept in memory (``shard_state``) and replaced after
 each commit, so reads never wait for a write.

@@ -33,7 +33,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "page_items": [(tree, "PAGE_ITEMS_MAX")],
     "pages_cached": [(tree, "PAGES_CACHED_MAX")],
     "task_work": [(task_timers, "WORK_PER_ENTRY")],
-    "task_work_per_operation": [(task_timers, "WORK_PER_BATCH")],
+    "task_work_per_batch": [(task_timers, "WORK_PER_BATCH")],
     "outbox_full": [(task_timers, "OUTBOX_FULL_MESSAGES"), (reporting, "OUTBOX_FULL_MESSAGES")],
     "learner_timeout_ms": [(repair, "LEARNER_TIMEOUT_MS")],
     "commit_notice_ms": [(leader, "COMMIT_NOTICE_MS")],

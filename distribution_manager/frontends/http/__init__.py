@@ -1,4 +1,4 @@
-"""An HTTP/1.1 server for front ends: ``reader`` (makes requests of bytes), ``connection``, ``server``.
+"""An HTTP/1.1 server for front ends: ``reader`` (makes requests of bytes), ``client_connection``, ``server``.
 
 An ``Application`` (see ``server``) answers the requests.
 """

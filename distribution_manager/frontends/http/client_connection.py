@@ -21,7 +21,7 @@ from distribution_manager.frontends.http.messages import HttpRequest, HttpRespon
 from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX, BadRequestError, RequestReader
 
 if TYPE_CHECKING:
-    from distribution_manager.frontends.http.server import HttpServer, Work
+    from distribution_manager.frontends.http.server import Cancellable, HttpServer
 
 PIPELINED_MAX = 16
 """Reading pauses when this many requests wait. The requests of the last piece may exceed it."""
@@ -71,7 +71,7 @@ class HttpConnection(asyncio.Protocol):
         """Received, but not parsed yet."""
         self._exchanges: deque[_Exchange] = deque()
         self._running: HttpRequest | None = None
-        self._work: Work | None = None
+        self._work: Cancellable | None = None
         self._partial: HttpRequest | None = None
         """The request whose body is arriving. It was admitted, or it was refused and its body is dropped."""
         self._refused = False
@@ -340,13 +340,18 @@ class HttpConnection(asyncio.Protocol):
             self._end()
 
     def _start(self, request: HttpRequest) -> None:
-        """It is handled in the next round, so pipelined requests delay nobody."""
         self._running = request
-        self._server.requests.add(self, request)
+        self._server.begin_soon(self, request)
 
-    def handle(self, request: HttpRequest) -> None:
-        if self.transport is not None:
+    def begin(self, request: HttpRequest) -> None:
+        """Gives the request to the application. Raises nothing: the requests of other clients come next."""
+        if self.transport is None:
+            return
+        try:
             self._work = self._server.application.begin(request, self._respond)
+        except Exception:
+            _log.exception("a request could not begin")
+            self.cut_off()
 
     def _respond(self, request: HttpRequest, outcome: HttpResponse | BaseException) -> None:
         """The application may be answering many clients: no error here may reach it."""

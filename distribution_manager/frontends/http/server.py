@@ -1,4 +1,8 @@
-"""The server: it keeps its connections, their limits, and ends them at shutdown."""
+"""The server: it keeps its connections, their limits, and ends them at shutdown.
+
+Model: the event loop first reads from all connections. In its next round their requests begin, all in a row. The same
+code then runs many times, from the processor's caches. And the loop has one callback, not one for each request.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,6 @@ from typing import Protocol
 from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.client_connection import HttpConnection
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
-from distribution_manager.frontends.http.rounds import Round
 from distribution_manager.later import Later
 from shadowq.protocol.limits import MIB
 
@@ -21,7 +24,7 @@ CONNECTIONS_MAX_DEFAULT = 10_000
 UNCHECKED_BYTES_MAX_DEFAULT = 256 * MIB
 
 
-class Work(Protocol):
+class Cancellable(Protocol):
     def cancel(self) -> None:
         """The client has hung up before it got a response."""
 
@@ -32,8 +35,8 @@ class Application(Protocol):
     body_bytes_max: int
     body_seconds_max: float
 
-    def begin(self, request: HttpRequest, respond: Respond) -> Work | None:
-        """Answers a complete request with ``respond``. None: it has done that already. Raises nothing."""
+    def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
+        """Answers a complete request with ``respond``, now or later. Returns None if nothing is left to cancel."""
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Called before the body has arrived. Returns an answer if the request is refused whatever its body is."""
@@ -43,7 +46,7 @@ class Application(Protocol):
 
 
 def respond_after(work: Awaitable[HttpResponse], request: HttpRequest, respond: Respond) -> Later[None]:
-    """For ``Application.begin``. A coroutine costs a task, a Later does not."""
+    """Gives the outcome of ``work`` to ``respond``. A coroutine costs a task, a Later does not."""
     return Later.of(work).always(partial(respond, request))
 
 
@@ -77,11 +80,11 @@ class HttpServer:
         self.bounds = bounds
         self.loop = asyncio.get_running_loop()
         self.connections: set[HttpConnection] = set()
-        self.requests = Round(self.loop, HttpConnection.handle)
         self.refused = 0
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(bounds.unchecked_bytes_max)
         self.ending = False
+        self._waiting: list[tuple[HttpConnection, HttpRequest]] = []
         self._empty = asyncio.Event()
         self._second = 0
         self._date = ""
@@ -100,6 +103,17 @@ class HttpServer:
         self.connections.discard(connection)
         if self.ending and not self.connections:
             self._empty.set()
+
+    def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None:
+        """The request begins in the loop's next round. So a client that pipelines requests delays no other."""
+        if not self._waiting:
+            self.loop.call_soon(self._begin_all)
+        self._waiting.append((connection, request))
+
+    def _begin_all(self) -> None:
+        waiting, self._waiting = self._waiting, []
+        for connection, request in waiting:
+            connection.begin(request)
 
     async def shutdown(self, seconds_max: float) -> None:
         """Closes idle connections at once. Closes others after their current answer, or after ``seconds_max``.

@@ -1,4 +1,4 @@
-"""Makes batches of a client's single sends, and of its single deletes.
+"""Joins a client's single sends into one operation, and likewise its single deletes.
 
 Model: calls that come in one turn (driver.py), from one caller, for one queue, wait until the end of the turn. That
 delays no call: nothing leaves the manager earlier. Their queue is then found once, and access is checked once. Those
@@ -131,7 +131,7 @@ class Bundles:
     def _run_alone(self, calls: list[Call]) -> None:
         for call in calls:
             if call.record.status != HUNG_UP:
-                call.alone = self._endpoint.run_alone(call)
+                call.work_alone = self._endpoint.run_alone(call)
 
 
 def _split(calls: list[Call], queue: QueueMetadata) -> list[list[Call]]:

@@ -107,15 +107,15 @@ class Call(msgspec.Struct, eq=False):
     received: Sequence[Message] = ()
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
-    alone: Later[None] | None = None
-    """Its work, if it has waited for a bundle and then had to go alone: see bundles.py."""
+    work_alone: Later[None] | None = None
+    """Set if the call has waited for a bundle, and then had to go alone: see bundles.py."""
 
     def cancel(self) -> None:
-        """The client of a call that was given to the bundles has hung up."""
-        if self.alone is None:
+        """The client has hung up. A bundle goes on, since other clients may wait for it."""
+        if self.work_alone is None:
             self.log_hang_up()
         else:
-            self.alone.cancel()
+            self.work_alone.cancel()
 
     def log(self) -> None:
         """The call has ended."""

@@ -14,7 +14,7 @@ from distribution_manager.queues.message_rules import Attribute
 _LENGTH = Struct(">I").pack
 _STRING, _BINARY = b"\x01", b"\x02"
 _new_md5 = md5(usedforsecurity=False).copy
-"""For a digest that is no copy, OpenSSL looks the algorithm up again."""
+"""Copying an empty digest is quicker than making one, for which OpenSSL looks the algorithm up each time."""
 
 
 def text_md5(text: str) -> str:

@@ -22,7 +22,7 @@ from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
-from distribution_manager.frontends.http.server import Work, respond_after
+from distribution_manager.frontends.http.server import Cancellable, respond_after
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.bundles import Bundles, Outcome
@@ -107,7 +107,7 @@ class SqsEndpoint:
             response.on_cancel = work.cancel
         return response
 
-    def begin(self, request: HttpRequest, respond: Respond) -> Work | None:
+    def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
         began_s, number, query = time.perf_counter(), next(self._requests), not _is_json(request)
         record = self._new_record(number, request, request.remote)
         try:

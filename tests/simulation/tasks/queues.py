@@ -90,7 +90,7 @@ def draw_bounds(random: Random) -> dict[str, int]:
         "expire_per_entry": 1_000,
     }
     if random.random() < 0.4:
-        bounds |= {"task_work": 1, "task_work_per_operation": 0, "expire_per_entry": 2, "outbox_full": 3}
+        bounds |= {"task_work": 1, "task_work_per_batch": 0, "expire_per_entry": 2, "outbox_full": 3}
     return bounds
 
 

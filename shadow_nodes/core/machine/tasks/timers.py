@@ -22,8 +22,9 @@ from shadowq.protocol.limits import BATCH_MESSAGES_MAX, EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.tasks import Phase
 
 WORK_PER_ENTRY = 250
+"""The budget of an entry for each kind of work, before its operations add to it."""
 WORK_PER_BATCH = BATCH_MESSAGES_MAX
-"""Of each kind. An operation counts as one batch, and a bundle as the batches that it would fill."""
+"""What an operation adds to the budget. A bundle adds this for each batch that its messages would fill."""
 OUTBOX_FULL_MESSAGES = EXPIRE_PER_ENTRY_MAX
 """With so many messages in the outbox, which is in memory, work waits that could add more."""
 AT_ONCE_MS = 1

@@ -10,13 +10,14 @@ import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from distribution_manager.driver import Answer
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX
-from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer, Work, respond_after
+from distribution_manager.frontends.http.server import Cancellable, ConnectionBounds, HttpServer, respond_after
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import ACCESS_DENIED, SqsError
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
@@ -51,7 +52,7 @@ class Echo:
         self.cancelled = asyncio.Event()
         self.connections: list[object] = []
 
-    def begin(self, request: HttpRequest, respond: Respond) -> Work:
+    def begin(self, request: HttpRequest, respond: Respond) -> Cancellable:
         return respond_after(self.handle(request), request, respond)
 
     async def handle(self, request: HttpRequest) -> HttpResponse:
@@ -87,6 +88,16 @@ class Twice(Echo):
             respond(self.before, HttpResponse(b"late", {}))
         self.before = request
         respond(request, HttpResponse(request.path.encode(), {}))
+
+
+class AtOnce(Echo):
+    """Responds within ``begin``. The path ``/bug`` raises an error there."""
+
+    def begin(self, request: HttpRequest, respond: Respond) -> None:
+        if request.path == "/bug":
+            raise ZeroDivisionError
+        self.seen.append(request.path)
+        respond(request, HttpResponse(b"", {}))
 
 
 class Guard:
@@ -278,6 +289,49 @@ async def test_a_bug_ends_the_connection_and_is_logged(start: Start, caplog: pyt
     writer.write(get("/bug"))
     assert await ends(reader) == b""
     assert "ZeroDivisionError" in caplog.text
+
+
+async def test_neither_a_bug_nor_pipelining_delays_other_connections(caplog: pytest.LogCaptureFixture) -> None:
+    application = AtOnce()
+    server = HttpServer(application, ConnectionBounds())
+    transports = [Mock(), Mock(), Mock()]
+    for transport, data in zip(transports, (get("/bug"), get("/first") + get("/second"), get("/other")), strict=True):
+        connection = server()
+        connection.connection_made(transport)
+        connection.data_received(data)
+    await asyncio.sleep(0)
+    assert application.seen == ["/first", "/other"]
+    assert [transport.abort.called for transport in transports] == [True, False, False]
+    assert "ZeroDivisionError" in caplog.text
+    await asyncio.sleep(0)
+    assert application.seen[2:] == ["/second"]
+
+
+async def test_a_send_a_receive_and_a_delete_need_no_task(start: Start) -> None:
+    manager = await start_memory_manager()
+    await manager.queues.create_queue("q", {}, {})
+    reader, writer = await (await start(endpoint(manager))).connect()
+
+    async def call(operation: str, **parameters: Any) -> Any:
+        body = json.dumps({"QueueUrl": "q", **parameters}).encode()
+        writer.write(post("/", body, f"X-Amz-Target: AmazonSQS.{operation}\r\n"))
+        status, _, result = await answer(reader)
+        assert status == 200
+        return json.loads(result)
+
+    await call("GetQueueAttributes")  # accepting the connection has needed a task
+    new_task = Mock(side_effect=lambda loop, work, **options: asyncio.Task(work, loop=loop, **options))
+    asyncio.get_running_loop().set_task_factory(new_task)
+    await call("SendMessage", MessageBody="alone")
+    await call("SendMessageBatch", Entries=[{"Id": "a", "MessageBody": "in a batch"}])
+    received = await call("ReceiveMessage", MaxNumberOfMessages=2)
+    first, second = (message["ReceiptHandle"] for message in received["Messages"])
+    await call("ChangeMessageVisibility", ReceiptHandle=first, VisibilityTimeout=60)
+    await call("DeleteMessage", ReceiptHandle=first)
+    await call("DeleteMessageBatch", Entries=[{"Id": "a", "ReceiptHandle": second}])
+    assert new_task.call_count == 0
+    await call("GetQueueAttributes")
+    assert new_task.call_count == 1, "other operations do need one"
 
 
 # --- bodies --------------------------------------------------------------------------------------------------------
