@@ -234,7 +234,7 @@ format: $(READY)
 
 # How long clients have no successful call after an owner or a primary dies or freezes. Takes some 6 minutes.
 bench-failover: $(READY)
-	$(BIN)/python benchmarks/failover.py $(ARGS)
+	$(BIN)/python -m benchmarks.failover $(ARGS)
 
 # Whether new queues are placed where their clients wait least, with five distant regions. Takes some 5 minutes.
 bench-placement: $(READY)

@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarks.measuring import python_build
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.storage.log_store import LogStore
 from shadowq.now import Now
@@ -127,4 +128,5 @@ def node_bytes(path_dir: Path) -> int:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

@@ -17,6 +17,7 @@ import time
 from contextlib import aclosing
 from pathlib import Path
 
+from benchmarks.measuring import python_build
 from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
@@ -86,4 +87,5 @@ async def main(seconds: float) -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     asyncio.run(main(float(sys.argv[1]) if len(sys.argv) > 1 else 3.0))

@@ -25,7 +25,7 @@ import msgspec
 import uvloop
 
 from benchmarks.client import SqsClient, send_batch_body
-from benchmarks.measuring import Timings, cpu_seconds, resident_bytes, run_concurrently, table
+from benchmarks.measuring import Timings, cpu_seconds, python_build, resident_bytes, run_concurrently, table
 from distribution_manager.devcluster.cluster import LocalCluster
 from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
 
@@ -184,4 +184,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.client import SqsClient
-from benchmarks.measuring import MIB, cpu_seconds, resident_bytes, run_concurrently, table
+from benchmarks.measuring import MIB, cpu_seconds, python_build, resident_bytes, run_concurrently, table
 from benchmarks.spawning import HOST, end, installed_program, spawn
 from distribution_manager.devcluster.ports import free_ports
 
@@ -78,6 +78,7 @@ async def run(rounds: int, operations: int) -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--operations", type=int, default=1000)

@@ -23,7 +23,7 @@ from typing import Any
 
 import uvloop
 
-from benchmarks.measuring import table
+from benchmarks.measuring import python_build, table
 from benchmarks.systems import ShadowQ
 from benchmarks.traffic import Regions
 from benchmarks.workloads import LIFE, SEND, Bench, Workload, measured
@@ -129,4 +129,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

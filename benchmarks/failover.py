@@ -1,4 +1,4 @@
-"""How long clients have no successful call after a failure: ``python benchmarks/failover.py``.
+"""How long clients have no successful call after a failure: ``python -m benchmarks.failover``.
 
 There are three regions of real processes. At each endpoint, a boto3 sender and a boto3 receiver work without pauses,
 with the SDK's default retries. The failures are: the queue's owner is killed, or the node of its primary is killed, or
@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Collection
 from pathlib import Path
 
+from benchmarks.measuring import python_build
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.processes import ProcessState
 from distribution_manager.drills import faults
@@ -158,4 +159,5 @@ def _row(values: dict[str, float]) -> str:
 
 
 if __name__ == "__main__":
+    print(python_build())
     sys.exit(main())

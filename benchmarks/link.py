@@ -1,4 +1,4 @@
-"""One manager's link to one node, in two processes on this machine: ``python benchmarks/link.py [--seconds S]``.
+"""One manager's link to one node, in two processes on this machine: ``python -m benchmarks.link [--seconds S]``.
 
 Measures the link alone (Ping and Pong), and entries that must be on disk before the answer (Append and Appended). Both
 are measured one at a time and pipelined. Prints one JSON object.
@@ -18,6 +18,7 @@ from collections.abc import Callable
 
 import uvloop
 
+from benchmarks.measuring import python_build
 from distribution_manager.links.node_links import NodeLinks
 from distribution_manager.links.settings import LinkSettings
 from shadowq.net.name_resolution import Resolver
@@ -207,6 +208,7 @@ async def main(seconds: float, directory: str | None) -> dict[str, object]:
 
 
 if __name__ == "__main__":
+    print(python_build())
     parser = argparse.ArgumentParser()
     parser.add_argument("--seconds", type=float, default=2.0, help="for each measurement")
     parser.add_argument("--directory", help="directory for the node's data, to measure its disk")

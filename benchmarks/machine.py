@@ -14,6 +14,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 
+from benchmarks.measuring import python_build
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol.commands import (
     Batch,
@@ -142,4 +143,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

@@ -21,7 +21,7 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.client import CallError, SqsClient
-from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, resident_bytes
+from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, python_build, resident_bytes
 from benchmarks.queues import BODY, each, print_rate, use_once
 from benchmarks.scrapes import compare
 from distribution_manager.devcluster import status
@@ -196,4 +196,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

@@ -17,6 +17,7 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any
 
+from benchmarks.measuring import python_build
 from distribution_manager.devcluster.delayed_cluster import RelayedCluster
 from distribution_manager.devcluster.relay import links_on_a_line
 from distribution_manager.drills.workload import make_client
@@ -105,4 +106,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

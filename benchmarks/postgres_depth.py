@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 
-from benchmarks.measuring import Usage
+from benchmarks.measuring import Usage, python_build
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
 from shadow_nodes.storage.postgres.location import NodeName
 from shadow_nodes.storage.postgres.opening import open_or_replace
@@ -87,4 +87,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

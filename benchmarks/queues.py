@@ -19,7 +19,16 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.client import SqsClient
-from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, resident_bytes, run_concurrently, table
+from benchmarks.measuring import (
+    KINDS,
+    Timings,
+    by_kind,
+    cpu_seconds,
+    python_build,
+    resident_bytes,
+    run_concurrently,
+    table,
+)
 from distribution_manager.devcluster.cluster import LocalCluster
 
 CONCURRENCY = 64
@@ -169,4 +178,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

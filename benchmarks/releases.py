@@ -21,7 +21,7 @@ from pathlib import Path
 import uvloop
 
 from benchmarks.client import SqsClient
-from benchmarks.measuring import by_kind, cpu_seconds, run_concurrently, table
+from benchmarks.measuring import by_kind, cpu_seconds, python_build, run_concurrently, table
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.state import ClusterState, Member
@@ -128,4 +128,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

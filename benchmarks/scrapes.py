@@ -22,7 +22,7 @@ from statistics import median
 import uvloop
 
 from benchmarks.client import SqsClient
-from benchmarks.measuring import Timings, run_concurrently, table
+from benchmarks.measuring import Timings, python_build, run_concurrently, table
 from benchmarks.queues import BODY, each, print_rate, use_once
 from distribution_manager.devcluster.cluster import LocalCluster
 
@@ -110,4 +110,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

@@ -23,7 +23,7 @@ import uvloop
 
 from benchmarks.client import SqsClient
 from benchmarks.distant_regions import SETTLE_SECONDS, delays
-from benchmarks.measuring import cpu_seconds, run_concurrently, table
+from benchmarks.measuring import cpu_seconds, python_build, run_concurrently, table
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.delayed_cluster import RelayedCluster
 from distribution_manager.devcluster.plan import REGIONS_DEFAULT
@@ -131,4 +131,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

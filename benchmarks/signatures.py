@@ -1,6 +1,6 @@
 """The cost of checking signatures: the check alone, and requests per second with and without it.
 
-    python benchmarks/signatures.py [seconds]
+    python -m benchmarks.signatures [seconds]
 
 The check alone is timed on requests as boto3 signs them: the best of many short runs, which others disturb least. The
 requests run over one process and loopback: the SQS endpoint on an answer that costs nothing (GetQueueUrl), asked by raw
@@ -23,6 +23,7 @@ import uvloop
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
+from benchmarks.measuring import python_build
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.keys import KeyRing
 from distribution_manager.core.cluster.records import AccessKeyRecord, QueueMetadata
@@ -143,4 +144,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

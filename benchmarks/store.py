@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
+from benchmarks.measuring import python_build
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.postgres.location import NodeName
@@ -122,4 +123,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

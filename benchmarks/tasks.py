@@ -24,7 +24,7 @@ import uvloop
 
 from benchmarks.client import SqsClient, send_batch_body
 from benchmarks.depth import BATCH, FILLERS, MIB, Bench
-from benchmarks.measuring import by_kind, cpu_seconds, resident_bytes, run_concurrently, table
+from benchmarks.measuring import by_kind, cpu_seconds, python_build, resident_bytes, run_concurrently, table
 from distribution_manager.devcluster.cluster import LocalCluster
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol import commands
@@ -164,4 +164,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

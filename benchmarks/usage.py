@@ -8,6 +8,7 @@ import timeit
 from collections.abc import Callable
 from functools import partial
 
+from benchmarks.measuring import python_build
 from distribution_manager.access.principals import Principal
 from distribution_manager.queues.message_rules import content_bytes
 from distribution_manager.usage.counts import Counts
@@ -46,4 +47,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()

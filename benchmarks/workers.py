@@ -23,7 +23,7 @@ import uvloop
 
 import shadowq
 from benchmarks.client import SqsClient
-from benchmarks.measuring import Timings, Usage, run_concurrently, table
+from benchmarks.measuring import Timings, Usage, python_build, run_concurrently, table
 from benchmarks.peers import Rabbit
 from benchmarks.queues import BODY
 from benchmarks.spawning import end, group, spawn, wait_for_port
@@ -130,4 +130,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    print(python_build())
     main()
