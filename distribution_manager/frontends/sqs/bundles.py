@@ -26,8 +26,9 @@ from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.models import ApiResult
 from distribution_manager.later import Later
-from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, drop_tracebacks
 from distribution_manager.queues.message_rules import messages_max
+from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import HUNG_UP
 from shadowq.protocol.commands import ShardKey
 
@@ -124,7 +125,12 @@ class Bundles:
 
     def _answer(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
         try:
-            self._endpoint.answer_bundle(calls, outcomes)
+            if isinstance(outcomes, OperationRefusedError) and outcomes.reason is RefusalReason.FULL and len(calls) > 1:
+                # this manager has not heard of the queue's size yet: there may be room for some of the messages
+                drop_tracebacks(outcomes)
+                self._run_alone(calls)
+            else:
+                self._endpoint.answer_bundle(calls, outcomes)
         except (Exception, asyncio.CancelledError) as error:
             _give_up(calls, error)
 

@@ -214,8 +214,9 @@ async def test_calls_are_freed_without_the_garbage_collector(sqs: Endpoint) -> N
         sqs.send().cancel()
         assert await statuses(sqs.send(), sqs.send()) == [200, 200]
         assert await statuses(sqs.send(), sqs.send(""), sqs.send(QueueUrl="none")) == [200, 400, 400]
-        sqs.manager.refusal = Refusal.NO_ROOM
-        assert await statuses(sqs.send(), sqs.send()) == [503, 503]
+        for refusal in Refusal.NO_ROOM, Refusal.FULL:
+            sqs.manager.refusal = refusal
+            assert await statuses(sqs.send(), sqs.send()) == [503, 503]
         assert calls() == before
     finally:
         gc.enable()
@@ -287,3 +288,20 @@ async def test_a_bundle_follows_a_queue_that_was_made_anew(sqs: Endpoint, monkey
     monkeypatch.setattr(sqs.queues, "open_known_queue", lambda *_: old)
     assert await statuses(*(sqs.send() for _ in range(64))) == [200] * 64
     assert (await sqs.queues.counts(new)).waiting == 64
+
+
+async def test_a_size_that_this_manager_has_not_heard_of_refuses_only_what_does_not_fit(
+    sqs: Endpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = await sqs.queues.create_queue("q.fifo", FIFO | {"ContentBasedDeduplication": "true"}, {})
+    await sqs.queues.delete_queue(old, INTERNAL)
+    new = await sqs.queues.create_queue("q.fifo", {**old.attributes, "MaxMessagesPerShard": "10"}, {})
+    await sqs.queues.execute(new, new.home, Upgrade(2), INTERNAL)
+    monkeypatch.setattr(sqs.queues, "open_known_queue", lambda *_: old)
+
+    def send(texts: str) -> Any:
+        return statuses(*(sqs.send(text, QueueUrl="q.fifo", MessageGroupId="g") for text in texts))
+
+    assert await send("abcdefg") == [200] * 7
+    assert await send("hijkl") == [200, 200, 200, 503, 503]
+    assert (await sqs.queues.counts(new)).waiting == 10
