@@ -1,4 +1,4 @@
-"""Makes batches of a client's single sends, and of its single deletes.
+"""Joins a client's single sends into one operation, and likewise its single deletes.
 
 Model: calls that come in one turn (driver.py), from one caller, for one queue, wait until the end of the turn. That
 delays no call: nothing leaves the manager earlier. Their queue is then found once, and access is checked once. Those
@@ -26,8 +26,9 @@ from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.models import ApiResult
 from distribution_manager.later import Later
-from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, drop_tracebacks
 from distribution_manager.queues.message_rules import messages_max
+from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import HUNG_UP
 from shadowq.protocol.commands import ShardKey
 
@@ -124,14 +125,19 @@ class Bundles:
 
     def _answer(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
         try:
-            self._endpoint.answer_bundle(calls, outcomes)
+            if isinstance(outcomes, OperationRefusedError) and outcomes.reason is RefusalReason.FULL and len(calls) > 1:
+                # this manager has not heard of the queue's size yet: there may be room for some of the messages
+                drop_tracebacks(outcomes)
+                self._run_alone(calls)
+            else:
+                self._endpoint.answer_bundle(calls, outcomes)
         except (Exception, asyncio.CancelledError) as error:
             _give_up(calls, error)
 
     def _run_alone(self, calls: list[Call]) -> None:
         for call in calls:
             if call.record.status != HUNG_UP:
-                call.alone = self._endpoint.run_alone(call)
+                call.work_alone = self._endpoint.run_alone(call)
 
 
 def _split(calls: list[Call], queue: QueueMetadata) -> list[list[Call]]:
