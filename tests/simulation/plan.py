@@ -164,6 +164,11 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
         return _with_tasks(make_plan(seed), random)
     if profile in SHARD_PROFILES:
         return _with_shards(make_plan(seed, random.choice(SHARD_PROFILES[profile])), random)
+    return _basic_plan(seed, profile, random)
+
+
+def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
+    """For a profile that is not made of another."""
     count = random.choice((3, 3, 3, 4, 5, 5, 6, 7))
     regions = [f"r{number}" for number in range(count)]
     nodes = {f"n{region[1:]}": region for region in regions}
