@@ -2,8 +2,8 @@
 
 Model: callbacks from links, etcd and clients call the core. A *turn* begins with such a call, and ends with a flush of
 the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one round
-of the loop, or several while clients' calls keep coming or are expected: a busy manager makes few, large entries.
-A lone client never waits. Answers to clients are given out after each round.
+of the loop, or longer while clients' calls keep coming or are expected: a busy manager makes few, large entries.
+A lone call waits for no other. Answers to clients are given out after each round.
 """
 
 from __future__ import annotations
@@ -42,10 +42,11 @@ from shadowq.protocol.versions import NEWEST, OLDEST
 TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long."""
-TURN_CALLS_FEW = 10
-"""A turn with fewer calls would make a small entry, which costs the nodes a write and a sync like a large one."""
-RETURN_ROUNDS = 4
-"""If such a turn answers several operations, it lasts so many rounds more. Those clients will call again at once."""
+RETURN_SHARE = 0.8
+RETURN_MS_MAX = 2
+"""Clients that get an answer usually call again at once, and a small entry costs the nodes nearly as much as a large
+one. So other calls wait until this share of them is back. They wait so long after the answers at most, and no longer
+than half of the time that the answered calls took."""
 
 log = logging.getLogger(__name__)
 
@@ -97,10 +98,15 @@ class ManagerDriver:
         self._loop = asyncio.get_running_loop()
         self._clock = clock or Clock(self._loop.time)
         self._in_turn = False
-        self.calls_in_turn = 0
-        """Clients' calls. frontends/sqs/bundles.py adds the calls that it holds back until the end of the turn."""
+        self._calls = 0
+        """Of clients, in this turn."""
+        self._expected_calls = 0.0
+        self._expected_until_ms = 0
+        """Until then, a turn with fewer calls pauses: see RETURN_SHARE."""
+        self._pause: asyncio.TimerHandle | None = None
+        self._turn_until_ms = 0
         self._last_steps: list[Callable[[], None]] = []
-        self._answers: list[tuple[Later[Answer], Answer]] = []
+        self._answers: list[tuple[Later[Answer], Answer, Request]] = []
         """They are given out while the core does not run: whoever gets one may call the core."""
         self._alarm: asyncio.TimerHandle | None = None
         self._tasks = BackgroundTasks(log, "a task of the driver failed")
@@ -130,8 +136,9 @@ class ManagerDriver:
     async def close(self) -> None:
         await self._tasks.cancel()
         await self.links.close()
-        if self._alarm is not None:
-            self._alarm.cancel()
+        for timer in (self._alarm, self._pause):
+            if timer is not None:
+                timer.cancel()
 
     def _essential_task_ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
@@ -186,8 +193,8 @@ class ManagerDriver:
         """To be called before each call of the core: sets its time, and schedules the flush that ends the turn."""
         now = self.now()
         if not self._in_turn:
-            self._in_turn = True
-            self._loop.call_soon(self._end_turn, 1, now.monotonic_ms + TURN_MS_MAX)
+            self._in_turn, self._turn_until_ms = True, now.monotonic_ms + TURN_MS_MAX
+            self._loop.call_soon(self._end_round, 1)
         self.core.turn(now)
 
     def at_end_of_turn(self, step: Callable[[], None]) -> None:
@@ -195,29 +202,48 @@ class ManagerDriver:
         self.enter()
         self._last_steps.append(step)
 
-    def _end_turn(self, calls_before: int, until_ms: int, rounds_left: int = 0) -> None:
-        """Waits another round if the last one has brought more calls, or if more are expected (RETURN_ROUNDS)."""
-        now, calls = self.now(), self.calls_in_turn
-        waits = calls_before < calls < TURN_CALLS_MAX
-        if calls < TURN_CALLS_FEW:
-            rounds_left = RETURN_ROUNDS if len(self._answers) > 1 else rounds_left - 1
-            waits = waits or rounds_left > 0
-        elif self._answers:
-            waits = False  # the nodes have finished an entry: they get the next one before the answers are written
-        if waits and now.monotonic_ms < until_ms:
-            self._loop.call_soon(self._end_turn, calls, until_ms, rounds_left)
+    def count_call(self) -> None:
+        """A client's call belongs to this turn, even if it is submitted only at its end."""
+        self._calls += 1
+        if self._pause is not None and self._calls >= self._expected_calls:
+            self._end_pause()
+
+    def _end_round(self, calls_before: int) -> None:
+        """Ends the turn, unless its calls can expect more to join them."""
+        now, calls = self.now(), self._calls
+        if not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms >= self._turn_until_ms:
+            self._flush(now)
+        elif calls > calls_before or self._answers:
+            self._loop.call_soon(self._end_round, calls)
+        elif calls < self._expected_calls and (left_ms := self._expected_until_ms - now.monotonic_ms) > 0:
+            self._pause = self._loop.call_later(left_ms / 1000, self._end_pause)
         else:
             self._flush(now)
-        answers, self._answers = self._answers, []
-        for later, answer in answers:
+        if self._answers:
+            self._give_answers()
+
+    def _end_pause(self) -> None:
+        assert self._pause is not None
+        self._pause.cancel()
+        self._pause, self._expected_calls = None, 0
+        self._loop.call_soon(self._end_round, self._calls)
+
+    def _give_answers(self) -> None:
+        answers, self._answers, calls = self._answers, [], self._calls
+        for later, answer, request in answers:
+            calls += 1 + len(request.origin.bundled)
             later.settle(answer)
+        self._expected_calls = RETURN_SHARE * calls
+        if calls > 1:
+            now_ms = self.now().monotonic_ms
+            self._expected_until_ms = now_ms + min(RETURN_MS_MAX, (now_ms - answers[-1][2].arrived_ms) // 2)
 
     def _flush(self, now: Now) -> None:
         try:
             self.core.turn(now)
             while self._last_steps:
                 self._last_steps.pop(0)()
-            self._in_turn, self.calls_in_turn = False, 0
+            self._in_turn, self._calls = False, 0
             self.core.flush()
             self._carry_out(self.core.take_work())
             self._set_alarm()
@@ -267,7 +293,7 @@ class ManagerDriver:
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
         later: Later[Answer] = Later()
-        self.calls_in_turn += 1
+        self.count_call()
         if not self._in_turn:  # the requests of one turn share its time
             self.enter()
         self.core.submit(shard, command, partial(self._answered, later), key=key, origin=ORIGIN.get())
@@ -276,7 +302,7 @@ class ManagerDriver:
     def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
         """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up."""
         later: Later[Answer] = Later()
-        self.calls_in_turn += 1
+        self.count_call()
         self.enter()
         answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping
         poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=ORIGIN.get())
@@ -287,7 +313,9 @@ class ManagerDriver:
         self, later: Later[Answer], request: Request, verdict: Verdict, result: Result | None, summary: Summary | None
     ) -> None:
         answer = Answer(request.shard, request.session, request.counter, verdict, result, summary)
-        self._answers.append((later, answer))
+        self._answers.append((later, answer, request))
+        if self._pause is not None:
+            self._end_pause()
 
     async def transact(self, transaction: Transaction) -> Outcome | None:
         """Changes etcd as the core does, which hears of the outcome first. None: etcd has not answered."""

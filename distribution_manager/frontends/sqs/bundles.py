@@ -68,7 +68,7 @@ class Bundles:
         """By all that decides whether the calls are allowed, and what the operation log says of their caller."""
 
     def add(self, bundling: Bundling, call: Call) -> None:
-        self._driver.calls_in_turn += 1
+        self._driver.count_call()
         key = call.action, call.asked.queue_url, call.principal, call.request.remote, *call.conditions.items()
         if (found := self._waiting.get(key)) is not None:
             found[1].append(call)

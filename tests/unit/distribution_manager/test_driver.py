@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
-from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
 from distribution_manager.core.manager import CoreConfig
-from distribution_manager.driver import RETURN_ROUNDS, TURN_CALLS_FEW, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
+from distribution_manager.driver import RETURN_MS_MAX, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from shadowq.net.name_resolution import Resolver
@@ -90,7 +90,7 @@ async def test_long_polls_end_when_the_manager_stops(driver: ManagerDriver, monk
     assert wanted()
     driver.stopping = True
     assert not wanted()
-    answered(Mock(), Verdict.DONE, Batch([]), None)
+    answered(Mock(origin=NO_ORIGIN), Verdict.DONE, Batch([]), None)
     assert (await future).result == Batch([])
 
 
@@ -119,24 +119,70 @@ async def test_a_turn_goes_on_while_calls_keep_coming(
     assert flushes[0] == flushed_after
 
 
-@pytest.mark.parametrize(
-    ("answers", "calls", "flushed_after"),
-    [(1, 1, 1), (2, 1, 1 + RETURN_ROUNDS), (2, TURN_CALLS_FEW, 1), (0, TURN_CALLS_FEW, 2)],
-    ids=["a lone client", "few calls wait for those who are answered", "many do not", "no answers"],
-)
-async def test_answers_decide_how_long_a_turn_lasts(
-    driver: ManagerDriver, monkeypatch: pytest.MonkeyPatch, answers: int, calls: int, flushed_after: int
-) -> None:
-    rounds, flushes, submitted = [0], [], []
-    monkeypatch.setattr(driver, "now", lambda: Now(0, 0))
-    monkeypatch.setattr(driver.core, "flush", lambda: flushes.append(rounds[0]))
-    monkeypatch.setattr(driver.core, "submit", lambda *arguments, key, origin: submitted.append(arguments[-1]))
-    laters = [driver.submit("00/0", None) for _ in range(answers + calls)]
-    driver.calls_in_turn = calls
-    for answered in submitted[:answers]:
-        answered(Mock(), Verdict.DONE, None, None)
-    while not flushes:
-        rounds[0] += 1
-        await asyncio.sleep(0)
-        assert not any(later.waits for later in laters[:answers]), "no answer waits for the end of the turn"
-    assert flushes == [flushed_after]
+class Turns:
+    """The clock stands still, and timers ring only if the test says so. ``laters``: of the last calls."""
+
+    def __init__(self, driver: ManagerDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.driver, self.flushes, self.timer = driver, Mock(), Mock()
+        self._submitted: list[Any] = []
+        monkeypatch.setattr(driver, "now", lambda: Now(1_000, 0))
+        monkeypatch.setattr(driver, "_loop", Mock(call_soon=driver._loop.call_soon, call_later=self.timer))
+        monkeypatch.setattr(driver.core, "flush", self.flushes)
+        monkeypatch.setattr(driver.core, "submit", lambda *arguments, key, origin: self._submitted.append(arguments))
+
+    async def call(self, count: int) -> bool:
+        """Returns whether the turn has ended."""
+        self.flushes.reset_mock()
+        self.laters = [self.driver.submit("00/0", None) for _ in range(count)]
+        for _ in range(5):
+            await asyncio.sleep(0)
+        return self.flushes.called
+
+    async def answer(self, calls: int, took_ms: int = 100) -> None:
+        """Answers the oldest operation, as a bundle of so many calls."""
+        request = Mock(origin=Origin(bundled=tuple(range(1, calls))), arrived_ms=1_000 - took_ms)
+        self.driver.enter()
+        self._submitted.pop(0)[-1](request, Verdict.DONE, None, None)
+        await self.call(0)
+
+
+@pytest.fixture
+async def turns(driver: ManagerDriver, monkeypatch: pytest.MonkeyPatch) -> Turns:
+    made = Turns(driver, monkeypatch)
+    assert await made.call(2)
+    return made
+
+
+@pytest.mark.parametrize(("calls", "took_ms"), [(1, 100), (10, 1)], ids=["a lone client", "a quick cluster"])
+async def test_a_call_waits_for_nobody(turns: Turns, calls: int, took_ms: int) -> None:
+    await turns.answer(calls, took_ms)
+    assert await turns.call(1)
+
+
+async def test_calls_wait_until_most_answered_clients_are_back(turns: Turns) -> None:
+    await turns.answer(10)
+    assert [await turns.call(count) for count in (1, 6, 1)] == [False, False, True]
+    assert await turns.call(1), "nobody else is expected"
+
+
+async def test_calls_do_not_wait_long_for_clients_that_stay_away(turns: Turns) -> None:
+    await turns.answer(10)
+    assert not await turns.call(1)
+    seconds, ring = turns.timer.call_args.args
+    assert seconds == RETURN_MS_MAX / 1000
+    ring()
+    assert await turns.call(0)
+
+
+async def test_no_answer_waits_for_the_end_of_a_pause(turns: Turns) -> None:
+    _, second = turns.laters
+    await turns.answer(10)
+    assert not await turns.call(1)
+    await turns.answer(10)
+    assert not second.waits
+
+
+async def test_a_turn_without_calls_never_pauses(turns: Turns) -> None:
+    await turns.answer(10)
+    turns.driver.enter()
+    assert await turns.call(0)
