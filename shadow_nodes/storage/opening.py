@@ -131,6 +131,8 @@ def _copy(store: SqliteStore, path_dir: Path) -> None:
     """Copies the store into a directory of its own. Raises NoRoomError, OSError, CorruptError, UnreadableError."""
     copy_dir = path_dir / COPYING
     shutil.rmtree(copy_dir, ignore_errors=True)
+    if shutil.disk_usage(path_dir).free < store.size_bytes() - store.reusable_bytes():
+        raise NoRoomError("a copy would fill the disk, which others may need")
     try:
         with closing(LogStore(copy_dir)) as copy:
             copy_store(store, copy)

@@ -368,6 +368,17 @@ def test_a_store_without_room_for_a_copy_keeps_its_format(
     assert caplog.messages[-1] == "the store has the new format"
 
 
+def test_a_copy_that_cannot_fit_does_not_begin(
+    former: tuple[Path, list[object]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path_dir, found = former
+    allow_new_format(path_dir)
+    usage = shutil.disk_usage(path_dir)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=1))
+    monkeypatch.setattr(opening, "copy_store", lambda *_: pytest.fail("it has begun"))
+    assert reopened(path_dir) == (SqliteStore, found)
+
+
 def test_erasing_a_shard_does_no_work_for_the_others(tmp_path: Path) -> None:
     def cost(shards: int) -> int:
         with closing(LogStore(tmp_path / str(shards))) as store:
