@@ -136,8 +136,7 @@ async def test_passwords_and_expired_tokens(bench: Bench) -> None:
     etcd = bench.etcd(arguments=["--auth-token-ttl=1"])
     await etcd.start()
     enable_passwords(etcd.client_port)
-    # a call may have to connect again, and etcd is slow at checking a password
-    coordination = await bench.connect(etcd.endpoint, user="root", password="secret", session_ttl_s=6, call_timeout_s=5)
+    coordination = await bench.connect(etcd.endpoint, user="root", password="secret", session_ttl_s=6)
     follower = await bench.follow(coordination)
     await coordination.transact(PUT)
     session, errors = coordination.session, coordination.counters.errors
