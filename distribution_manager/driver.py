@@ -3,7 +3,7 @@
 Model: callbacks from links, etcd and clients call the core. A *turn* begins with such a call, and ends with a flush of
 the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one round
 of the loop, or longer while clients' calls keep coming or are expected: a busy manager makes few, large entries.
-A lone call waits for no other. Answers to clients are given out after each round.
+A manager with one call in flight never waits. Answers to clients are given out after each round.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long."""
 RETURN_SHARE = 0.8
 RETURN_MS_MAX = 2
-"""Clients that get an answer usually call again at once, and a small entry costs the nodes nearly as much as a large
-one. So other calls wait until this share of them is back. They wait so long after the answers at most, and no longer
-than half of the time that the answered calls took."""
+"""Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
+pauses until RETURN_SHARE of the recent calls have come. The pause ends RETURN_MS_MAX after the answers, or after half
+the time that the last answered call took, if that is less."""
 
 log = logging.getLogger(__name__)
 
