@@ -3,7 +3,7 @@
 Model: callbacks from links, etcd and clients call the core. A *turn* begins with such a call, and ends with a flush of
 the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one round
 of the loop, or longer while clients' calls keep coming or are expected: a busy manager makes few, large entries.
-A manager with one call in flight never waits. Answers to clients are given out after each round.
+A manager's only client never waits if it makes one call at a time. Answers are given out after each round.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ from shadowq.protocol.versions import NEWEST, OLDEST
 
 TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10
-"""A turn is not made longer once it has so many calls of clients, or has lasted so long."""
+"""A turn is not made longer once it has so many calls of clients, or has lasted so long. A pause that has begun
+may take it RETURN_MS_MAX beyond that time."""
 RETURN_SHARE = 0.8
 RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
@@ -233,7 +234,7 @@ class ManagerDriver:
         for later, answer, request in answers:
             calls += 1 + len(request.origin.bundled)
             later.settle(answer)
-        self._expected_calls = RETURN_SHARE * calls
+        self._expected_calls = min(RETURN_SHARE * calls, TURN_CALLS_MAX)
         if calls > 1:
             now_ms = self.now().monotonic_ms
             self._expected_until_ms = now_ms + min(RETURN_MS_MAX, (now_ms - answers[-1][2].arrived_ms) // 2)

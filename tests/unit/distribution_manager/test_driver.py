@@ -174,6 +174,11 @@ async def test_calls_do_not_wait_long_for_clients_that_stay_away(turns: Turns) -
     assert await turns.call(0)
 
 
+async def test_a_full_turn_ends_its_pause(turns: Turns) -> None:
+    await turns.answer(2 * TURN_CALLS_MAX)
+    assert [await turns.call(count) for count in (1, TURN_CALLS_MAX - 1)] == [False, True]
+
+
 async def test_no_answer_waits_for_the_end_of_a_pause(turns: Turns) -> None:
     _, second = turns.laters
     await turns.answer(10)
