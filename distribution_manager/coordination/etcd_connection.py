@@ -35,8 +35,7 @@ REQUIRE_LEADER = ("hasleader", "true")
 OLD_AUTH_REVISION = "etcdserver: revision of auth store is old"
 
 AUTHENTICATION_SECONDS_MAX = 16.0
-"""etcd computes bcrypt for each authentication. On a busy machine that takes seconds, and whoever gives up too early
-makes it begin again."""
+"""etcd computes bcrypt for each authentication. On a busy machine that takes longer than a call may."""
 
 UNANSWERED = frozenset(
     {
@@ -69,6 +68,8 @@ class EtcdConnection:
     """Whether its last call was answered."""
     streams: set[Callable[[], None]] = field(default_factory=set)
     """The ``close`` of each watch stream on this connection."""
+    authentication: Any = None
+    """The call of Authenticate whose answer nobody has taken yet."""
 
     @property
     def endpoint(self) -> str:
@@ -95,9 +96,6 @@ class EtcdConnections:
         self._retired: list[EtcdConnection] = []
         self._closed = False
         self._token: str | None = None
-        self._authenticating = asyncio.Lock()
-        self._authentication_s = settings.call_timeout_s / 2
-        """How long etcd gets for the next authentication. It doubles when this was too short."""
 
     def set_targets(self, targets: list[Endpoint]) -> None:
         """Sets etcd's endpoints, in the order in which to try them. Those that are unchanged stay connected.
@@ -177,29 +175,34 @@ class EtcdConnections:
     async def metadata(self) -> tuple[tuple[str, str], ...]:
         if not self.settings.user:
             return (REQUIRE_LEADER,)
-        async with self._authenticating:
-            if self._token is None:
-                self._token = await self._authenticate()
+        if self._token is None:
+            self._token = await self._authenticate(self.current())
         return (REQUIRE_LEADER, ("token", self._token))
 
     def forget_token(self) -> None:
         """Authenticates again before the next call. Tokens expire, or end when their etcd restarts."""
         self._token = None
 
-    async def _authenticate(self) -> str:
-        connection = self.current()
-        request = etcdrpc.AuthenticateRequest(name=self.settings.user, password=self.settings.password)
-        stub = etcdrpc.AuthStub(connection.client.channel)
+    async def _authenticate(self, connection: EtcdConnection) -> str:
+        """A caller waits for half of a call's time. The authentication goes on, and the next caller waits for it."""
+        call = connection.authentication
+        if call is None or (call.done() and call.code() is not grpc.StatusCode.OK):
+            request = etcdrpc.AuthenticateRequest(name=self.settings.user, password=self.settings.password)
+            authenticate = etcdrpc.AuthStub(connection.client.channel).Authenticate
+            call = connection.authentication = authenticate.future(request, AUTHENTICATION_SECONDS_MAX)
+        await asyncio.wait([_end_of(call)], timeout=self.settings.call_timeout_s / 2)
+        if not call.done():
+            self.healthy = False
+            self.suspect(connection)
+            raise CoordinationUnavailable(f"etcd at {connection.endpoint} has not checked our password yet")
+        if connection.authentication is call:
+            connection.authentication = None
         try:
-            response = await answer_of(stub.Authenticate.future(request, self._authentication_s))
+            return str(_result_of(call).token)
         except grpc.RpcError as error:
-            if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-                self._authentication_s = min(2 * self._authentication_s, AUTHENTICATION_SECONDS_MAX)
             failure = self._classified(connection, error, changes=False)
             self.healthy = False  # etcd may have answered, but it serves us nothing
             raise failure from error
-        self._authentication_s = self.settings.call_timeout_s / 2
-        return str(response.token)
 
     async def read(
         self, method: Callable[[Any], Any], request: Any, timeout_s: float, on: EtcdConnection | None = None
@@ -298,7 +301,17 @@ def kv_range(client: Any) -> Any:
 
 
 async def answer_of(call: Any) -> Any:
-    """Awaits a gRPC future. gRPC's own thread wakes the event loop, so we need none. Raises grpc.RpcError."""
+    """Awaits a gRPC future. Raises grpc.RpcError."""
+    try:
+        await _end_of(call)
+    except asyncio.CancelledError:
+        call.cancel()
+        raise
+    return _result_of(call)
+
+
+def _end_of(call: Any) -> asyncio.Future[None]:
+    """gRPC's own thread wakes the event loop, so we need none."""
     loop = asyncio.get_running_loop()
     done = loop.create_future()
 
@@ -311,11 +324,10 @@ async def answer_of(call: Any) -> Any:
             loop.call_soon_threadsafe(resolve)
 
     call.add_done_callback(finished)
-    try:
-        await done
-    except asyncio.CancelledError:
-        call.cancel()
-        raise
+    return done
+
+
+def _result_of(call: Any) -> Any:
     try:
         return call.result(timeout=0)
     except grpc.FutureCancelledError as error:

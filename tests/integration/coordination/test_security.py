@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import subprocess
 import time
@@ -133,7 +134,8 @@ def change_password(port: int, old: str, new: str) -> None:
 
 
 async def test_passwords_and_expired_tokens(bench: Bench) -> None:
-    etcd = bench.etcd(arguments=["--auth-token-ttl=1"])
+    # at the default cost, bcrypt takes a busy machine longer than a call: see test_etcd_connection.py
+    etcd = bench.etcd(arguments=["--auth-token-ttl=1", "--bcrypt-cost=4"])
     await etcd.start()
     enable_passwords(etcd.client_port)
     coordination = await bench.connect(etcd.endpoint, user="root", password="secret", session_ttl_s=6)
@@ -147,6 +149,8 @@ async def test_passwords_and_expired_tokens(bench: Bench) -> None:
     # a restarted etcd knows no tokens
     etcd.kill()
     await etcd.start()
+    while not all((await coordination.members()).values()):  # noqa: ASYNC110 - gRPC pauses between attempts to connect
+        await asyncio.sleep(0.01)
     await coordination.transact(PUT)
     # the new password is known here before it is set in etcd: no call fails
     coordination.use_password("changed")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterator
+import asyncio
+import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from typing import Any
 
 import grpc
@@ -16,47 +18,77 @@ from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.interface import CoordinationUnavailable, Counters
 from shadowq.net.name_resolution import Endpoint
 
-BCRYPT_SECONDS = 0.5
-CALL_SECONDS = 0.2
-"""So the first authentication gets 0.1 s."""
+CALL_SECONDS = 0.1
 
 
-def authenticate(request: Any, context: Any) -> Any:
-    time.sleep(BCRYPT_SECONDS)
-    return etcdrpc.AuthenticateResponse(token=f"for {request.name}")
+class BusyEtcd:
+    """A server that has only etcd's Authenticate, and answers when the test lets it."""
+
+    def __init__(self) -> None:
+        self.may_answer = threading.Event()
+        self.asked: list[str] = []
+        self.server = grpc.server(ThreadPoolExecutor(8))
+        method = grpc.unary_unary_rpc_method_handler(
+            self._authenticate,
+            request_deserializer=etcdrpc.AuthenticateRequest.FromString,
+            response_serializer=etcdrpc.AuthenticateResponse.SerializeToString,
+        )
+        self.server.add_generic_rpc_handlers(
+            (grpc.method_handlers_generic_handler("etcdserverpb.Auth", {"Authenticate": method}),)
+        )
+        self.port = self.server.add_insecure_port("127.0.0.1:0")
+        self.server.start()
+
+    def _authenticate(self, request: Any, context: Any) -> Any:
+        self.asked.append(request.name)
+        self.may_answer.wait()
+        return etcdrpc.AuthenticateResponse(token=f"{self.port}.{len(self.asked)}")
 
 
 @pytest.fixture
-def busy_etcd() -> Iterator[int]:
-    """The port of a server that has only etcd's Authenticate, and is slow."""
-    server = grpc.server(ThreadPoolExecutor(8))
-    method = grpc.unary_unary_rpc_method_handler(
-        authenticate,
-        request_deserializer=etcdrpc.AuthenticateRequest.FromString,
-        response_serializer=etcdrpc.AuthenticateResponse.SerializeToString,
-    )
-    server.add_generic_rpc_handlers(
-        (grpc.method_handlers_generic_handler("etcdserverpb.Auth", {"Authenticate": method}),)
-    )
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    yield port
-    server.stop(None).wait()
+def busy_etcd() -> Iterator[Callable[[], BusyEtcd]]:
+    started: list[BusyEtcd] = []
+
+    def start() -> BusyEtcd:
+        started.append(BusyEtcd())
+        return started[-1]
+
+    yield start
+    for etcd in started:
+        etcd.may_answer.set()
+        etcd.server.stop(None).wait()
 
 
-async def test_a_busy_etcd_gets_more_time_to_authenticate_each_time(busy_etcd: int) -> None:
-    settings = EtcdSettings(
-        "c", (f"127.0.0.1:{busy_etcd}",), user="root", password="secret", call_timeout_s=CALL_SECONDS
-    )
+def connect(*members: BusyEtcd) -> closing[EtcdConnections]:
+    endpoints = tuple(f"127.0.0.1:{member.port}" for member in members)
+    settings = EtcdSettings("c", endpoints, user="root", password="secret", call_timeout_s=CALL_SECONDS)
     connections = EtcdConnections(settings, Counters())
-    connections.set_targets([Endpoint("127.0.0.1", busy_etcd, "127.0.0.1")])
-    refusals = 0
-    while refusals < 20:
-        try:
-            metadata = await connections.metadata()
-            break
-        except CoordinationUnavailable:
-            refusals += 1
-    assert ("token", "for root") in metadata
-    assert refusals > 0
-    connections.close()
+    connections.set_targets([Endpoint("127.0.0.1", member.port, "127.0.0.1") for member in members])
+    return closing(connections)
+
+
+async def token(connections: EtcdConnections) -> str:
+    async with asyncio.timeout(10):
+        while True:
+            with suppress(CoordinationUnavailable):
+                return dict(await connections.metadata())["token"]
+
+
+async def test_callers_that_give_up_do_not_make_etcd_begin_again(busy_etcd: Callable[[], BusyEtcd]) -> None:
+    etcd = busy_etcd()
+    with connect(etcd) as connections:
+        for _ in range(3):
+            with pytest.raises(CoordinationUnavailable, match="has not checked our password yet"):
+                await connections.metadata()
+        assert not connections.healthy
+        etcd.may_answer.set()
+        assert await asyncio.gather(token(connections), token(connections)) == [f"{etcd.port}.1"] * 2
+        connections.forget_token()
+        assert await token(connections) == f"{etcd.port}.2"
+
+
+async def test_a_member_that_does_not_answer_is_left_for_the_next(busy_etcd: Callable[[], BusyEtcd]) -> None:
+    frozen, other = busy_etcd(), busy_etcd()
+    other.may_answer.set()
+    with connect(frozen, other) as connections:
+        assert await token(connections) == f"{other.port}.1"
