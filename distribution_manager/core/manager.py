@@ -113,7 +113,7 @@ class ManagerCore:
         me = ManagerProcess(manager=config.manager, process_id=config.process_id)
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
-        self.router = Router(env, self.ownership.own, self.ownership.disowned)
+        self.router = Router(env, self.ownership.own, self.ownership.disowned, self.ownership.unreached)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(config.manager, config.region, self.directory, env.links)
         self.handoffs = Handoffs(env, self.ownership)

@@ -60,14 +60,20 @@ class Router:
     """``own`` hands a request to this process's owner of the shard. It returns False if another manager owns it.
 
     ``disowned`` is called when the process that was taken for a shard's owner says that it does not serve the shard.
+    ``unreached`` is called when a request gets to the shard's owner neither directly nor through a relay.
     """
 
     def __init__(
-        self, env: Environment, own: Callable[[Request], bool], disowned: Callable[[ShardKey, ManagerProcess], None]
+        self,
+        env: Environment,
+        own: Callable[[Request], bool],
+        disowned: Callable[[ShardKey, ManagerProcess], None],
+        unreached: Callable[[ShardKey], None],
     ) -> None:
         self._env = env
         self._own = own
         self._disowned = disowned
+        self._unreached = unreached
         self._counter = 0
         self._forward_number = 0
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
@@ -204,6 +210,7 @@ class Router:
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
         elif not self._own(request) and not self._pass_on(request):
+            self._unreached(request.shard)
             self.wait(request)
 
     def _pass_on(self, request: Request) -> bool:
@@ -258,10 +265,12 @@ class Router:
         request.may_find_more = message.may_find_more
         if message.verdict is Verdict.NOT_OWNER:
             self._env.directory.hint(request.shard, message.epoch, message.owner)
-            if self._env.links.reachable(owner):  # or the answer is that of a relay
+            if self._env.links.reachable(owner):
                 self._disowned(request.shard, owner)
                 if message.owner != owner:
                     self._env.directory.refute_hint(request.shard, owner)
+            else:  # the answer is that of a relay
+                self._unreached(request.shard)
         request.finish(message.verdict, message.result, message.summary)
 
     def wait(self, request: Request) -> None:

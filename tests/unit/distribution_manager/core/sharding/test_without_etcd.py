@@ -178,6 +178,34 @@ def test_a_lock_whose_answer_it_has_missed_is_taken_when_its_lease_ends() -> Non
     assert world.take("m3") == ["x"]
 
 
+def owner_without_lease(managers: int, *restarted: str) -> World:
+    """m1 serves the queue. Managers that restart do not learn its address."""
+    world = World(managers=managers)
+    world.ask(Send([Content("x")]))
+    cut_off(world, "m1")
+    end_lease(world, "m1")
+    for manager in restarted:
+        world.crash(manager)
+        world.start(manager)
+        world.run(3_000)
+    assert world.record.owner == world.managers["m1"].core.env.me, "nobody has missed the owner yet"
+    return world
+
+
+@pytest.mark.parametrize("others", [["m2"], ["m2", "m3"]])
+def test_its_queue_is_taken_when_no_manager_knows_its_address_any_more(others: list[str]) -> None:
+    world = owner_without_lease(1 + len(others), *others)
+    assert bodies(world.ask(Receive(), manager="m2", within_ms=500)) == ["x"]
+    world.ask(Send([Content("y")]), within_ms=3 * LOCK_OVERDUE_MS)
+    assert bodies(world.ask(Receive(), manager="m2")) == ["y"], "the former owner's clients are served, too"
+
+
+def test_it_keeps_its_queue_while_one_manager_can_pass_requests_on() -> None:
+    world = owner_without_lease(3, "m2")
+    assert bodies(world.ask(Receive(), manager="m2")) == ["x"]
+    assert world.record.owner == world.managers["m1"].core.env.me
+
+
 @pytest.mark.parametrize(("at_backup", "last"), [("m1", "m1"), ("m1", "m3"), ("m2", "m1")])
 def test_the_dead_owner_that_it_knows_from_before_a_restore_keeps_nobody_from_the_shard(
     at_backup: str, last: str
