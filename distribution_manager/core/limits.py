@@ -161,6 +161,8 @@ LEARN_RETRY_MS = 2_000
 EXPIRY_LATE_MS = 1_000
 """If a message should have expired this long ago, Ticks follow each other at EXPIRY_PACE_MS."""
 EXPIRY_PACE_MS = 20
+FIFO_EXPIRY_PACE_MS = 60
+"""Each message of a FIFO queue passes through the window before it expires. That is several times the work."""
 TICKS_UNDER_WAY_MAX = 5
 """The quick pace pauses while so many Ticks are not applied: clients' operations wait behind them."""
 TAKEN_WITHOUT_MEMORY_MAX = 1_000

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
 
-from shadow_nodes.core.store_interface import Row
+from shadow_nodes.core.store_interface import Row, RowKey
 
 RowsByKind = dict[int, dict[int, bytes]]
 """Values by kind and key."""
+KeysByKind = dict[int, list[int]]
 
 
 def in_chunks(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
@@ -31,6 +33,13 @@ def by_kind(rows: Iterable[Row]) -> RowsByKind:
     found: RowsByKind = {}
     for kind, some in groupby(rows, itemgetter(0)):
         found.setdefault(kind, {}).update(map(itemgetter(1, 2), some))
+    return found
+
+
+def keys_by_kind(keys: Iterable[RowKey]) -> KeysByKind:
+    found: KeysByKind = defaultdict(list)
+    for kind, key in keys:
+        found[kind].append(key)
     return found
 
 

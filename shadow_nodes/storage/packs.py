@@ -48,6 +48,12 @@ class OpenPack:
         content, start = self._content, (key - self.keys.start) * self._step
         return content[start] if isinstance(content, list) else LogPart(content[start : start + LOG_PART_BYTES])
 
+    def joined_parts(self, keys: list[int]) -> bytes:
+        """The LogParts of the rows with these sorted keys, one after the other. Nothing if the values are plain."""
+        if isinstance(self._content, list):
+            return b""
+        return self._content if len(keys) == len(self.keys) else b"".join(map(self.value, keys))
+
     def rows(self) -> dict[int, bytes]:
         values = self._content if isinstance(self._content, list) else split_parts(self._content)
         return dict(zip(self.keys, values, strict=True))
@@ -55,6 +61,8 @@ class OpenPack:
     def without(self, keys: list[int]) -> dict[int, bytes]:
         """The packs and single rows that remain when the rows with these sorted keys go."""
         stored: dict[int, bytes] = {}
+        if len(keys) == len(self.keys):
+            return stored
         first, step = self.keys.start, self._step
         for before, after in pairwise([first - 1, *keys, self.keys.stop]):
             if after - before > PACK_ROWS_MIN:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import sqlite3
 from array import array
 from bisect import bisect_right
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -28,12 +28,12 @@ from shadow_nodes.core.store_interface import (
     LogEntry,
     ReplicaRecord,
     Row,
-    RowChanges,
+    RowKey,
     ShardWrite,
     StoreIdentity,
 )
-from shadow_nodes.storage.chunks import RowsByKind, by_kind
-from shadow_nodes.storage.log_part import LogPart, runs_of, segment_of
+from shadow_nodes.storage.chunks import KeysByKind, RowsByKind, by_kind, keys_by_kind
+from shadow_nodes.storage.log_part import LogPart, runs_of
 from shadow_nodes.storage.packs import OpenPack, Pack, packed
 from shadow_nodes.storage.pieces import WASTEFUL_BYTES, cut
 from shadow_nodes.storage.segment_use import SegmentUse
@@ -189,8 +189,8 @@ class Projection(msgspec.Struct):
     erased: bool = False
     install: int | None = None
     puts: RowsByKind = {}
-    changes: RowChanges = RowChanges()
-    """Without puts."""
+    deletes: KeysByKind = {}
+    drop: list[RowKey] = []
     outcomes: list[tuple[int, bytes]] = []
 
 
@@ -234,7 +234,7 @@ class StoreTransaction:
             spans, tail = self._append(state, write.entries)
         if write.checkpoint is not None:
             changes = write.checkpoint.changes
-            state = self._change_rows(state, by_kind(changes.all_puts), changes)
+            state = self._change_rows(state, by_kind(changes.all_puts), keys_by_kind(changes.deletes), changes.drop)
             self._insert_outcomes(state.space, write.checkpoint.outcomes)
         if write.trim is not None:
             spans, tail = self._trim(state.space, record.log_start.seq, spans, tail)
@@ -252,7 +252,7 @@ class StoreTransaction:
         copy = self._copy(change.shard)
         if change.install is not None and copy is not None:
             state = self._install(state, copy)
-        state = self._change_rows(state, change.puts, change.changes)
+        state = self._change_rows(state, change.puts, change.deletes, change.drop)
         self._insert_outcomes(state.space, change.outcomes)
         log_start = change.record.log_start.seq
         if log_start > state.record.log_start.seq:
@@ -369,15 +369,12 @@ class StoreTransaction:
 
     # --- rows
 
-    def _change_rows(self, state: ShardState, puts: RowsByKind, changes: RowChanges) -> ShardState:
-        """Of ``changes``, only the drops and the deletes count."""
-        for kind, below in changes.drop:
+    def _change_rows(self, state: ShardState, puts: RowsByKind, deletes: KeysByKind, drop: list[RowKey]) -> ShardState:
+        """``drop``: see RowChanges."""
+        for kind, below in drop:
             state = self._drop_rows(state, kind, below)
-        deletes = defaultdict[int, list[int]](list)
-        for kind, key in changes.deletes:
-            deletes[kind].append(key)
         for kind in sorted(puts.keys() | deletes.keys()):
-            state = self._change_kind(state, kind, puts.get(kind, {}), deletes[kind])
+            state = self._change_kind(state, kind, puts.get(kind, {}), deletes.get(kind, []))
         return state
 
     def _drop_rows(self, state: ShardState, kind: int, below: int) -> ShardState:
@@ -404,15 +401,16 @@ class StoreTransaction:
     def _remove_rows(self, state: ShardState, kind: int, keys: list[int]) -> ShardState:
         """Removes those of these rows that exist. The keys are sorted, and differ."""
         single, pack_keys = set(keys), []
-        values: list[bytes] = []
+        parts: list[bytes] = []
         remaining: dict[int, bytes] = {}
         for pack, found in self._packs_with(state, kind, keys):
             single.difference_update(found)
             pack_keys.append(pack.keys[-1])
-            values += map(pack.value, found)
+            parts.append(pack.joined_parts(found))
             remaining |= pack.without(found)
         references = state.references
-        if parts := [value for value in values if type(value) is LogPart] + self._single_parts(state, kind, single):
+        parts += self._single_parts(state, kind, single)
+        if any(parts):
             references = dict(references)
             release(references, parts)
         count = state.rows.get(kind, 0) - self._delete_rows(state.space, kind, [*single, *pack_keys]) + len(remaining)
@@ -564,7 +562,7 @@ class StoreTransaction:
             sealed = seal_staged(space, Staged(shard, number, checkpoint))
             self._connection.execute("INSERT INTO staged VALUES (?, ?)", (space, sealed))
             copy = Copy(number, ShardState(space, ReplicaRecord(shard, checkpoint=checkpoint), [], None, {}, {}))
-        self.staged[shard] = Copy(number, self._change_rows(copy.state, by_kind(rows), RowChanges()))
+        self.staged[shard] = Copy(number, self._change_rows(copy.state, by_kind(rows), {}, []))
 
     def _unstage(self, shard: ShardKey) -> None:
         copy = self._copy(shard)
@@ -683,13 +681,11 @@ def referring(references: dict[int, References], kind: int, rows: dict[int, byte
     return references
 
 
-def release(references: dict[int, References], parts: Iterable[LogPart]) -> None:
-    """Removes rows that were deleted."""
+def release(references: dict[int, References], parts: Iterable[bytes]) -> None:
+    """Removes rows that were deleted. ``parts``: their LogParts, of which several may be joined."""
     released: dict[int, int] = {}
-    for part in parts:
-        place, size_bytes, _ = part.unpacked()
-        segment = segment_of(place)
-        released[segment] = released.get(segment, 0) + size_bytes
+    for segment, sizes in runs_of(parts):
+        released[segment] = released.get(segment, 0) + sum(sizes)
     for segment, size_bytes in released.items():
         found = references.pop(segment)
         if found.size_bytes > size_bytes:

@@ -5,8 +5,8 @@ Model: checkpoints are added one after the other. What a later one deletes again
 
 from __future__ import annotations
 
-from shadow_nodes.core.store_interface import Checkpoint, ReplicaRecord, RowChanges, RowKey
-from shadow_nodes.storage.chunks import RowsByKind
+from shadow_nodes.core.store_interface import Checkpoint, ReplicaRecord
+from shadow_nodes.storage.chunks import RowsByKind, keys_by_kind
 from shadow_nodes.storage.transaction import Projection
 from shadowq.protocol.commands import ShardKey
 
@@ -24,13 +24,13 @@ class Unfolded:
         self.install = install
         self.has_checkpoint = False
         self.puts: RowsByKind = {}
-        self.deletes: set[RowKey] = set()
+        self.deletes: dict[int, set[int]] = {}
         self.drops: dict[int, int] = {}
         self.outcomes: list[tuple[int, bytes]] = []
 
     def add(self, checkpoint: Checkpoint, puts: RowsByKind) -> int:
         """``puts``: those of the checkpoint, some with LogParts. Returns how many bytes there are more now."""
-        changes, size_bytes = checkpoint.changes, -CHANGE_BYTES * (self.rows + len(self.deletes))
+        changes, size_bytes = checkpoint.changes, -CHANGE_BYTES * self._changed_rows
         self.has_checkpoint = True
         for kind, below in changes.drop:
             self.drops[kind] = max(below, self.drops.get(kind, below))
@@ -41,22 +41,23 @@ class Unfolded:
             rows = self.puts.setdefault(kind, {})
             size_bytes += sum(map(len, new.values())) - sum(len(rows[key]) for key in new.keys() & rows.keys())
             rows |= new
-        for kind, key in changes.deletes:
-            size_bytes -= len(self.puts.get(kind, {}).pop(key, b""))
-            self.deletes.add((kind, key))
+        for kind, keys in keys_by_kind(changes.deletes).items():
+            rows = self.puts.get(kind, {})
+            size_bytes -= sum(len(rows.pop(key)) for key in rows.keys() & keys)
+            self.deletes.setdefault(kind, set()).update(keys)
         self.outcomes += checkpoint.outcomes
-        return size_bytes + CHANGE_BYTES * (self.rows + len(self.deletes))
+        return size_bytes + CHANGE_BYTES * self._changed_rows
 
     def values(self, kind: int, keys: list[int]) -> dict[int, bytes | None]:
         """The new values of those of these rows that have changed. None: the row is deleted."""
-        puts, below = self.puts.get(kind, {}), self.drops.get(kind, 0)
-        return {key: puts.get(key) for key in keys if key in puts or key < below or (kind, key) in self.deletes}
+        puts, deletes, below = self.puts.get(kind, {}), self.deletes.get(kind, ()), self.drops.get(kind, 0)
+        return {key: puts.get(key) for key in keys if key in puts or key < below or key in deletes}
 
     @property
-    def rows(self) -> int:
-        return sum(len(rows) for rows in list(self.puts.values()))
+    def _changed_rows(self) -> int:
+        return sum(map(len, [*self.puts.values(), *self.deletes.values()]))
 
     def projection(self, shard: ShardKey, record: ReplicaRecord | None) -> Projection:
-        deletes = [(kind, key) for kind, key in self.deletes if key not in self.puts.get(kind, ())]
-        changes = RowChanges([], deletes, list(self.drops.items()))
-        return Projection(shard, record, self.erased, self.install, self.puts, changes, self.outcomes)
+        deletes = {kind: list(keys.difference(self.puts.get(kind, ()))) for kind, keys in self.deletes.items()}
+        drop = list(self.drops.items())
+        return Projection(shard, record, self.erased, self.install, self.puts, deletes, drop, self.outcomes)

@@ -10,6 +10,7 @@ from distribution_manager.core.limits import (
     COPIES_PER_DELIVERY_MAX,
     EXPIRY_LATE_MS,
     EXPIRY_PACE_MS,
+    FIFO_EXPIRY_PACE_MS,
     MESSAGES_PER_ACCEPT_MAX,
     OUTBOX_PAUSE_MS,
     OUTBOX_RETRY_MS,
@@ -23,10 +24,11 @@ from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 
 
 class Housekeeping:
-    def __init__(self, env: Environment, sequencer: Sequencer, results: Results) -> None:
+    def __init__(self, env: Environment, sequencer: Sequencer, results: Results, *, fifo: bool) -> None:
         self._env = env
         self._sequencer = sequencer
         self._results = results
+        self._expiry_pace_ms = FIFO_EXPIRY_PACE_MS if fifo else EXPIRY_PACE_MS
         self._outbox_due_ms = 0
         self._first: tuple[int, int] | None = None
         """The number of the outbox's first message, and when it was first read."""
@@ -58,13 +60,13 @@ class Housekeeping:
         self._results.ask(COPIES_PER_DELIVERY_MAX if summary.passes_on else MESSAGES_PER_ACCEPT_MAX)
 
     def _tick_pace_ms(self, summary: Summary) -> int:
-        """A backlog expires as fast as the replicas can delete it."""
+        """A backlog expires at a pace that leaves the nodes time for other queues."""
         hurries = (
             summary.held > EXPIRE_PER_ENTRY_MAX
             and summary.next_tick_ms + EXPIRY_LATE_MS <= self._sequencer.now_ms()
             and summary.seq > self._ticked_after[0]
         )
-        return EXPIRY_PACE_MS if hurries else RESULT_BOUND_MS
+        return self._expiry_pace_ms if hurries else RESULT_BOUND_MS
 
     def delivered(self, through: int, causes: tuple[Cause, ...], last_seq: int) -> None:
         """The messages of the outbox up to this number are in the logs of their queues."""

@@ -122,7 +122,7 @@ class Leader:
         self._settings = settings_of(metadata, self.shard)
         self._version = env.version
         self._logged_queue_version = takeover.logged_queue_version
-        self._housekeeping = Housekeeping(env, self._sequencer, self._results)
+        self._housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
         self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if self._settings.schedules else None
         self._committed_ms = 0
         self._clock_doubts: set[str] = set()

@@ -138,5 +138,6 @@ def expire(state: State, limit: int) -> int:
     while count < limit and (message := state.table.expired(horizon_ms)) is not None:
         state.drop(message)
         count += 1
+        count += window.expire_in_tail(state, horizon_ms, limit - count)
         window.refill(state)
     return count

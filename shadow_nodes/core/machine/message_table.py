@@ -22,7 +22,7 @@ from msgspec.structs import force_setattr
 from shadow_nodes.core.machine.message import FRESH, Delivery, Message, Past, content_bytes, counted_bytes
 from shadow_nodes.core.machine.order import Container
 from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.rows import Kind, Page
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import MIB
 
@@ -220,6 +220,17 @@ class MessageTable:
             content = self._new.pop(key)
         if content is not None:
             self.contents_bytes -= len(content.body) + len(content.attributes)
+
+    def drop_from_tail(self, rows: Page) -> None:
+        """As ``enter`` and then ``drop``, for messages that were taken out of the tail."""
+        self.held_bytes -= sum(row.size_bytes for _, row in rows)
+        stored = [key for key, _ in rows if key < self.checkpoint_key]
+        self.deleted += stored
+        self.without_row |= set(stored) - self.changed
+        self.changed.difference_update(stored)
+        if len(stored) < len(rows):
+            new = [self._new.pop(key) for key, _ in rows if key >= self.checkpoint_key]
+            self.contents_bytes -= sum(map(content_bytes, new))
 
     def content(self, message: Message, *, read_ahead: bool = True) -> Content:
         """The message's content; read from its row if it is not in memory."""

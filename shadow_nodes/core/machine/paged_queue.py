@@ -72,6 +72,21 @@ class PagedQueue:
             self._changed.discard(number)
         return message_from(key, row)
 
+    def front(self, count: int) -> Page:
+        """The first ``count`` messages, or all if there are fewer. They stay in the list."""
+        rows: Page = []
+        while len(rows) < min(count, len(self)):
+            number, place = divmod(self.first + len(rows), PAGE_MESSAGES)
+            rows += self._page(number)[place : place + count - len(rows)]
+        return rows
+
+    def skip(self, count: int) -> None:
+        """Removes messages that ``front`` has returned."""
+        for number in range(self.first // PAGE_MESSAGES, (self.first + count) // PAGE_MESSAGES):
+            del self._pages[number]
+            self._changed.discard(number)
+        self.first += count
+
     def clear(self) -> None:
         """The next message begins a new page."""
         self.first = self.next = self.next + -self.next % PAGE_MESSAGES

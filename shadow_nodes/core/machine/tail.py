@@ -13,7 +13,7 @@ from itertools import chain
 from shadow_nodes.core.machine.message import Message
 from shadow_nodes.core.machine.paged_queue import PagedQueue
 from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import Kind, TailRow
+from shadow_nodes.core.machine.rows import Kind, Page, TailRow
 from shadow_nodes.core.store_interface import RowChanges
 
 
@@ -52,6 +52,18 @@ class Tail:
         message = (self._passed or self._rest).pop()
         self._count(message, -1)
         return message
+
+    def pop_expired(self, count: int, horizon_ms: int) -> Page:
+        """Takes the first ``count`` messages, if all were sent by ``horizon_ms`` and are in one list. Otherwise none."""
+        paged = self._passed or self._rest
+        rows = paged.front(count)
+        if len(rows) < count or max(row.sent_ms for _, row in rows) > horizon_ms:
+            return []
+        paged.skip(count)
+        self.count -= count
+        if self.dead_letters:
+            self.dead_letters -= sum(bool(row.source) for _, row in rows)
+        return rows
 
     def pop_dead_letter(self) -> Message | None:
         """Examines one more message, and takes it if it is a dead letter. The tail must have one."""

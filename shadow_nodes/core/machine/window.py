@@ -81,6 +81,19 @@ def refill(state: State) -> None:
         _admit(state, REFILL_MESSAGES)
 
 
+def expire_in_tail(state: State, horizon_ms: int, limit: int) -> int:
+    """Deletes each refill of a standard queue's empty window that has expired as a whole. Returns how many messages.
+
+    The result is the same as if they had entered the window. A backlog expires several times as fast this way.
+    """
+    count = 0
+    if not state.settings.fifo and not state.table.messages:
+        while count + REFILL_MESSAGES <= limit and (rows := state.tail.pop_expired(REFILL_MESSAGES, horizon_ms)):
+            state.table.drop_from_tail(rows)
+            count += len(rows)
+    return count
+
+
 def pop_from_tail(state: State) -> Message | None:
     """Call it when the order has nothing to pop. A standard queue then goes on with its tail."""
     if state.settings.fifo or not state.tail.count:

@@ -10,9 +10,9 @@ from shadow_nodes.core.machine.message_table import READ_AHEAD_BELOW_BYTES
 from shadow_nodes.core.machine.paged_queue import PAGE_MESSAGES
 from shadow_nodes.core.machine.window import REFILL_MESSAGES
 from shadowq.now import Now
-from shadowq.protocol.commands import Configure, Content, Delete, Purge, Receive, Send, Settings, Upgrade
+from shadowq.protocol.commands import Configure, Content, Delete, Purge, Receive, Send, Settings, Tick, Upgrade
 from shadowq.protocol.errors import UnreadableError
-from shadowq.protocol.limits import MIB, STANDARD_WINDOW_MESSAGES
+from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB, STANDARD_WINDOW_MESSAGES
 from shadowq.protocol.versions import NEWEST
 from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, Node
 
@@ -51,6 +51,18 @@ def test_only_the_window_is_in_memory_and_all_messages_come_in_order(node: Node)
         received += bodies
         assert machine.messages_in_memory() <= max(REFILL_MESSAGES, STANDARD_WINDOW_MESSAGES - len(received))
     assert received == [f"{number}" for number in range(DEPTH)]
+    node.measure(has_room=False)
+    assert [kind for kind, _, _ in node.store.read_rows(SHARD)] == [Kind.HEADER, Kind.SESSION, Kind.PAGE]
+
+
+def test_a_backlog_expires_in_steps_and_leaves_no_rows(node: Node) -> None:
+    node.do(Send([Content("not in the store yet")] * 500))
+    node.do(Configure(Settings(version=1, retention_ms=0)))
+    machine = node.core.replicas[SHARD].machine
+    for left in range(DEPTH + 500, 0, -EXPIRE_PER_ENTRY_MAX):
+        assert machine.messages() == left
+        node.do(Tick())
+    assert (machine.messages(), machine.contents_bytes, machine._state.table.held_bytes) == (0, 0, 0)
     node.measure(has_room=False)
     assert [kind for kind, _, _ in node.store.read_rows(SHARD)] == [Kind.HEADER, Kind.SESSION, Kind.PAGE]
 
