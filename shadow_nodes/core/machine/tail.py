@@ -54,7 +54,7 @@ class Tail:
         return message
 
     def pop_expired(self, count: int, horizon_ms: int) -> Page:
-        """Takes the first ``count`` messages, if all were sent by ``horizon_ms`` and are in one list. Otherwise none."""
+        """Takes the first ``count`` messages, if one list has them all, and none came after ``horizon_ms``."""
         paged = self._passed or self._rest
         rows = paged.front(count)
         if len(rows) < count or max(row.sent_ms for _, row in rows) > horizon_ms:
