@@ -137,13 +137,13 @@ class Ownership:
     def unreached(self, shard: ShardKey) -> None:
         """A request has found no way to the owner. If that has lost its lease, none will open: etcd lacks its address.
 
-        An owner that is gone is left to ``take_if_due``, where managers take turns.
+        An owner that nodes do not see running is left to ``take_if_due``, where managers take turns.
         """
         env = self._env
         known, (_, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
         if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
             return
-        if not env.links.owner_gone(known[0], holder, env.now.monotonic_ms):
+        if env.links.is_seen_running(holder) and not env.links.owner_gone(known[0], holder, env.now.monotonic_ms):
             self.disowned(shard, holder)
 
     def _take(self, shard: ShardKey, record: ShardRecord, revision: int, *, granted: bool, cause: str) -> ShardOwner:

@@ -177,6 +177,11 @@ class FailureDetector:
         link = self.managers.get(process.manager)
         return link is not None and link.process_id == process.process_id
 
+    def is_seen_running(self, process: ManagerProcess) -> bool:
+        """Whether some node reports a working link with this process."""
+        sightings = filter(None, (link.sightings.get(process.manager) for link in self.nodes.values()))
+        return any(one.process_id == process.process_id and one.state is LinkState.UP for one in sightings)
+
     def owner_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int) -> bool:
         """Whether a quorum of the shard's nodes have no working link with its owner."""
         votes = 0
