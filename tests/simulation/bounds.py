@@ -15,6 +15,7 @@ from shadow_nodes.core import node, replica
 from shadow_nodes.core.machine import machine, paged_queue, state, tree, window
 from shadow_nodes.core.machine.tasks import reporting
 from shadow_nodes.core.machine.tasks import timers as task_timers
+from shadow_nodes.storage import log_store, packs, segments, sqlite, transaction
 
 PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
@@ -49,6 +50,14 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "rate_slots": [(node_rates, "RATE_SLOTS_MAX")],
     "rate_round_ms": [(node_rates, "ROUND_MS")],
     "look_interval_ms": [(node_balance, "LOOK_INTERVAL_MS")],
+    "segment_bytes": [(segments, "SEGMENT_BYTES")],
+    "thrifty_bytes": [(segments, "THRIFTY_BYTES")],
+    "dead_bytes": [(log_store, "DEAD_BYTES_MAX")],
+    "unfolded_bytes": [(log_store, "UNFOLDED_BYTES_MAX")],
+    "part_bytes": [(log_store, "PART_BYTES_MIN")],
+    "pack_rows_min": [(packs, "PACK_ROWS_MIN")],
+    "statement_rows": [(transaction, "STATEMENT_ROWS_MAX")],
+    "reclaim_time": [(sqlite, "RECLAIM_SECONDS"), (sqlite, "RECLAIM_SHARE")],
 }
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 MANAGER = "distribution_manager/core"
 NODE = "shadow_nodes/core"
+STORAGE = "shadow_nodes/storage"
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
-from tests.simulation.mutation import MANAGER, NODE, Mutation
+from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
 
@@ -547,6 +547,27 @@ MUTATIONS = (
         f"{NODE}/machine/checkpoint.py",
         "        state.outbox.put(_decode_outbox_message(value), state.settings.fifo)\n",
         "        pass\n",
+    ),
+    Mutation(
+        "files: a torn commit counts",
+        f"{STORAGE}/segments.py",
+        "check_data=segment is self._newest",
+        "check_data=False",
+        "files",
+    ),
+    Mutation(
+        "files: a segment goes while rows refer to it",
+        f"{STORAGE}/log_store.py",
+        "live = self._database.referred_bytes()",
+        "live = {}",
+        "files",
+    ),
+    Mutation(
+        "files: a promise is not replayed",
+        f"{STORAGE}/log_store.py",
+        "                    promised=item.promised,\n",
+        "",
+        "files",
     ),
     *TASK_MUTATIONS,
     *SHARD_MUTATIONS,

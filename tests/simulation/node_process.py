@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.pending import Outgoing
@@ -13,6 +13,7 @@ from shadowq.protocol.errors import CorruptError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.node import Node
+from tests.simulation.file_store import FileStore
 from tests.simulation.node_memory import NodeMemory, SimulatedMeter
 
 if TYPE_CHECKING:
@@ -24,8 +25,8 @@ PAGE_ITEMS_MAX = 5
 
 class NodeProcess(Node):
     def __init__(self, world: World, name: str, region: str) -> None:
-        super().__init__(world, NodeConfig(name, region, "sim", world.plan.log_retained_bytes))
         self.world = world
+        super().__init__(world, NodeConfig(name, region, "sim", world.plan.log_retained_bytes))
         self.chunk_bytes = world.plan.chunk_bytes
         self.fsync_factor = 1.0
         self.lost = False
@@ -60,7 +61,10 @@ class NodeProcess(Node):
         if self.stores:
             self._replaced_written_ms = self.store.identity.written_ms
         self.stores += 1
-        return MemoryStore(f"{self.name}.{self.stores}")
+        incarnation = f"{self.name}.{self.stores}"
+        if self.world.plan.files:
+            return cast("MemoryStore", FileStore(incarnation, self.world.leftovers))
+        return MemoryStore(incarnation)
 
     # --- lives -----------------------------------------------------------------------------------------------------
 

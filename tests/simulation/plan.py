@@ -12,6 +12,7 @@ import msgspec
 
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT
 from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
+from shadow_nodes.storage.segments import BLOCK_BYTES
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.tasks.queues import TaskPlan, draw_bounds, draw_queues, draw_tasks, draw_weights
@@ -82,6 +83,10 @@ BALANCE_PROFILES = {
 """Each is one of these other profiles, with several nodes in its regions."""
 BUNDLE_PROFILES = ("all", "all", "deep", "tasks", "tasks", "shards", "calm-shards", "async", "calm-async", "single")
 """The profile ``bundles`` is one of these, with sends and deletes as large as a manager makes them of single calls."""
+FILE_PROFILES = ("all", "nodes", "disks", "deep", "deep", "tails", "healing", "relearn", "tasks", "shards", "bundles")
+"""The profile ``files`` is one of these, on the store of production."""
+MODELLED_KINDS = frozenset({"node_corrupt", "node_damage"})
+"""Only a MemoryStore knows how to have these faults."""
 ALL_KINDS = (
     "node_full",
     "all_full",
@@ -149,6 +154,8 @@ class Plan(msgspec.Struct):
     tasks: TaskPlan | None = None
     shards: bool = False
     bundles: bool = False
+    files: bool = False
+    """Nodes have the store of production: see file_store.py."""
     balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
 
 
@@ -160,6 +167,8 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
         return _with_more_nodes(make_plan(seed, random.choice(BALANCE_PROFILES[profile])), random)
     if profile == "bundles":
         return _with_bundles(seed, random.choice(BUNDLE_PROFILES), random)
+    if profile == "files":
+        return _with_files(make_plan(seed, random.choice(FILE_PROFILES)), random)
     if profile == "tasks":
         return _with_tasks(make_plan(seed), random)
     if profile in SHARD_PROFILES:
@@ -316,6 +325,23 @@ def _with_bundles(seed: int, profile: str, random: Random) -> Plan:
         plan = make_plan(random.getrandbits(32), profile)
         if not any(queue["name"].endswith(".fifo") or SIZES.keys() & queue["attributes"] for queue in plan.queues):
             return msgspec.structs.replace(plan, seed=seed, bundles=True)
+
+
+def _with_files(plan: Plan, random: Random) -> Plan:
+    """Segments and packs are tiny, and folds frequent. How much space is reclaimed does not depend on real time."""
+    bounds = {
+        "segment_bytes": random.choice((5, 40)) * BLOCK_BYTES,
+        "dead_bytes": random.choice((0, 80 * BLOCK_BYTES)),
+        "thrifty_bytes": random.choice((0, 1 << 60)),
+        "unfolded_bytes": random.choice((4_000, 400_000)),
+        "part_bytes": 4,
+        "pack_rows_min": 2,
+        "statement_rows": 3,
+        "reclaim_time": 0,
+        "checkpoint_rows": random.choice((5, 10, 40)),
+    }
+    faults = [fault for fault in plan.faults if fault.kind not in MODELLED_KINDS]
+    return msgspec.structs.replace(plan, files=True, bounds=plan.bounds | bounds, faults=faults)
 
 
 def _with_more_nodes(plan: Plan, random: Random) -> Plan:

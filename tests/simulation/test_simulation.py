@@ -20,6 +20,7 @@ SEEDS = {
     **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
     "bundles": (0, 15),
+    "files": (3, 30),
 }
 """By profile: how many seeds ``make test`` runs, and how many there are with those of ``make test-long``."""
 SHORT_REGRESSIONS = 10

@@ -6,6 +6,8 @@ the replicas must agree. The same plan gives the same trace.
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import msgspec
 
 from distribution_manager.coordination.memory_etcd import MemoryCluster
@@ -81,6 +83,7 @@ class World(Chance):
         super().__init__(plan, tracing)
         self.cluster = SimulatedEtcd()
         self.watch = Watch(self)
+        self.leftovers = ExitStack()
         self.losses = AllowedLosses(self) if plan.asynchronous else None
         run_ms = (plan.load_us + SETTLE_US + DRAIN_US) // MS
         apart_ms = 2 * plan.skew_ms + int(2 * plan.drift * run_ms)
@@ -153,7 +156,7 @@ class World(Chance):
     # --- running ---------------------------------------------------------------------------------------------------
 
     def run(self) -> Report:
-        with bounds(self.plan.bounds), watching(self.watch):
+        with bounds(self.plan.bounds), watching(self.watch), self.leftovers:
             try:
                 self._run()
             except Exception as error:
