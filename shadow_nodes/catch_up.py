@@ -41,12 +41,15 @@ from shadowq.net.copy_stream import (
 from shadowq.net.name_resolution import Endpoint, Resolver
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import NoRoomError, ProtocolError, UnreadableError
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 
 PULLS_MAX = 4
 CONNECT_SECONDS_MAX = 5.0
 STALL_SECONDS_MAX = 15.0
 """A copy fails if its source sends nothing for this long."""
+PROGRESS_SECONDS = 30.0
+"""A long copy says this often in the node's log how far it is."""
 
 NO_ROOM = "the copy does not fit (%s): delete messages, or enlarge the disk; the node tries again by itself"
 NO_MEMORY = "this node has too little memory for the copy: delete messages, or give it more memory"
@@ -243,7 +246,7 @@ class CatchUp:
         self, shard: ShardKey, number: int, checkpoint: Position, stream: aiohttp.StreamReader, claim: Claim
     ) -> None:
         """Raises BrokenStreamError unless all rows arrived, and there is memory for them; NoRoomError."""
-        count = memory_bytes = 0
+        count, memory_bytes, logged_s = 0, 0, time.monotonic()
         while True:
             part = unpack_snapshot(await self._next_part(stream))
             if isinstance(part, SnapshotHead):
@@ -262,3 +265,6 @@ class CatchUp:
             if isinstance(part, SnapshotEnd):
                 return
             count += len(rows)
+            if time.monotonic() >= logged_s + PROGRESS_SECONDS:
+                logged_s, all_mib = time.monotonic(), max(claim.taken_bytes, claim.bytes_min) // MIB
+                log.info("copied %d MiB of at least %d MiB", claim.taken_bytes // MIB, all_mib, extra={"shard": shard})

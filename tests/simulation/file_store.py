@@ -93,9 +93,10 @@ class FileStore:
 
         def torn_append(head: bytes, entries: list[bytes]) -> int:
             mark = (self._path / SEGMENT_MARK).read_bytes()
-            end = offset_of(append(head, entries)) + sum(map(len, entries))
+            data_start = offset_of(append(head, entries))
+            end = data_start + sum(map(len, entries))
             (self._path / SEGMENT_MARK).write_bytes(mark)
-            first = self._random.randrange(log._newest.last_began, end)
+            first = self._random.randrange(self._random.choice((log._newest.last_began, data_start - 1)), end)
             with log._newest.path.open("r+b") as segment:
                 segment.seek(first)
                 segment.write(bytes(self._random.randint(1, end - first)))

@@ -121,7 +121,8 @@ async def test_a_long_log_is_copied_in_small_parts(start_node, connect) -> None:
     await until(lambda: target.metrics.pulls == {"entries": 2, "complete": 1})  # two requests of up to 4 MiB
 
 
-async def test_catching_up_by_a_snapshot_and_then_the_log(start_node, connect, stores, caplog) -> None:
+async def test_catching_up_by_a_snapshot_and_then_the_log(start_node, connect, stores, caplog, monkeypatch) -> None:
+    monkeypatch.setattr("shadow_nodes.catch_up.PROGRESS_SECONDS", 0)
     caplog.set_level("INFO")
     settings = {"log_retained_bytes": MIB}
     source, target = [await start_node(store, node=name, **settings) for store, name in zip(stores, "ab", strict=True)]
@@ -140,6 +141,7 @@ async def test_catching_up_by_a_snapshot_and_then_the_log(start_node, connect, s
     assert target.metrics.pulls["snapshot"] == 1
     assert target.metrics.installs == 1
     assert caplog.text.count("copying a snapshot from") == caplog.text.count("copied the snapshot from") == 1
+    assert " MiB of at least " in caplog.text
     assert target.core.replicas[SHARD].promised == TOKEN
     assert await to_target.append(6, sends_entry(6), commit=6) == 6
 
