@@ -87,7 +87,11 @@ class Bench:
         return [path for path in (self.options.data / node).iterdir() if path.is_file()]
 
     def disk_mib(self, node: str) -> float:
-        return sum(path.stat().st_size for path in self.files(node)) / MIB
+        size_bytes = 0
+        for path in self.files(node):
+            with contextlib.suppress(FileNotFoundError):
+                size_bytes += path.stat().st_size
+        return size_bytes / MIB
 
     def drop_caches(self) -> None:
         for path in [path for node in self.nodes for path in self.files(node)]:
@@ -133,7 +137,7 @@ class Bench:
         print(f"copied to an empty node in {took:.0f} s. Sends, p50 / p99: before {before}; meanwhile {during}")
 
     async def expire(self, deep: str, shallow: str) -> None:
-        """Half the messages expire at once, as far as they are a minute old. The rest is purged."""
+        """Half the messages expire at once, as far as they are a minute old."""
         node = self.nodes[0]
         before, began = self.messages(node), time.perf_counter()
         await self.client.call("SetQueueAttributes", {"QueueUrl": deep, "Attributes": {"MessageRetentionPeriod": "60"}})
@@ -142,9 +146,17 @@ class Bench:
             seconds += await self.consume(shallow, 5 * BATCH)
         rate = (before - self.messages(node)) / (time.perf_counter() - began)
         print(f"expired {rate:,.0f} messages/s. Receives of another queue, p50 / p99: {percentiles(seconds)} ms")
+
+    async def purge(self, deep: str) -> None:
+        """Watches the disks until they have not changed for a while."""
         await self.client.call("PurgeQueue", {"QueueUrl": deep})
-        await asyncio.sleep(6 * SETTLE_SECONDS)
-        print("MiB on the disks after a purge: " + ", ".join(f"{self.disk_mib(node):,.0f}" for node in self.nodes))
+        began = changed = time.perf_counter()
+        sizes = ""
+        while time.perf_counter() < changed + 6 * SETTLE_SECONDS:
+            await asyncio.sleep(1)
+            before, sizes = sizes, ", ".join(f"{self.disk_mib(node):,.0f}" for node in self.nodes)
+            changed = changed if sizes == before else time.perf_counter()
+        print(f"MiB on the disks, {changed - began:.0f} s after a purge: {sizes}")
 
 
 def percentiles(seconds: list[float]) -> str:
@@ -168,6 +180,7 @@ async def run(options: argparse.Namespace) -> None:
             if options.messages[-1] > STANDARD_WINDOW_MESSAGES:
                 await bench.copy(deep)
                 await bench.expire(deep, shallow)
+                await bench.purge(deep)
 
 
 def main() -> None:

@@ -200,6 +200,10 @@ class Copies:
         for replica, needs in list(self._log_needs.items()):
             for until_ms in [until_ms for until_ms in needs if until_ms <= monotonic_ms]:
                 del needs[until_ms]
-            replica.log_needed_after = min(needs.values(), default=None)
-            if not needs:
-                del self._log_needs[replica]
+            if needs:
+                replica.log_needed_after = min(needs.values())
+                continue
+            del self._log_needs[replica]
+            if self._replicas.get(replica.shard) is replica:
+                replica.release_log()
+                self._pending.changed(replica)

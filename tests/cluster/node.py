@@ -191,6 +191,7 @@ class Node(Process):
             record, rows = self.store.snapshot(pull.shard, self.chunk_bytes)
         except KeyError:
             return
+        self.core.copies.keep_log(pull.shard, record.checkpoint.seq)
         chunks = [*rows, []]
         self.env.answer_copy(self, asker, pull, record, lambda: asker._snapshot_came(pull, record.checkpoint, chunks))
 

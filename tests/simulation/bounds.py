@@ -11,7 +11,7 @@ from distribution_manager.core.cluster import failure_detector
 from distribution_manager.core.placement import node_balance, node_gaps, node_rates, repair
 from distribution_manager.core.shard import early_acks, leader, replication, sequencer, takeover
 from distribution_manager.core.sharding import keeper
-from shadow_nodes.core import node, replica
+from shadow_nodes.core import copies, node, replica
 from shadow_nodes.core.machine import machine, paged_queue, state, tree, window
 from shadow_nodes.core.machine.tasks import reporting
 from shadow_nodes.core.machine.tasks import timers as task_timers
@@ -50,6 +50,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "rate_slots": [(node_rates, "RATE_SLOTS_MAX")],
     "rate_round_ms": [(node_rates, "ROUND_MS")],
     "look_interval_ms": [(node_balance, "LOOK_INTERVAL_MS")],
+    "log_kept_ms": [(copies, "LOG_KEPT_MS")],
     "segment_bytes": [(segments, "SEGMENT_BYTES")],
     "thrifty_bytes": [(segments, "THRIFTY_BYTES")],
     "dead_bytes": [(log_store, "DEAD_BYTES_MAX")],

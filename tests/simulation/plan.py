@@ -239,6 +239,7 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
             "learner_timeout_ms": healing.choice((1_000, 3_000)),
             "learners": healing.choice((1, 4)),
             "shards_at_once": 1 if seed % 2 else 50,
+            "log_kept_ms": 1_000 if seed % 3 else 0,
         },
         queues=queues,
         clients=random.randint(3, 7),

@@ -108,6 +108,17 @@ def test_the_log_is_kept_while_another_node_copies(node: Node) -> None:
     assert trims_after(2 * LOG_KEPT_MS)
 
 
+def test_the_log_that_a_copy_has_needed_goes_although_the_queue_is_idle(node: Node) -> None:
+    node.core.replicas[SHARD]._log_retained_bytes = 0
+    node.core.copies.keep_log(SHARD, 0)
+    fill(node, 4_000)
+    node.core.tick(Now(NOW.monotonic_ms + LOG_KEPT_MS + 1, NOW.clock_ms))
+    node.write()
+    assert node.log_start() > 0
+    node.start()
+    assert node.core.replicas[SHARD].machine.messages() == DEPTH + 4_000
+
+
 def test_copies_that_fail_again_and_again_do_not_keep_the_log_for_ever(node: Node) -> None:
     """The other node may have too little disk or memory. Each attempt needs only the log after its own snapshot."""
     replica = node.core.replicas[SHARD]
