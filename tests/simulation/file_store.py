@@ -23,7 +23,7 @@ from shadow_nodes.storage.memory import Ticket
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Position
 
-IN_MEMORY = Path("/dev/shm")  # noqa: S108 - only the parent of temporary directories
+IN_MEMORY = Path("/dev/shm")
 """Syncs take no time there."""
 RECLAIM_SHARE = 0.1
 """So many writes are followed by a step that reclaims space."""

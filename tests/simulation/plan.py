@@ -159,7 +159,7 @@ class Plan(msgspec.Struct):
     balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
 
 
-def make_plan(seed: int, profile: str = "all") -> Plan:
+def make_plan(seed: int, profile: str = "all") -> Plan:  # noqa: PLR0911 (one case each)
     random = Random(f"plan {seed} {profile}")
     if profile in ASYNC_PROFILES:
         return _asynchronous(make_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
