@@ -52,6 +52,7 @@ PROGRESS_SECONDS = 30.0
 """A long copy says this often in the node's log how far it is."""
 
 NO_ROOM = "the copy does not fit (%s): delete messages, or enlarge the disk; the node tries again by itself"
+PROGRESS = "still copying: %d MiB so far; the estimate was %d MiB or more"
 NO_MEMORY = "this node has too little memory for the copy: delete messages, or give it more memory"
 
 log = logging.getLogger(__name__)
@@ -266,5 +267,5 @@ class CatchUp:
                 return
             count += len(rows)
             if time.monotonic() >= logged_s + PROGRESS_SECONDS:
-                logged_s, all_mib = time.monotonic(), max(claim.taken_bytes, claim.bytes_min) // MIB
-                log.info("copied %d MiB of at least %d MiB", claim.taken_bytes // MIB, all_mib, extra={"shard": shard})
+                logged_s = time.monotonic()
+                log.info(PROGRESS, claim.taken_bytes // MIB, claim.bytes_min // MIB, extra={"shard": shard})

@@ -35,7 +35,7 @@ REQUIRE_LEADER = ("hasleader", "true")
 OLD_AUTH_REVISION = "etcdserver: revision of auth store is old"
 
 AUTHENTICATION_SECONDS_MAX = 16.0
-"""etcd computes bcrypt for each authentication. On a busy machine that takes longer than a call may."""
+"""etcd computes bcrypt for each authentication. On a busy machine that takes longer than a call's timeout."""
 
 UNANSWERED = frozenset(
     {
@@ -126,6 +126,11 @@ class EtcdConnections:
     def use_password(self, password: str) -> None:
         """Takes effect when etcd asks for it: the present token stays in use until etcd refuses it."""
         self.settings = replace(self.settings, password=password)
+        self._forget_authentications()
+
+    def _forget_authentications(self) -> None:
+        for connection in self._all:
+            connection.authentication = None
 
     def _close_retired(self, connection: EtcdConnection) -> None:
         if connection in self._retired:
@@ -184,9 +189,9 @@ class EtcdConnections:
         self._token = None
 
     async def _authenticate(self, connection: EtcdConnection) -> str:
-        """A caller waits for half of a call's time. The authentication goes on, and the next caller waits for it."""
+        """Waits for half of a call's time, then suspects the member. Its check goes on, for a later caller there."""
         call = connection.authentication
-        if call is None or (call.done() and call.code() is not grpc.StatusCode.OK):
+        if call is None or (call.done() and call.code() in UNANSWERED):
             request = etcdrpc.AuthenticateRequest(name=self.settings.user, password=self.settings.password)
             authenticate = etcdrpc.AuthStub(connection.client.channel).Authenticate
             call = connection.authentication = authenticate.future(request, AUTHENTICATION_SECONDS_MAX)
@@ -196,7 +201,7 @@ class EtcdConnections:
             self.suspect(connection)
             raise CoordinationUnavailable(f"etcd at {connection.endpoint} has not checked our password yet")
         if connection.authentication is call:
-            connection.authentication = None
+            self._forget_authentications()
         try:
             return str(_result_of(call).token)
         except grpc.RpcError as error:
@@ -311,7 +316,7 @@ async def answer_of(call: Any) -> Any:
 
 
 def _end_of(call: Any) -> asyncio.Future[None]:
-    """gRPC's own thread wakes the event loop, so we need none."""
+    """Resolves when the call has ended. gRPC's own thread wakes the event loop, so we need none."""
     loop = asyncio.get_running_loop()
     done = loop.create_future()
 

@@ -132,6 +132,15 @@ class Environment:
         record = self.directory.nodes.get(node)
         return None if record is None else record.address
 
+    @property
+    def registered(self) -> bool:
+        """Whether this process is in etcd's registry.
+
+        An earlier process of the same name may have overwritten our record late. Its record ends with its lease.
+        """
+        record = self.directory.managers.get(self.me.manager)
+        return record is not None and record.process_id == self.me.process_id
+
     def distance_ms(self, node: str) -> float:
         """Smoothed round-trip time; infinite for a node that is not linked, 0 within this region."""
         link = self.links.nodes.get(node)

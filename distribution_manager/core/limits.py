@@ -122,6 +122,8 @@ TAKEOVER_RETRY_MS = 250
 """A takeover repeats a step that had no result for this long."""
 LOCK_OVERDUE_MS = 1_000
 """A takeover that has no lock after this long may be cut off from etcd. Its requests then look for another owner."""
+UNREACHED_MS = 2_000
+"""If a request has found no way to its owner for this long, every manager has been tried as a relay."""
 CLOCK_DOUBT_TIMEOUT_MS = 1_000
 """If a quorum refuses an owner's time, the owner gives up after this long. Not at once: the next owner's time may be
 refused too."""
@@ -159,7 +161,7 @@ FORWARD_HOPS_MAX = 2
 LEARN_RETRY_MS = 2_000
 """If a replica that was asked to copy the shard has not answered for this long, it is asked again."""
 EXPIRY_LATE_MS = 1_000
-"""If a message should have expired this long ago, Ticks follow each other at EXPIRY_PACE_MS."""
+"""If a message should have expired this long ago, Ticks follow each other at one of these two paces."""
 EXPIRY_PACE_MS = 20
 FIFO_EXPIRY_PACE_MS = 60
 """Each message of a FIFO queue passes through the window before it expires. That is several times the work."""
@@ -194,6 +196,7 @@ assert 2 * HEARTBEAT_INTERVAL_MS < QUORUM_HEARD_MS_MAX, "an idle link must not l
 assert 2 * SHARD_LISTS_INTERVAL_MS < TOMBSTONE_KEPT_MS_MIN, "nodes must have listed a source before it is judged"
 assert RESULT_BOUND_MS < SILENCE_BOUND_MS < OPERATION_HOLD_MS
 assert LONG_POLL_SLICE_MS < OPERATION_HOLD_MS
+assert max(FIRST_LINKS_MS, LONG_POLL_SLICE_MS) < UNREACHED_MS < OPERATION_HOLD_MS
 assert UNSEEN_GRACE_MS > HEARTBEAT_INTERVAL_MS
 assert OPERATION_HOLD_MS + LONG_POLL_SLICE_MS + DEADLINE_SLACK_MS + CLOCK_SKEW_MAX_MS < SESSION_IDLE_MS
 assert COMMIT_NOTICE_MS < SHARD_LEAD_MAX_MS, "an owner may learn so late how old its first message is"

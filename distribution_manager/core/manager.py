@@ -252,12 +252,7 @@ class ManagerCore:
 
     @property
     def registered(self) -> bool:
-        """Whether this process is in etcd's registry.
-
-        An earlier process of the same name may have overwritten our record late. Its record ends with its lease.
-        """
-        record = self.directory.managers.get(self.config.manager)
-        return record is not None and record.process_id == self.config.process_id
+        return self.env.registered
 
     def _report_latencies(self) -> None:
         self.topology.refresh()

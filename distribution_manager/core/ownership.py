@@ -16,6 +16,7 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
+from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Token
@@ -99,7 +100,7 @@ class Ownership:
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
         is_new = granted or (holder == env.me and record.token == Token(1, 0))  # see Planner.first_record
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else change_reasons.GONE
-        return self._take(shard, record, revision, granted=granted, cause=cause)
+        return self._take(Takeover(env, shard, record, revision, granted=granted), cause)
 
     def _follows_hint(self, shard: ShardKey, record: ShardRecord) -> bool:
         """Whether another manager has told us of a later owner than the record's.
@@ -117,39 +118,48 @@ class Ownership:
             return False
         return True
 
-    def take(self, shard: ShardKey, cause: str = change_reasons.HANDOFF) -> None:
-        """Takes a shard over though its owner is alive. Usually the owner has asked for it."""
+    def take(self, shard: ShardKey, cause: str = change_reasons.HANDOFF, *, unless_registered: str = "") -> None:
+        """Takes a shard over though its owner is alive. Usually the owner has asked for it.
+
+        ``unless_registered``: see Takeover.
+        """
         directory = self._env.directory
         known = directory.shards.get(shard)
         if known is not None and directory.metadata(shard) is not None and shard not in self.owners:
-            self._take(shard, *known, granted=False, cause=cause)
+            self._take(Takeover(self._env, shard, *known, granted=False, unless_registered=unless_registered), cause)
 
     def disowned(self, shard: ShardKey, process: ManagerProcess) -> None:
         """The process says that it does not serve the shard. If its lease has ended, it cannot get the lock either."""
+        self._take_if_lease_ended(shard, process)
+
+    def unreached(self, shard: ShardKey) -> None:
+        """A request has found no way to the owner. The shard is taken if the owner runs, but has lost its lease.
+
+        No link to such an owner will open, since etcd lacks its address. Any other owner is left to ``take_if_due``.
+        This manager must have a lease itself. Otherwise two could take the shard from each other again and again.
+        """
+        env = self._env
+        known, (_, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
+        if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
+            return
+        runs = env.links.is_seen_running(holder) and not env.links.owner_gone(known[0], holder, env.now.monotonic_ms)
+        if runs and env.registered:
+            self._take_if_lease_ended(shard, holder)
+
+    def _take_if_lease_ended(self, shard: ShardKey, process: ManagerProcess) -> None:
         directory = self._env.directory
         known = directory.shards.get(shard)
         if known is None or process.manager in directory.managers:
             return
         holder = directory.epoch_and_owner(shard)[1] if self._follows_hint(shard, known[0]) else known[0].owner
         if holder == process:
-            self.take(shard, change_reasons.NO_ETCD)
+            self.take(shard, change_reasons.NO_ETCD, unless_registered=process.manager)
 
-    def unreached(self, shard: ShardKey) -> None:
-        """A request has found no way to the owner. If that has lost its lease, none will open: etcd lacks its address.
-
-        An owner that nodes do not see running is left to ``take_if_due``, where managers take turns.
-        """
-        env = self._env
-        known, (_, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
-        if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
-            return
-        if env.links.is_seen_running(holder) and not env.links.owner_gone(known[0], holder, env.now.monotonic_ms):
-            self.disowned(shard, holder)
-
-    def _take(self, shard: ShardKey, record: ShardRecord, revision: int, *, granted: bool, cause: str) -> ShardOwner:
+    def _take(self, takeover: Takeover, cause: str) -> ShardOwner:
+        shard = takeover.shard
         self._orphaned_since.pop(shard, None)
         self.takeovers += 1
-        owner = self.owners[shard] = ShardOwner(self._env, shard, record, revision, granted=granted, cause=cause)
+        owner = self.owners[shard] = ShardOwner(self._env, takeover, cause)
         self.active[shard] = owner
         return owner
 

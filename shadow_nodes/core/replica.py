@@ -570,18 +570,21 @@ class Replica:
         self._log_segments.append((self.checkpoint, self._log_bytes))
         self._log_bytes = 0
         kept = 0 if upgraded or (trim_log and self._log_segments[-1][1] > SHORT_LOG_BYTES_MAX) else 1
-        self._trim(kept, whatever_its_size=trim_log or upgraded)
+        self._trim(kept, forced=trim_log or upgraded)
 
     def release_log(self) -> None:
-        """No copy needs the log any more. It is trimmed now, since an idle queue makes no further checkpoint."""
+        """No copy needs the log any more. Trims it to its usual size, since an idle queue makes no checkpoint."""
         self.log_needed_after = None
         if self._may_checkpoint:
-            self._trim(1, whatever_its_size=False)
+            self._trim(1, forced=False)
 
-    def _trim(self, kept: int, *, whatever_its_size: bool) -> None:
-        """``kept``: so many of the log's pieces between checkpoints stay in any case."""
+    def _trim(self, kept: int, *, forced: bool) -> None:
+        """``kept``: so many of the log's pieces between checkpoints stay in any case.
+
+        ``forced``: the others go even if the log is short, or a copy needs them.
+        """
         retained = sum(size for _, size in self._log_segments)
-        while len(self._log_segments) > kept and (whatever_its_size or self._may_trim(retained)):
+        while len(self._log_segments) > kept and (forced or self._may_trim(retained)):
             position, size = self._log_segments.popleft()
             retained -= size
             self._pending().trim = position

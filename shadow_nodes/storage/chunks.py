@@ -37,10 +37,10 @@ def by_kind(rows: Iterable[Row]) -> RowsByKind:
 
 
 def keys_by_kind(keys: Iterable[RowKey]) -> KeysByKind:
-    found: KeysByKind = defaultdict(list)
+    found = defaultdict[int, list[int]](list)
     for kind, key in keys:
         found[kind].append(key)
-    return found
+    return dict(found)
 
 
 def first_values(values: Iterable[tuple[int, bytes | None]], limit_bytes: int) -> dict[int, bytes]:

@@ -22,13 +22,15 @@ from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.memory import Ticket
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Position
+from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 
 IN_MEMORY = Path("/dev/shm")
 """Syncs take no time there."""
-RECLAIM_SHARE = 0.1
+RECLAIM_CHANCE = 0.1
 """So many writes are followed by a step that reclaims space."""
-TORN_SHARE = 0.7
+TORN_CHANCE = 0.7
 """Of the writes that do not survive a crash. The others have not begun."""
+_TICKET = 1
 
 
 class _ShardOnDisk(NamedTuple):
@@ -68,19 +70,20 @@ class FileStore:
 
     def begin(self, writes: list[ShardWrite], identity: StoreIdentity | None = None) -> Ticket:
         assert not self._begun, "a node writes one batch at a time"
-        self._begun[1] = writes, identity
-        return 1
+        self._begun[_TICKET] = writes, identity
+        return _TICKET
 
     def finish(self, ticket: Ticket) -> None:
         self._files.write(*self._begun.pop(ticket))
-        if self._random.random() < RECLAIM_SHARE and self._files.has_space_to_reclaim:
+        if self._random.random() < RECLAIM_CHANCE and self._files.has_space_to_reclaim:
             self._files.reclaim_space()
+            assert_references_are_right(self._files)
 
     def crash(self, survived: int = 0) -> FileStore:
         if survived:
-            self.finish(1)
-        elif self._begun and self._random.random() < TORN_SHARE:
-            self._tear(*self._begun[1])
+            self.finish(_TICKET)
+        elif self._begun and self._random.random() < TORN_CHANCE:
+            self._tear(*self._begun[_TICKET])
         self._begun.clear()
         left = shutil.copytree(self._path, self._new_directory(), dirs_exist_ok=True)
         self._remove_files()

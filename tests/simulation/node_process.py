@@ -6,9 +6,9 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
-from shadow_nodes.core.node import NodeConfig, NodeCore
+from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
 from shadow_nodes.core.pending import Outgoing
-from shadow_nodes.storage.memory import MemoryStore
+from shadow_nodes.storage.memory import MemoryStore, Ticket
 from shadowq.protocol.errors import CorruptError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from tests.cluster.loop import MS, SECOND
@@ -21,11 +21,12 @@ if TYPE_CHECKING:
 
 PAGE_ITEMS_MAX = 5
 """The most rows or entries that one damaged page holds."""
+CRASH_IN_WRITE_CHANCE = 0.01
 
 
 class NodeProcess(Node):
     def __init__(self, world: World, name: str, region: str) -> None:
-        self.world = world
+        self.world = world  # first: the base class asks for a store, which needs the plan
         super().__init__(world, NodeConfig(name, region, "sim", world.plan.log_retained_bytes))
         self.chunk_bytes = world.plan.chunk_bytes
         self.fsync_factor = 1.0
@@ -114,6 +115,15 @@ class NodeProcess(Node):
             self._end()
         if self.alive and self.room.exceeded:
             self._end_for_want_of_memory()
+
+    def _written(self, ticket: Ticket, batch: NodeBatch) -> None:
+        """Other crashes rarely meet a write of the real store."""
+        world = self.world
+        may_crash = world.plan.files and world.working and world.names and not world.plan.promises_success
+        if may_crash and world.random.random() < CRASH_IN_WRITE_CHANCE:
+            self._end()
+        else:
+            super()._written(ticket, batch)
 
     def _end_for_want_of_memory(self) -> None:
         self.world.faults.killed(self)

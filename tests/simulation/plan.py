@@ -342,8 +342,7 @@ def _with_files(plan: Plan, random: Random) -> Plan:
         "checkpoint_rows": random.choice((5, 10, 40)),
     }
     faults = [fault for fault in plan.faults if fault.kind not in MODELLED_KINDS]
-    fsync_us = max(plan.fsync_us, 10 * MS)  # so that crashes meet writes
-    return msgspec.structs.replace(plan, files=True, bounds=plan.bounds | bounds, faults=faults, fsync_us=fsync_us)
+    return msgspec.structs.replace(plan, files=True, bounds=plan.bounds | bounds, faults=faults)
 
 
 def _with_more_nodes(plan: Plan, random: Random) -> Plan:

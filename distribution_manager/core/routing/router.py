@@ -16,7 +16,7 @@ from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Forwar
 from distribution_manager.core.cluster.records import ManagerProcess
 from distribution_manager.core.cluster.shard_layout import further_shards
 from distribution_manager.core.environment import ConnectionId, Environment
-from distribution_manager.core.limits import FORWARD_HOPS_MAX, REROUTE_INTERVAL_MS
+from distribution_manager.core.limits import FORWARD_HOPS_MAX, REROUTE_INTERVAL_MS, UNREACHED_MS
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary, Watch
 from shadowq.protocol.limits import OPERATION_HOLD_MS
@@ -60,7 +60,7 @@ class Router:
     """``own`` hands a request to this process's owner of the shard. It returns False if another manager owns it.
 
     ``disowned`` is called when the process that was taken for a shard's owner says that it does not serve the shard.
-    ``unreached`` is called when a request gets to the shard's owner neither directly nor through a relay.
+    ``unreached`` is called when a request has not got to the shard's owner for UNREACHED_MS, not even by a relay.
     """
 
     def __init__(
@@ -210,8 +210,12 @@ class Router:
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
         elif not self._own(request) and not self._pass_on(request):
-            self._unreached(request.shard)
+            self._found_no_way(request)
             self.wait(request)
+
+    def _found_no_way(self, request: Request) -> None:
+        if self._env.now.monotonic_ms - request.arrived_ms >= UNREACHED_MS:
+            self._unreached(request.shard)
 
     def _pass_on(self, request: Request) -> bool:
         """Forwards to the owner, or to a manager that may reach it. Returns False if there is none."""
@@ -270,7 +274,7 @@ class Router:
                 if message.owner != owner:
                     self._env.directory.refute_hint(request.shard, owner)
             else:  # the answer is that of a relay
-                self._unreached(request.shard)
+                self._found_no_way(request)
         request.finish(message.verdict, message.result, message.summary)
 
     def wait(self, request: Request) -> None:

@@ -13,7 +13,7 @@ GONE = "owner gone"
 HANDOFF = "handoff"
 """Planned: the former owner asked for it."""
 NO_ETCD = "owner without etcd"
-"""The owner had lost its lease. It could not begin to serve the shard, or open it, or no manager could dial it."""
+"""The owner had lost its lease. It could not begin to serve or open the shard, or a request did not reach it."""
 
 # --- of a change of the primary or of the replica set --------------------------------------------------------------
 

@@ -23,7 +23,7 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.takeover import Step, Takeover
 from distribution_manager.core.shard.traffic import Traffic
-from shadowq.protocol.commands import Accept, Receive, Refusal, Refused, Seal, Send, ShardKey, Submit, Watch
+from shadowq.protocol.commands import Accept, Receive, Refusal, Refused, Seal, Send, Submit, Watch
 from shadowq.protocol.node_messages import FromReplica
 
 
@@ -37,13 +37,11 @@ class Lost(NamedTuple):
 class ShardOwner:
     """``traffic``: how much the shard is used, and from where."""
 
-    def __init__(
-        self, env: Environment, shard: ShardKey, record: ShardRecord, revision: int, *, granted: bool, cause: str = ""
-    ) -> None:
-        """``granted``: the lock is ours already. ``cause``: why the shard is taken (see change_reasons.py)."""
-        self.shard = shard
+    def __init__(self, env: Environment, takeover: Takeover, cause: str) -> None:
+        """``cause``: why the shard is taken (see change_reasons.py)."""
+        self.shard = shard = takeover.shard
         self.traffic = Traffic(env.now.monotonic_ms)
-        self.state: Takeover | Leader | Lost = Takeover(env, shard, record, revision, granted=granted)
+        self.state: Takeover | Leader | Lost = takeover
         self._cause = cause
         self._env = env
         self._news_read = env.news.last

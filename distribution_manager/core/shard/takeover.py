@@ -28,6 +28,7 @@ from distribution_manager.core.cluster.records import (
     UnreadableValueError,
     decode_shard,
     encode_record,
+    manager_key,
     shard_record_key,
 )
 from distribution_manager.core.cluster.shard_layout import is_asynchronous
@@ -66,8 +67,20 @@ class Takeover:
     sealed = False
     """Only a leader knows whether the queue is being deleted."""
 
-    def __init__(self, env: Environment, shard: ShardKey, record: ShardRecord, revision: int, *, granted: bool) -> None:
-        """``granted``: this process has the lock already, because it has created the queue."""
+    def __init__(
+        self,
+        env: Environment,
+        shard: ShardKey,
+        record: ShardRecord,
+        revision: int,
+        *,
+        granted: bool,
+        unless_registered: str = "",
+    ) -> None:
+        """``granted``: this process has the lock already, because it has created the queue.
+
+        ``unless_registered``: the lock is taken only while this manager has no lease. Our copy of etcd may be old.
+        """
         self.shard = shard
         self.record = record
         self.revision = revision
@@ -79,6 +92,7 @@ class Takeover:
         self.began_ms = env.now.monotonic_ms
         self._value = encode_record(record)
         self._env = env
+        self._absent_keys = [manager_key(unless_registered)] if unless_registered else []
         self._epoch_floor = 0
         self._fence_asked_ms: dict[str, int] = {}
         """When each replica was first asked to promise the token, over its present link: no other brings an answer."""
@@ -115,8 +129,9 @@ class Takeover:
             owner=self._env.me,
         )
         key = shard_record_key(self.shard)
+        compares = [Compare(key, self.revision, self._value), *(Compare(one, ABSENT) for one in self._absent_keys)]
         self._env.transact(
-            Transaction([Compare(key, self.revision, self._value)], [Put(key, encode_record(wanted))], [key]),
+            Transaction(compares, [Put(key, encode_record(wanted))], [key, *self._absent_keys]),
             lambda outcome: self._locked(wanted, outcome),
         )
 
@@ -126,11 +141,15 @@ class Takeover:
             return
         if outcome is not None and outcome.succeeded:
             self.record, self.revision, self._value = wanted, outcome.revision, encode_record(wanted)
-            self._fence_asked_ms = {}
+            self._fence_asked_ms, self._absent_keys = {}, []
             self._begin_fence()
             return
         if outcome is None:
             self._read_again()
+            return
+        if any(key in outcome.found for key in self._absent_keys):
+            self.step = Step.LOST
+            self._env.wake(self.shard, self._env.now.monotonic_ms)
             return
         self._refused(outcome.found.get(shard_record_key(self.shard)))
 
@@ -157,6 +176,8 @@ class Takeover:
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
             return
+        if record.owner == self._env.me:  # our lock was taken, so the former owner has lost the shard in any case
+            self._absent_keys = []
         ours = record.owner in {self.record.owner, self._env.me}
         self.record, self.revision, self._value = record, found.mod_revision, found.value
         if ours:

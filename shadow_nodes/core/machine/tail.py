@@ -53,11 +53,14 @@ class Tail:
         self._count(message, -1)
         return message
 
-    def pop_expired(self, count: int, horizon_ms: int) -> Page:
-        """Takes the first ``count`` messages, if one list has them all, and none came after ``horizon_ms``."""
+    def pop_expired(self, count: int, horizon_ms: int, below_key: int) -> Page:
+        """Takes the first ``count`` messages, or none.
+
+        All must be in one list, be sent by ``horizon_ms``, and have keys below ``below_key``.
+        """
         paged = self._passed or self._rest
         rows = paged.front(count)
-        if len(rows) < count or max(row.sent_ms for _, row in rows) > horizon_ms:
+        if len(rows) < count or any(row.sent_ms > horizon_ms or key >= below_key for key, row in rows):
             return []
         paged.skip(count)
         self.count -= count

@@ -1,7 +1,7 @@
 """Which messages are in the *window*, in memory, and which wait in the *tail*, in the store.
 
-Model: receives, handles and retention see only the window. Once it is full, new messages go to the tail, until that is
-empty again. The window is refilled from the front of the tail.
+Model: receives and handles see only the window. Once it is full, new messages go to the tail, until that is empty
+again. The window is refilled from the front of the tail. Messages expire as if they had to enter it first.
 - A FIFO queue's window is its first FIFO_WINDOW_MESSAGES messages. SQS looks no further for a free group, either.
 - A standard queue's window also has all messages that are in flight or delayed, so those never hold others up. A
   message whose delay ends is treated like a new one.
@@ -82,15 +82,20 @@ def refill(state: State) -> None:
 
 
 def expire_in_tail(state: State, horizon_ms: int, limit: int) -> int:
-    """Deletes each refill of a standard queue's empty window that has expired as a whole. Returns how many messages.
+    """Deletes expired messages straight from a standard queue's tail, which is quicker. Returns how many.
 
-    The result is the same as if they had entered the window. A backlog expires several times as fast this way.
+    The result is the same as if they had entered the window. So it takes REFILL_MESSAGES at a time, and only if the
+    window has nothing visible, nothing expired, and nothing that comes before them.
     """
-    count = 0
-    if not state.settings.fifo and not state.table.messages:
-        while count + REFILL_MESSAGES <= limit and (rows := state.tail.pop_expired(REFILL_MESSAGES, horizon_ms)):
-            state.table.drop_from_tail(rows)
-            count += len(rows)
+    if state.settings.fifo or state.order.ready():
+        return 0
+    first, oldest_ms, count = state.table.first(), state.table.oldest_ms(), 0
+    if oldest_ms is not None and oldest_ms <= horizon_ms:
+        return 0
+    below_key = state.table.next_key if first is None else first.key
+    while count + REFILL_MESSAGES <= limit and (rows := state.tail.pop_expired(REFILL_MESSAGES, horizon_ms, below_key)):
+        state.table.drop_from_tail(rows)
+        count += len(rows)
     return count
 
 

@@ -181,6 +181,12 @@ class Bench:
         self._made.append(coordination.close)
         return coordination
 
+    async def until_serving(self, coordination: EtcdCoordination, *expected: bool) -> None:
+        """Waits until ``members`` says this of each endpoint."""
+        async with asyncio.timeout(15):
+            while list((await coordination.members()).values()) != list(expected):  # noqa: ASYNC110 - as in until
+                await asyncio.sleep(0.1)
+
     async def put(self, coordination: Coordination, key: str) -> int:
         """Repeats a put until it succeeds. Returns the revision."""
         async with asyncio.timeout(15):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -86,14 +85,8 @@ async def test_it_knows_which_members_serve(bench: Bench) -> None:
     """Without a quorum none does, not even the one that runs."""
     members = await bench.three_members()
     coordination = await bench.connect(*(member.endpoint for member in members))
-
-    async def until_serving(*expected: bool) -> None:
-        async with asyncio.timeout(15):
-            while list((await coordination.members()).values()) != list(expected):  # noqa: ASYNC110 - as in until
-                await asyncio.sleep(0.1)
-
-    await until_serving(True, True, True)
+    await bench.until_serving(coordination, True, True, True)
     members[1].kill()
-    await until_serving(True, False, True)
+    await bench.until_serving(coordination, True, False, True)
     members[2].kill()
-    await until_serving(False, False, False)
+    await bench.until_serving(coordination, False, False, False)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import subprocess
 import time
@@ -149,8 +148,7 @@ async def test_passwords_and_expired_tokens(bench: Bench) -> None:
     # a restarted etcd knows no tokens
     etcd.kill()
     await etcd.start()
-    while not all((await coordination.members()).values()):  # noqa: ASYNC110 - gRPC pauses between attempts to connect
-        await asyncio.sleep(0.01)
+    await bench.until_serving(coordination, True)  # gRPC pauses for up to a second between attempts to connect
     await coordination.transact(PUT)
     # the new password is known here before it is set in etcd: no call fails
     coordination.use_password("changed")

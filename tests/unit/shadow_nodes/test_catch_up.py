@@ -141,7 +141,7 @@ async def test_catching_up_by_a_snapshot_and_then_the_log(start_node, connect, s
     assert target.metrics.pulls["snapshot"] == 1
     assert target.metrics.installs == 1
     assert caplog.text.count("copying a snapshot from") == caplog.text.count("copied the snapshot from") == 1
-    assert " MiB of at least " in caplog.text
+    assert "still copying: " in caplog.text
     assert target.core.replicas[SHARD].promised == TOKEN
     assert await to_target.append(6, sends_entry(6), commit=6) == 6
 

@@ -17,6 +17,7 @@ from distribution_manager.coordination.etcd_connection import EtcdConnections
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.interface import CoordinationUnavailable, Counters
 from shadowq.net.name_resolution import Endpoint
+from shadowq.protocol.errors import RejectedError
 
 CALL_SECONDS = 0.1
 
@@ -26,6 +27,7 @@ class BusyEtcd:
 
     def __init__(self) -> None:
         self.may_answer = threading.Event()
+        self.refuses = False
         self.asked: list[str] = []
         self.server = grpc.server(ThreadPoolExecutor(8))
         method = grpc.unary_unary_rpc_method_handler(
@@ -42,6 +44,8 @@ class BusyEtcd:
     def _authenticate(self, request: Any, context: Any) -> Any:
         self.asked.append(request.name)
         self.may_answer.wait()
+        if self.refuses:
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, "authentication failed")
         return etcdrpc.AuthenticateResponse(token=f"{self.port}.{len(self.asked)}")
 
 
@@ -77,6 +81,7 @@ async def token(connections: EtcdConnections) -> str:
 async def test_callers_that_give_up_do_not_make_etcd_begin_again(busy_etcd: Callable[[], BusyEtcd]) -> None:
     etcd = busy_etcd()
     with connect(etcd) as connections:
+        connections.healthy = True
         for _ in range(3):
             with pytest.raises(CoordinationUnavailable, match="has not checked our password yet"):
                 await connections.metadata()
@@ -84,6 +89,20 @@ async def test_callers_that_give_up_do_not_make_etcd_begin_again(busy_etcd: Call
         etcd.may_answer.set()
         assert await asyncio.gather(token(connections), token(connections)) == [f"{etcd.port}.1"] * 2
         connections.forget_token()
+        assert await token(connections) == f"{etcd.port}.2"
+
+
+async def test_a_refusal_that_nobody_has_waited_for_reaches_the_next_caller(busy_etcd: Callable[[], BusyEtcd]) -> None:
+    etcd = busy_etcd()
+    etcd.refuses = True
+    with connect(etcd) as connections:
+        with pytest.raises(CoordinationUnavailable):
+            await connections.metadata()
+        etcd.may_answer.set()
+        await asyncio.to_thread(connections.current().authentication.exception)
+        etcd.refuses = False
+        with pytest.raises(RejectedError, match="authentication failed"):
+            await connections.metadata()
         assert await token(connections) == f"{etcd.port}.2"
 
 

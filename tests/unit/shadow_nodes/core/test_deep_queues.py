@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from shadow_nodes.core.copies import LOG_KEPT_MS
-from shadow_nodes.core.machine import Kind
+from shadow_nodes.core.machine import Kind, maintenance, sending
 from shadow_nodes.core.machine.message_table import READ_AHEAD_BELOW_BYTES
 from shadow_nodes.core.machine.paged_queue import PAGE_MESSAGES
+from shadow_nodes.core.machine.standard import StandardOrder
 from shadow_nodes.core.machine.window import REFILL_MESSAGES
 from shadowq.now import Now
 from shadowq.protocol.commands import Configure, Content, Delete, Purge, Receive, Send, Settings, Tick, Upgrade
@@ -65,6 +66,18 @@ def test_a_backlog_expires_in_steps_and_leaves_no_rows(node: Node) -> None:
     assert (machine.messages(), machine.contents_bytes, machine._state.table.held_bytes) == (0, 0, 0)
     node.measure(has_room=False)
     assert [kind for kind, _, _ in node.store.read_rows(SHARD)] == [Kind.HEADER, Kind.SESSION, Kind.PAGE]
+
+
+def test_a_delayed_message_does_not_make_an_expired_tail_pass_through_the_window(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = node.core.replicas[SHARD].machine._state
+    state.now_ms += 1
+    sending.send(state, Send([Content("young", delay_ms=1_000)]), 1, 1)
+    state.settings, entered = Settings(retention_ms=1), list[object]()
+    monkeypatch.setattr(StandardOrder, "add", lambda _, message, now_ms: entered.append(message))
+    assert maintenance.expire(state, 2 * DEPTH) == DEPTH
+    assert (state.message_count, len(entered)) == (1, (DEPTH - STANDARD_WINDOW_MESSAGES) % REFILL_MESSAGES)
 
 
 def test_a_start_reads_neither_contents_nor_the_tail(node: Node) -> None:

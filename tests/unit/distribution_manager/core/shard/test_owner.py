@@ -8,7 +8,7 @@ import pytest
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import encode_record, meta_key, shard_record_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
-from distribution_manager.core.limits import TAKEN_WITHOUT_MEMORY_MAX
+from distribution_manager.core.limits import FIFO_EXPIRY_PACE_MS, TAKEN_WITHOUT_MEMORY_MAX
 from shadow_nodes.core.machine import window
 from shadow_nodes.core.memory_room import MemoryRoom
 from shadowq.protocol.commands import (
@@ -24,7 +24,12 @@ from shadowq.protocol.commands import (
     Send,
     decode_entry,
 )
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS, STANDARD_WINDOW_MESSAGES
+from shadowq.protocol.limits import (
+    EXPIRE_PER_ENTRY_MAX,
+    HEARTBEAT_INTERVAL_MS,
+    SILENCE_BOUND_MS,
+    STANDARD_WINDOW_MESSAGES,
+)
 from shadowq.protocol.node_messages import Answered, Appended, Applied, Confirmed, Erase
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import Answer, World
@@ -163,6 +168,18 @@ def test_a_backlog_expires_quickly_although_no_client_uses_the_queue() -> None:
     world.put(meta_key(QUEUE_ID), encode_record(queue))
     world.run(1_500)
     assert held(world) == 0
+
+
+def test_a_fifo_backlog_expires_at_its_own_pace() -> None:
+    world, count = World(name="q.fifo"), 8 * EXPIRE_PER_ENTRY_MAX
+    world.ask(Send([Content("", b"", "group", f"{number}") for number in range(count)]))
+    world.run(3_000)
+    attributes = world.queue.attributes | {"MessageRetentionPeriod": "1"}
+    world.put(meta_key(QUEUE_ID), encode_record(msgspec.structs.replace(world.queue, attributes=attributes, version=2)))
+    while held(world) == count and world.ms < 10_000:
+        world.run(1)
+    world.run(4 * FIFO_EXPIRY_PACE_MS)
+    assert 0 < held(world) <= count / 2
 
 
 def test_a_node_that_is_away_has_no_room() -> None:

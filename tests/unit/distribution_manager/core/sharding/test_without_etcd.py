@@ -17,7 +17,7 @@ from distribution_manager.core.cluster.records import (
     shard_record_key,
 )
 from distribution_manager.core.cluster.transactions import KeyValue
-from distribution_manager.core.limits import LOCK_OVERDUE_MS
+from distribution_manager.core.limits import LOCK_OVERDUE_MS, UNREACHED_MS
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
 from tests.cluster.cluster import SHARD
 from tests.cluster.crowded_world import CrowdedWorld
@@ -195,14 +195,34 @@ def owner_without_lease(managers: int, *restarted: str) -> World:
 @pytest.mark.parametrize("others", [["m2"], ["m2", "m3"]])
 def test_its_queue_is_taken_when_no_manager_knows_its_address_any_more(others: list[str]) -> None:
     world = owner_without_lease(1 + len(others), *others)
-    assert bodies(world.ask(Receive(), manager="m2", within_ms=500)) == ["x"]
+    assert bodies(world.ask(Receive(), manager="m2", within_ms=UNREACHED_MS + 500)) == ["x"]
     world.ask(Send([Content("y")]), within_ms=3 * LOCK_OVERDUE_MS)
     assert bodies(world.ask(Receive(), manager="m2")) == ["y"], "the former owner's clients are served, too"
 
 
-def test_it_keeps_its_queue_while_one_manager_can_pass_requests_on() -> None:
-    world = owner_without_lease(3, "m2")
+@pytest.mark.parametrize(("managers", "restarted"), [(3, ["m2"]), (4, ["m2", "m3"]), (4, ["m2", "m4"])])
+def test_it_keeps_its_queue_while_one_manager_can_pass_requests_on(managers: int, restarted: list[str]) -> None:
+    world = owner_without_lease(managers, *restarted)
     assert bodies(world.ask(Receive(), manager="m2")) == ["x"]
+    assert world.record.owner == world.managers["m1"].core.env.me
+
+
+def test_a_manager_without_a_lease_of_its_own_leaves_it_its_queue() -> None:
+    world = owner_without_lease(2, "m2")
+    end_lease(world, "m2")
+    world.submit(Receive(), manager="m2")
+    world.run(2 * UNREACHED_MS)
+    assert world.record.owner == world.managers["m1"].core.env.me
+
+
+def test_it_keeps_its_queue_if_it_has_a_lease_again_of_which_the_other_manager_has_not_heard() -> None:
+    world = owner_without_lease(2, "m2")
+    world.delays["watch", "m2"] = FOR_EVER_MS
+    (put,) = world.managers["m1"].registration().changes
+    world.put(put.key, put.value)
+    world.submit(Receive(), manager="m2")
+    world.run(2 * UNREACHED_MS)
+    assert world.managers["m2"].core.ownership.takeovers == 1
     assert world.record.owner == world.managers["m1"].core.env.me
 
 
