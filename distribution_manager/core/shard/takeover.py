@@ -144,12 +144,12 @@ class Takeover:
             self._fence_asked_ms, self._absent_keys = {}, []
             self._begin_fence()
             return
-        if outcome is None:
-            self._read_again()
-            return
-        if any(key in outcome.found for key in self._absent_keys):
+        if outcome is not None and any(key in outcome.found for key in self._absent_keys):
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
+            return
+        if outcome is None:
+            self._read_again()
             return
         self._refused(outcome.found.get(shard_record_key(self.shard)))
 
