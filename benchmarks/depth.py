@@ -27,6 +27,7 @@ import uvloop
 from benchmarks.client import SqsClient, send_batch_body
 from benchmarks.measuring import Timings, cpu_seconds, python_build, resident_bytes, run_concurrently, table
 from distribution_manager.devcluster.cluster import LocalCluster
+from shadow_nodes.core.copies import LOG_KEPT_MS
 from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
 
 FILLERS = 16
@@ -148,11 +149,11 @@ class Bench:
         print(f"expired {rate:,.0f} messages/s. Receives of another queue, p50 / p99: {percentiles(seconds)} ms")
 
     async def purge(self, deep: str) -> None:
-        """Watches the disks until they have not changed for a while."""
+        """Watches the disks until they have not changed for as long as the copy's source keeps its log."""
         await self.client.call("PurgeQueue", {"QueueUrl": deep})
         began = changed = time.perf_counter()
         sizes = ""
-        while time.perf_counter() < changed + 6 * SETTLE_SECONDS:
+        while time.perf_counter() < changed + LOG_KEPT_MS / 1000:
             await asyncio.sleep(1)
             before, sizes = sizes, ", ".join(f"{self.disk_mib(node):,.0f}" for node in self.nodes)
             changed = changed if sizes == before else time.perf_counter()
