@@ -37,6 +37,7 @@ CONCURRENCY = 64
 GROUPS = 1_000
 ROUNDS = 5
 SETTLE_SECONDS = 5.0
+RETENTION_SECONDS = 60
 WAIT_SECONDS_MAX = 1_800.0
 MIB = 1 << 20
 
@@ -46,6 +47,7 @@ class Bench:
         self.cluster, self.client, self.options = cluster, client, options
         self.nodes = [name for name in cluster.pids if cluster.member(name).kind == "node"]
         self.batch_numbers = itertools.count()
+        self.filled_s = 0.0
 
     async def create(self, name: str) -> str:
         if self.options.fifo:
@@ -138,10 +140,12 @@ class Bench:
         print(f"copied to an empty node in {took:.0f} s. Sends, p50 / p99: before {before}; meanwhile {during}")
 
     async def expire(self, deep: str, shallow: str) -> None:
-        """Half the messages expire at once, as far as they are a minute old."""
+        """Half the messages expire at once, when they are a minute old."""
         node = self.nodes[0]
+        await asyncio.sleep(self.filled_s + RETENTION_SECONDS - time.perf_counter())
         before, began = self.messages(node), time.perf_counter()
-        await self.client.call("SetQueueAttributes", {"QueueUrl": deep, "Attributes": {"MessageRetentionPeriod": "60"}})
+        attributes = {"MessageRetentionPeriod": f"{RETENTION_SECONDS}"}
+        await self.client.call("SetQueueAttributes", {"QueueUrl": deep, "Attributes": attributes})
         seconds = []
         while self.messages(node) > before // 2 and time.perf_counter() < began + 6 * SETTLE_SECONDS:
             seconds += await self.consume(shallow, 5 * BATCH)
@@ -174,6 +178,7 @@ async def run(options: argparse.Namespace) -> None:
             rows = []
             for before, depth in itertools.pairwise([0, *options.messages]):
                 filled = await bench.fill(deep, depth - before)
+                bench.filled_s = time.perf_counter()
                 rows.append([*await bench.at_depth(deep, shallow, depth), f"{filled.per_second * BATCH:,.0f}"])
                 print(*rows[-1], sep=" | ", flush=True)
             heads = ["waiting", "memory, MiB", "disk, MiB", "ready after kill -9, s", "... processor, s"]

@@ -200,7 +200,7 @@ class EtcdConnections:
             self.healthy = False
             self.suspect(connection)
             raise CoordinationUnavailable(f"etcd at {connection.endpoint} has not checked our password yet")
-        if connection.authentication is call:
+        if connection.authentication is call and call.code() not in UNANSWERED:  # or another member may yet answer
             self._forget_authentications()
         try:
             return str(_result_of(call).token)

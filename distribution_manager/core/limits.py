@@ -123,7 +123,7 @@ TAKEOVER_RETRY_MS = 250
 LOCK_OVERDUE_MS = 1_000
 """A takeover that has no lock after this long may be cut off from etcd. Its requests then look for another owner."""
 UNREACHED_MS = 2_000
-"""If a request has found no way to its owner for this long, every manager has been tried as a relay."""
+"""If a request has found no way to its owner for this long, other managers have had their turns as relays."""
 CLOCK_DOUBT_TIMEOUT_MS = 1_000
 """If a quorum refuses an owner's time, the owner gives up after this long. Not at once: the next owner's time may be
 refused too."""
@@ -196,7 +196,7 @@ assert 2 * HEARTBEAT_INTERVAL_MS < QUORUM_HEARD_MS_MAX, "an idle link must not l
 assert 2 * SHARD_LISTS_INTERVAL_MS < TOMBSTONE_KEPT_MS_MIN, "nodes must have listed a source before it is judged"
 assert RESULT_BOUND_MS < SILENCE_BOUND_MS < OPERATION_HOLD_MS
 assert LONG_POLL_SLICE_MS < OPERATION_HOLD_MS
-assert max(FIRST_LINKS_MS, LONG_POLL_SLICE_MS) < UNREACHED_MS < OPERATION_HOLD_MS
+assert FIRST_LINKS_MS < UNREACHED_MS < OPERATION_HOLD_MS
 assert UNSEEN_GRACE_MS > HEARTBEAT_INTERVAL_MS
 assert OPERATION_HOLD_MS + LONG_POLL_SLICE_MS + DEADLINE_SLACK_MS + CLOCK_SKEW_MAX_MS < SESSION_IDLE_MS
 assert COMMIT_NOTICE_MS < SHARD_LEAD_MAX_MS, "an owner may learn so late how old its first message is"

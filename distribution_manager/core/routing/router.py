@@ -214,7 +214,9 @@ class Router:
             self.wait(request)
 
     def _found_no_way(self, request: Request) -> None:
-        if self._env.now.monotonic_ms - request.arrived_ms >= UNREACHED_MS:
+        now_ms = self._env.now.monotonic_ms
+        request.unreached_ms = min(request.unreached_ms, now_ms)
+        if now_ms - request.unreached_ms >= UNREACHED_MS:
             self._unreached(request.shard)
 
     def _pass_on(self, request: Request) -> bool:
@@ -226,6 +228,8 @@ class Router:
         manager = owner.manager if direct else self._relay_for(owner)
         if manager is None or (not direct and request.hops < FORWARD_HOPS_MAX):
             return False
+        if direct:
+            request.unreached_ms = inf
         self._forward_number += 1
         request.forwarded = self._forward_number
         request.forwarded_ms = self._env.now.monotonic_ms

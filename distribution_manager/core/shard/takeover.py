@@ -79,7 +79,7 @@ class Takeover:
     ) -> None:
         """``granted``: this process has the lock already, because it has created the queue.
 
-        ``unless_registered``: the lock is taken only while this manager has no lease. Our copy of etcd may be old.
+        ``unless_registered``: the lock is taken only while etcd itself has no manager of this name.
         """
         self.shard = shard
         self.record = record

@@ -106,6 +106,17 @@ async def test_a_refusal_that_nobody_has_waited_for_reaches_the_next_caller(busy
         assert await token(connections) == f"{etcd.port}.2"
 
 
+async def test_a_dead_member_does_not_make_a_busy_one_begin_again(busy_etcd: Callable[[], BusyEtcd]) -> None:
+    busy, dead = busy_etcd(), busy_etcd()
+    dead.server.stop(None).wait()
+    with connect(busy, dead) as connections:
+        for _ in range(4):
+            with pytest.raises(CoordinationUnavailable):
+                await connections.metadata()
+        busy.may_answer.set()
+        assert await token(connections) == f"{busy.port}.1"
+
+
 async def test_a_member_that_does_not_answer_is_left_for_the_next(busy_etcd: Callable[[], BusyEtcd]) -> None:
     frozen, other = busy_etcd(), busy_etcd()
     other.may_answer.set()
