@@ -598,6 +598,7 @@ def copy_to(root: Path) -> None:
             "tests/cluster",
             "tests/simulation",
             "tests/scenarios",
+            "tests/unit/shadow_nodes/storage/stored.py",
         ],
         cwd=ROOT,
         capture_output=True,
