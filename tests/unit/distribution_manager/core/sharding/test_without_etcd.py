@@ -19,6 +19,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import KeyValue
 from distribution_manager.core.limits import LOCK_OVERDUE_MS, UNREACHED_MS
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
+from shadowq.protocol.node_messages import Appended
 from tests.cluster.cluster import SHARD
 from tests.cluster.crowded_world import CrowdedWorld
 from tests.cluster.sharded_world import ShardedWorld, bodies
@@ -205,6 +206,20 @@ def test_it_keeps_its_queue_while_one_manager_can_pass_requests_on(managers: int
     world = owner_without_lease(managers, *restarted)
     assert bodies(world.ask(Receive(), manager="m2")) == ["x"]
     assert world.record.owner == world.managers["m1"].core.env.me
+
+
+@pytest.mark.parametrize("restarted", ["m3", "m4"])
+def test_the_time_that_a_request_has_waited_at_it_does_not_count_against_it(restarted: str) -> None:
+    world = owner_without_lease(4, restarted)
+    m1, m2 = world.managers["m1"], world.managers["m2"]
+    without_etcd = world.loses
+    world.loses = lambda source, target, message: isinstance(message, Appended) or without_etcd(source, target, message)
+    world.submit(Send([Content("y")]), manager="m2")
+    world.run(UNREACHED_MS + 100)
+    m2.links["m1"].close_end(m2)
+    world.run(500)
+    assert "m1" not in m2.core.env.links.managers
+    assert world.record.owner == m1.core.env.me
 
 
 def test_a_manager_without_a_lease_of_its_own_leaves_it_its_queue() -> None:
