@@ -140,7 +140,7 @@ class Bench:
         print(f"copied to an empty node in {took:.0f} s. Sends, p50 / p99: before {before}; meanwhile {during}")
 
     async def expire(self, deep: str, shallow: str) -> None:
-        """Half the messages expire at once, when they are a minute old."""
+        """The backlog expires at once, when it is a minute old. Measures until half is gone, for 30 s at most."""
         node = self.nodes[0]
         await asyncio.sleep(self.filled_s + RETENTION_SECONDS - time.perf_counter())
         before, began = self.messages(node), time.perf_counter()

@@ -2,6 +2,7 @@
 
 Model: a shard is taken if a quorum of its nodes sees its owner gone. A request for the shard leads to this check, or a
 regular scan of all shards. Managers try one after the other, the nearest to the primary first.
+An owner that runs loses a shard, too, if its lease has ended and it turns requests down or cannot be reached.
 Invariant: whoever holds the lock in etcd owns the shard. A wrong guess here costs time, never safety.
 """
 

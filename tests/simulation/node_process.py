@@ -117,7 +117,7 @@ class NodeProcess(Node):
             self._end_for_want_of_memory()
 
     def _written(self, ticket: Ticket, batch: NodeBatch) -> None:
-        """Other crashes rarely meet a write of the real store."""
+        """With real files, a node now and then crashes in a write. The plan's crashes rarely come at such a moment."""
         world = self.world
         may_crash = world.plan.files and world.working and world.names and not world.plan.promises_success
         if may_crash and world.random.random() < CRASH_IN_WRITE_CHANCE:

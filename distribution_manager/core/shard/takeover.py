@@ -176,7 +176,7 @@ class Takeover:
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
             return
-        if record.owner == self._env.me:  # our lock was taken, so the former owner has lost the shard in any case
+        if record.owner == self._env.me:  # an earlier attempt got the lock: the former owner's lease is of no account
             self._absent_keys = []
         ours = record.owner in {self.record.owner, self._env.me}
         self.record, self.revision, self._value = record, found.mod_revision, found.value
