@@ -20,12 +20,20 @@ REPOSITORY = Path(__file__).parent.parent
 
 
 class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """``commit``: "" until a later commit has named it. ``cluster_version``: the newest that it knows (versions.py)."""
+    """``commit``: "" until a later commit has named it. ``cluster_version``: the newest that it knows (versions.py).
+
+    ``prints``: the version that its processes report, if that is another.
+    """
 
     version: str
     cluster_version: int
     date: datetime.date
     commit: Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{40})?$")]
+    prints: str = ""
+
+    @property
+    def reported(self) -> str:
+        return self.prints or self.version
 
 
 class HistoryError(Exception):

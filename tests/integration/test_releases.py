@@ -40,7 +40,7 @@ def test_a_release_prints_its_version(release: Release, tmp_path: Path) -> None:
     if not release.commit:
         pytest.skip(f"{release.version} has no commit yet: write its hash into tests/releases.toml")
     unpack(release.commit, tmp_path)
-    assert shadowq(tmp_path, "--version") == f"shadowq {release.version}\n"
+    assert shadowq(tmp_path, "--version") == f"shadowq {release.reported}\n"
 
 
 @needs_history
