@@ -16,6 +16,7 @@ an upgrade is finished, the former release can read everything.
        Bridges have commands (machine/bridging.py). Queues are restored from backups (Restore).
        Queues may have several shards (Offer, Watch), and may be asynchronous (Entry.first_node).
        Sources of messages have a time, and can be forgotten (Forget)
+    3  release 0.3
 
 docs/design/versions.md has the rules for changes.
 """
@@ -25,7 +26,7 @@ from __future__ import annotations
 from shadowq.protocol.errors import ProtocolError
 
 OLDEST = 1
-NEWEST = 2
+NEWEST = 3
 
 
 class WrongReleaseError(ProtocolError):

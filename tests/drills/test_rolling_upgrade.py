@@ -110,7 +110,7 @@ class Cluster:
 def test_up_back_and_up_again_under_load(tmp_path: Path, databases: Databases | None) -> None:
     cluster = Cluster(tmp_path, databases)
     with cluster.local, contextlib.closing(Recorder(tmp_path / "history.jsonl")) as recorder:
-        cluster.wait_for_version(LAST.version)
+        cluster.wait_for_version(LAST.reported)
         client = make_client(cluster.local.endpoints["us-east-1"])
         client.create_queue(QueueName=QUEUES[0])
         client.create_queue(QueueName=QUEUES[1], Attributes={"FifoQueue": "true"})
@@ -123,15 +123,21 @@ def test_up_back_and_up_again_under_load(tmp_path: Path, databases: Databases | 
             cluster.refill("node-eu-west-1")
             for name in reversed(cluster.processes):
                 cluster.run(name, new=False)
-            cluster.wait_for_version(LAST.version)
+            cluster.wait_for_version(LAST.reported)
             first, *others = cluster.processes
             for name in others:
                 cluster.run(name, new=True)
             admin = cluster.local.admin
-            with pytest.raises(ClusterError, match=f"{first} still runs release {LAST.version}"):
+            with pytest.raises(ClusterError, match=f"{first} still runs release {LAST.reported}"):
                 admin.finish_upgrade()
             cluster.run(first, new=True)
-            state = {"version": 1, "newest": NEWEST, "obstacles": [], "shards_behind": 0, "refused": []}
+            state = {
+                "version": LAST.cluster_version,
+                "newest": NEWEST,
+                "obstacles": [],
+                "shards_behind": 0,
+                "refused": [],
+            }
             assert admin.upgrade_state() == state
             wait_for(
                 lambda: not admin.finish_upgrade()["shards_behind"], within_s=30, what="all shards at the new version"
