@@ -56,7 +56,9 @@ RECEIVE_ATTEMPT_WINDOW_MS = 300_000
 VISIBILITY_TIMEOUT_MAX_MS = 43_200_000
 """12 hours, counted from the receive, as in SQS."""
 IN_FLIGHT_MAX_STANDARD = 120_000
-IN_FLIGHT_MAX_FIFO = 20_000
+IN_FLIGHT_MAX_FIFO = 120_000
+IN_FLIGHT_MAX_FIFO_VERSION_2 = 20_000
+"""Until the upgrade to cluster version 3 is finished."""
 FIFO_WINDOW_MESSAGES = 120_000
 """Messages of a FIFO queue that nodes keep in memory, and among which receives look for a free group."""
 STANDARD_WINDOW_MESSAGES = 10_000

@@ -74,7 +74,7 @@ from shadowq.protocol.commands import (
     Tick,
     Upgrade,
 )
-from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, IN_FLIGHT_MAX_FIFO
+from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.log_pages import OperationOutcome, Repeated, Taken
 from shadowq.protocol.node_messages import LOG_START, Consumption, Position
 
@@ -319,7 +319,9 @@ class Machine:
             has_size = settings.messages_max or settings.bytes_max
             may_refuse = settings.fifo or has_size or state.queue.closed or state.sealed
             summary = replace(summary, acknowledges_first=not may_refuse)
-        return replace(summary, ready=0) if settings.fifo and summary.in_flight >= IN_FLIGHT_MAX_FIFO else summary
+        if settings.fifo and summary.in_flight >= receiving.in_flight_max_fifo(state):
+            return replace(summary, ready=0)
+        return summary
 
     def _due(self, now_ms: int) -> tuple[int, int, int]:
         """Counts the messages that became visible since the last entry, and says when the next ones will.

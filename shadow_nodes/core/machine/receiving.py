@@ -15,6 +15,7 @@ from shadow_nodes.core.machine.tasks import taking
 from shadowq.protocol.commands import Batch, Content, Receive, Received, Redrive, Redriven, Refusal, Refused
 from shadowq.protocol.limits import (
     IN_FLIGHT_MAX_FIFO,
+    IN_FLIGHT_MAX_FIFO_VERSION_2,
     IN_FLIGHT_MAX_STANDARD,
     RECEIVE_MESSAGES_MAX,
     VISIBILITY_TIMEOUT_MAX_MS,
@@ -44,13 +45,17 @@ def receive(state: State, command: Receive) -> Batch | Refused:
         repeated = _repeat(state, command.attempt_id, until_ms)
         if repeated is not None:
             return repeated
-    room = IN_FLIGHT_MAX_FIFO - state.in_flight
+    room = in_flight_max_fifo(state) - state.in_flight
     taken = take(state, command, room, until_ms)
     if command.attempt_id and taken and until_ms > now_ms:
         handles = [(one.key, one.delivery) for one in taken]
         state.attempts.put(Attempt(state.next_attempt, command.attempt_id, now_ms, until_ms, handles))
         state.next_attempt += 1
     return _batch(taken, until_ms, now_ms)
+
+
+def in_flight_max_fifo(state: State) -> int:
+    return IN_FLIGHT_MAX_FIFO if state.version > 2 else IN_FLIGHT_MAX_FIFO_VERSION_2
 
 
 def _batch(taken: list[Received], until_ms: int, now_ms: int) -> Batch:

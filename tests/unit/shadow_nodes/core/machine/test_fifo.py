@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from shadow_nodes.core.machine import Kind, machine, receiving
+from shadow_nodes.core.machine import Kind, receiving
 from shadowq.protocol.commands import (
     Batch,
     ChangeVisibility,
@@ -162,8 +162,7 @@ def test_a_delete_needs_the_current_handle_of_a_message_in_flight() -> None:
 
 
 def test_at_the_limit_in_flight_a_receive_is_empty_and_no_message_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO", 2)
-    monkeypatch.setattr(machine, "IN_FLIGHT_MAX_FIFO", 2)
+    monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO_VERSION_2", 2)
     shard = fifo()
     put(shard, "a1", "b1", "c1")
     assert bodies(shard.do(Receive(10))) == ["a1", "b1"]
@@ -171,6 +170,15 @@ def test_at_the_limit_in_flight_a_receive_is_empty_and_no_message_is_ready(monke
     assert shard.do(Receive(10)) == Batch([])
     shard.do(Delete([(1, 1)]))
     assert bodies(shard.do(Receive(10))) == ["c1"]
+
+
+@pytest.mark.parametrize(("version", "in_flight"), [(2, 20_000), (3, 20_010)])
+def test_more_than_20_000_messages_are_in_flight_since_version_3(version: int, in_flight: int) -> None:
+    shard = fifo()
+    shard.do(Upgrade(version))
+    shard.do(Send([Content("", group_id=str(one), deduplication_id=str(one)) for one in range(20_010)]))
+    shard.do_all(*(Receive(10) for _ in range(2_001)))
+    assert shard.summary().in_flight == in_flight
 
 
 # --- deduplication

@@ -83,7 +83,7 @@ entries = st.tuples(
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "EXPIRE_PER_ENTRY_MAX", PER_ENTRY)
-    monkeypatch.setattr(machine, "IN_FLIGHT_MAX_FIFO", IN_FLIGHT_MAX)
+    monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO_VERSION_2", IN_FLIGHT_MAX)
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO", IN_FLIGHT_MAX)
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_STANDARD", IN_FLIGHT_MAX)
     monkeypatch.setattr(receiving, "EXAMINED_PER_REDRIVE_MAX", EXAMINED_MAX)
