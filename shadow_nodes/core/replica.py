@@ -522,7 +522,7 @@ class Replica:
     def checkpoint_due(self) -> bool:
         """Whether enough was applied since the last checkpoint to make another one.
 
-        Or the rules have changed: a later release need not know those by which the log begins.
+        Or the rules have changed: a restart replays from the checkpoint, so a later release need not know the old ones.
         """
         return self._may_checkpoint and (
             self.machine.upgraded
@@ -561,16 +561,15 @@ class Replica:
         """Adds a checkpoint of the applied state to the next write.
 
         ``trim_log`` deletes the log up to the checkpoint, to free disk space. A short piece of log stays until the next
-        checkpoint: otherwise a replica that is slightly behind would have to copy the whole queue. Nothing stays that
-        began at older rules.
+        checkpoint: otherwise a replica that is slightly behind would have to copy the whole queue.
         """
-        write, upgraded = self._pending(), self.machine.upgraded
+        write = self._pending()
         self._note_checkpoint(self.machine.applied)
         write.checkpoint = Checkpoint(self.checkpoint, self.machine.take_changes(), self._outcomes.take())
         self._log_segments.append((self.checkpoint, self._log_bytes))
         self._log_bytes = 0
-        kept = 0 if upgraded or (trim_log and self._log_segments[-1][1] > SHORT_LOG_BYTES_MAX) else 1
-        self._trim(kept, forced=trim_log or upgraded)
+        kept = 0 if trim_log and self._log_segments[-1][1] > SHORT_LOG_BYTES_MAX else 1
+        self._trim(kept, forced=trim_log)
 
     def release_log(self) -> None:
         """No copy needs the log any more. Trims it to its usual size, since an idle queue makes no checkpoint."""

@@ -100,7 +100,7 @@ class Machine:
         """(index, number) of each receive in the last entry that made dead letters: the last one's outbox number."""
         self._applied_since_checkpoint = False
         self.upgraded = False
-        """It went over to newer rules after the last checkpoint. So the log begins at older ones."""
+        """It went over to newer rules after the last checkpoint. So a restart would need the older ones."""
         self._state = State(reader or NoRows())
 
     @property

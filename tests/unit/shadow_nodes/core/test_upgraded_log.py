@@ -1,26 +1,34 @@
-"""After an upgrade no log begins at the old rules, so that a later release need not know them."""
+"""An upgrade keeps the operation log, and no restart applies the old rules, so a later release need not know them."""
 
 from __future__ import annotations
 
+import pytest
+
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Upgrade
 from tests.unit.shadow_nodes.core.test_disk_nearly_full import SHARD, Node
 
 
-def test_an_upgrade_leads_to_a_checkpoint_and_the_log_before_it_goes() -> None:
+@pytest.mark.parametrize("former", range(versions.OLDEST, versions.NEWEST))
+def test_an_upgrade_leads_to_a_checkpoint_and_the_log_before_it_stays(former: int) -> None:
     node = Node()
+    node.do(Upgrade(former))
     node.send(2)
     node.write()
-    node.do(Upgrade(2))
+    before = node.core.replicas[SHARD].read_page(0, None)
+    node.do(Upgrade(versions.NEWEST))
     node.write()
-    assert node.log_start() == 3
     node.send(2)
     node.start()
-    assert node.core.replicas[SHARD].machine.version == 2
-    assert not node.core.replicas[SHARD].checkpoint_due
+    replica = node.core.replicas[SHARD]
+    assert (replica.checkpoint.seq, replica.machine.version) == (4, versions.NEWEST)
+    assert not replica.checkpoint_due
+    assert len(before.entries) == 3
+    assert replica.read_page(0, None).entries[:3] == before.entries
 
 
 def test_a_new_shard_needs_no_checkpoint_for_that() -> None:
     node = Node()
     node.do(Upgrade(2))
     node.write()
-    assert node.log_start() == 0
+    assert node.core.replicas[SHARD].checkpoint.seq == 0
