@@ -19,6 +19,7 @@ from distribution_manager.core.cluster.queue_attributes import (
     redrive_policy,
 )
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.shard_layout import ON_FULL
 from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
 
 _POLICIES = ("Policy", "RedrivePolicy", "RedriveAllowPolicy")
@@ -35,13 +36,21 @@ def renamed(queue: QueueMetadata, names: Mapping[str, str]) -> QueueMetadata:
     }
     redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
     if redrive is not None and redrive[0] not in names:
-        changes["RedrivePolicy"] = ""
+        changes |= _without_dead_letter_queue(queue, names[queue.name])
     subscribers = subscribers_of(queue.attributes.get(COPY_TO, ""))
     kept = {names[one.queue]: one.match for one in subscribers if one.queue in names}
     changes[COPY_TO] = msgspec.json.encode(kept).decode() if any(kept.values()) else ",".join(kept)
     if not kept:
         changes[KEEP_ORIGINALS] = ""
     return replace(_changed(queue, changes), name=names[queue.name])
+
+
+def _without_dead_letter_queue(queue: QueueMetadata, name: str) -> dict[str, str]:
+    """A queue whose failed tasks become dead letters keeps them itself. Without a policy it would drop them."""
+    policy = ""
+    if "dead-letter" in (queue.attributes.get("OnDeadline"), queue.attributes.get("OnFailedDependency")):
+        policy = _QUEUE_ARN.sub(lambda arn: f'{arn[1]}{name}"', queue.attributes["RedrivePolicy"])
+    return {"RedrivePolicy": policy, ON_FULL: ""}
 
 
 def placed_anywhere(queue: QueueMetadata) -> QueueMetadata:

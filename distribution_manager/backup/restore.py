@@ -21,6 +21,7 @@ from distribution_manager.backup.repository import Repository
 from distribution_manager.backup.restore_plan import Plan, ShardPlan, Wish, make_plan
 from distribution_manager.backup.upkeep import damaged_chunks
 from distribution_manager.backup.work import Work
+from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key
 from shadowq.client.admin import TIMEOUT_S, AdminClient
 from shadowq.protocol.commands import Entry, Operation, Restore, Session, ShardKey, encode
@@ -147,19 +148,21 @@ class _Restorer:
         for origin, shard in pairs:
             self._load(new.name, shard, self._plan.shards[origin])
         answers = [self._step(new.name, shard, ApplyEntries([])) for _, shard in pairs]
+        logged = max((answer.loaded.queue for answer in answers), key=lambda record: record.version)
+        if self._wish.at_ms is not None and logged.version:
+            then = decode_record(QueueMetadata, meta_key(queue.queue_id), logged.value)
+        record = self._record(queue, then)
+        own = {_dead_letter_queue(then): new.name} if _dead_letter_queue(record) == new.name else {}
         for (origin, shard), answer in zip(pairs, answers, strict=True):
             plan = self._plan.shards[origin]
             if answer.loaded.position.seq != plan.end_seq:
                 raise BackupError(f"the nodes have lost a part of queue {new.name}")
             targets = {one: names[one] for one in answer.loaded.targets if one in names}
-            command = Restore(origin, plan.cut, targets, "" if new.name == queue.name else new.name)
+            command = Restore(origin, plan.cut, own | targets, "" if new.name == queue.name else new.name)
             entry = restore_entry(answer, command, plan.unix_ms)
             self._step(new.name, shard, ApplyEntries([entry]))
-        logged = max((answer.loaded.queue for answer in answers), key=lambda record: record.version)
-        if self._wish.at_ms is not None and logged.version:
-            then = decode_record(QueueMetadata, meta_key(queue.queue_id), logged.value)
         now_ms = answers[-1].unix_ms
-        self._post(messages.PUBLISH_PATH, replace(self._record(queue, then), created_ms=now_ms, modified_ms=now_ms))
+        self._post(messages.PUBLISH_PATH, replace(record, created_ms=now_ms, modified_ms=now_ms))
         return sum(answer.loaded.messages for answer in answers)
 
     def _load(self, name: str, shard: ShardKey, plan: ShardPlan) -> None:
@@ -178,6 +181,11 @@ class _Restorer:
 
     def _step(self, name: str, shard: ShardKey, step: RestoreStep) -> LoadAnswer:
         return decode(self._post(messages.LOAD_PATH, step, name=name, shard=shard), LoadAnswer)
+
+
+def _dead_letter_queue(queue: QueueMetadata) -> str:
+    policy = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
+    return "" if policy is None else policy[0]
 
 
 def restore_entry(answer: LoadAnswer, command: Restore, then_ms: int) -> LogEntry:

@@ -3,7 +3,10 @@
 Model: the queue's state machine puts the message into its outbox, which is replicated, under the next number. This
 manager sends it to the target queue as an Accept operation. When that is committed, a Settle operation removes it from
 the outbox. Whatever is interrupted is repeated.
-Invariant: each message arrives exactly once, because the target accepts each number of an outbox only once.
+If the target was deleted, a Settle gives its messages another one (``_target_instead``); copies are dropped.
+Invariant: each message arrives exactly once, because the target accepts each number of an outbox only once, and a new
+target is in the log before anything is sent to it. But a queue that is deleted forgets what it has accepted: a message
+that it took just before, and that is not settled yet, also goes to the new target.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from itertools import takewhile
 import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, UnreadableValueError, queue_key, reservation_key
 from distribution_manager.core.cluster.shard_layout import places_by_shard
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
@@ -23,14 +27,19 @@ from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.leader import Leader
-from shadowq.protocol.commands import OUTSIDE, Accept, Cause, OutboxMessage, Result, ShardKey, Summary
+from shadowq.protocol.commands import OUTSIDE, Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary
 
 
 def deliver(env: Environment, router: Router, unlisted: UnlistedQueues, leader: Leader, read: OutboxRead) -> None:
     """Delivers the first messages, to all their queues at once."""
     source = env.directory.metadata(leader.shard)
     messages = list(takewhile(lambda message: message.target != OUTSIDE, read.messages))  # a bridge fetches those
-    if source is not None and messages:
+    if source is None or not messages:
+        return
+    redirection = leader.outbox_redirection
+    if redirection is not None and messages[0].number <= redirection.through:  # read before that was applied
+        leader.outbox_delivered(redirection)
+    else:
         _Delivery(env, router, leader, read, source).begin(_first_run(messages, source), unlisted)
 
 
@@ -46,39 +55,41 @@ class _Delivery:
         self._source = source
         self._through = 0
         self._targets_left = 0
+        self._missing = self._instead = ""
 
     def begin(self, run: list[OutboxMessage], unlisted: UnlistedQueues) -> None:
         parts: dict[tuple[str, bool], list[OutboxMessage]] = {}
+        try:
+            targets = {name: self._env.directory.queue(name) for name in {message.target for message in run}}
+        except UnreadableValueError:  # the queue exists, so the messages wait
+            return
         for message in run:
-            try:
-                dropped = message.copy and self._env.directory.queue(message.target) is None
-            except UnreadableValueError:  # the queue exists, so the messages wait
-                return
+            dropped = message.copy and targets[message.target] is None
             parts.setdefault((message.target, dropped), []).append(_in_unix_time(message, self._leader.unix_offset_ms))
         self._through, self._targets_left = run[-1].number, len(parts)
         for (name, dropped), part in parts.items():
-            if not dropped:
-                self._send(name, part)
-            elif not unlisted.may_include(name):  # etcd confirms it: this manager may not have heard of a new queue yet
-                self._env.transact(Transaction([], [], [queue_key(name), reservation_key(name)]), self._looked_up)
+            if (target := targets[name]) is not None:
+                self._send(name, target, part)
+            elif dropped:
+                self._confirm_absence(name, unlisted)
+            elif self._leader.version < 3:  # its log cannot have a new target
+                if _may_return_unasked(part, self._source):
+                    self._send(name, self._source, part)
+            elif instead := _target_instead(part, self._source):
+                self._missing, self._instead = name, instead
+                self._confirm_absence(name, unlisted)
 
-    def _send(self, name: str, run: list[OutboxMessage]) -> None:
-        """If the queue does not exist, messages return to the queue that they come from: others wait behind them.
+    def _confirm_absence(self, name: str, unlisted: UnlistedQueues) -> None:
+        """By etcd: this manager may not have heard of a new queue yet."""
+        if not unlisted.may_include(name):
+            self._env.transact(Transaction([], [], [queue_key(name), reservation_key(name)]), self._looked_up)
 
-        Some dead letters wait instead: returning would break a FIFO queue's order, or run a task that has failed.
-        Redriven messages return without the name of their source queue, because a later redrive would not find it
-        either. Those for a queue that is being restored wait for it.
-        """
-        source = self._source
-        try:
-            returns = all(one.redriven or not (source.fifo or one.content.task) for one in run)
-            target = self._env.directory.queue(name) or (source if returns else None)
-        except UnreadableValueError:
+    def _send(self, name: str, target: QueueMetadata, run: list[OutboxMessage]) -> None:
+        """Messages for a queue that is being restored wait for it."""
+        if self._env.directory.is_being_restored(name):
             return
-        if target is None or self._env.directory.is_being_restored(name):
-            return
-        if target is source:
-            run = [msgspec.structs.replace(message, redriven=message.copy, source="") for message in run]
+        if target.name == self._source.name:
+            run = [_returning(message) for message in run]
         parts = places_by_shard(target, (message.content.group_id for message in run))
         self._targets_left += len(parts) - 1
         for shard, places in parts.items():
@@ -110,23 +121,59 @@ class _Delivery:
 
     def _target_done(self) -> None:
         self._targets_left -= 1
-        if not self._targets_left:
-            self._leader.outbox_delivered(self._through, tuple(self._accepted_at))
+        if not self._targets_left and not self._is_outdated():
+            self._leader.outbox_delivered(Settle(self._through, tuple(self._accepted_at), self._missing, self._instead))
+
+    def _is_outdated(self) -> bool:
+        """Whether the missing queue exists by now: a later delivery may be sending the messages there."""
+        try:
+            return bool(self._missing) and self._env.directory.queue(self._missing) is not None
+        except UnreadableValueError:
+            return True
+
+
+def _target_instead(run: list[OutboxMessage], source: QueueMetadata) -> str:
+    """Where messages go whose queue does not exist. "": they wait for a queue of that name, or for another policy.
+
+    Dead letters go to the queue that the policy names now. Without a policy they return, as redriven messages do.
+    """
+    policy = None if run[0].redriven else redrive_policy(source.attributes.get("RedrivePolicy", ""))
+    if policy is not None and policy[0] != run[0].target:
+        return policy[0]
+    return source.name if policy is None or _may_return_unasked(run, source) else ""
+
+
+def _may_return_unasked(run: list[OutboxMessage], source: QueueMetadata) -> bool:
+    """A dead letter that returns may break a FIFO queue's order, or run a task that has failed."""
+    return all(message.redriven or not (source.fifo or message.content.task) for message in run)
+
+
+def _returning(message: OutboxMessage) -> OutboxMessage:
+    """The message as the queue takes it that it comes from.
+
+    It has no source then, because a redrive could not find that. But a failed task stays a dead letter, which asks
+    nothing of its queue: with its deadline and dependencies it would fail again at once, and again.
+    """
+    if message.content.task is not None and not message.redriven:
+        return message
+    return msgspec.structs.replace(message, redriven=message.copy, source="")
 
 
 def _first_run(messages: list[OutboxMessage], source: QueueMetadata) -> list[OutboxMessage]:
     """The first messages that may travel at the same time. Dead letters get the name of the queue that they come from.
 
     A queue takes a number below its last one for a repeat. So all messages that may end up in ``source`` itself have to
-    be in one Accept, and have the same target.
+    be in one Accept, and have the same target. Dead letters and redriven messages travel apart: if their target is
+    missing, each kind gets another.
     """
     run: list[OutboxMessage] = []
-    target = ""
+    way: tuple[str, bool] | None = None
     for message in messages:
         if not message.copy or message.target == source.name:
-            target = target or message.target
-            gets_new_id = message.redriven and not message.copy  # made of its place, for which an id has few bits
-            if message.target != target or (gets_new_id and len(run) >= MESSAGES_PER_ACCEPT_MAX):
+            own_way = message.target, message.redriven and not message.copy
+            way = way or own_way
+            gets_new_id = own_way[1]  # made of its place, for which an id has few bits
+            if own_way != way or (gets_new_id and len(run) >= MESSAGES_PER_ACCEPT_MAX):
                 break
         run.append(message if message.redriven else msgspec.structs.replace(message, source=source.name))
     return run

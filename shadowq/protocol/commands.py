@@ -287,10 +287,16 @@ class Accept(Value, frozen=True, tag=10):
 
 
 class Settle(Value, frozen=True, tag=11):
-    """The targets have committed all outbox messages up to number ``through``: delete them, unblock their groups."""
+    """The targets have committed all outbox messages up to number ``through``: delete them, unblock their groups.
+
+    ``instead``, since version 3: the queue ``missing`` does not exist. Its messages among them, except copies, go to
+    the end of the outbox with this target. They need new numbers, since that queue may have accepted higher ones.
+    """
 
     through: int
     causes: tuple[Cause, ...] = ()
+    missing: str = ""
+    instead: str = ""
 
 
 class Forget(Value, frozen=True, tag=60):

@@ -16,7 +16,8 @@ an upgrade is finished, the former release can read everything.
        Bridges have commands (machine/bridging.py). Queues are restored from backups (Restore).
        Queues may have several shards (Offer, Watch), and may be asynchronous (Entry.first_node).
        Sources of messages have a time, and can be forgotten (Forget)
-    3  release 0.3: a FIFO queue has 120,000 messages in flight, not 20,000.
+    3  release 0.3: a FIFO queue has 120,000 messages in flight, not 20,000. Dead letters do not close their FIFO
+       groups, and get another target if their queue was deleted (Settle.instead).
 
 docs/design/versions.md has the rules for changes.
 """

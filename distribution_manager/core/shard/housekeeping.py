@@ -36,6 +36,8 @@ class Housekeeping:
         """The earliest entry that can have the last Settle, and until when reading the outbox waits for it."""
         self.accepted: dict[ShardKey, tuple[int, list[Cause]]] = {}
         """The last outbox number that each target has committed since the last Settle, and where in its log."""
+        self.redirection: Settle | None = None
+        """The last Settle that gave messages another target."""
         self._ticked_ms = -inf
         self._ticked_after: deque[int] = deque([0] * TICKS_UNDER_WAY_MAX, TICKS_UNDER_WAY_MAX)
         """For each of the last Ticks, the entry before it."""
@@ -68,9 +70,11 @@ class Housekeeping:
         )
         return self._expiry_pace_ms if hurries else RESULT_BOUND_MS
 
-    def delivered(self, through: int, causes: tuple[Cause, ...], last_seq: int) -> None:
-        """The messages of the outbox up to this number are in the logs of their queues."""
-        self._sequencer.add(Settle(through, causes))
+    def delivered(self, settle: Settle, last_seq: int) -> None:
+        """The first messages of the outbox are in the logs of their queues, or get another target."""
+        self._sequencer.add(settle)
+        if settle.instead:
+            self.redirection = settle
         self._settling = last_seq + 1, self._env.now.monotonic_ms + OUTBOX_RETRY_MS
         self.accepted.clear()
         self._outbox_due_ms = self._env.now.monotonic_ms + OUTBOX_PAUSE_MS

@@ -257,11 +257,21 @@ class Leader:
         """By target shard: see Housekeeping. Deliveries add to it."""
         return self._housekeeping.accepted
 
-    def outbox_delivered(self, through: int, causes: tuple[Cause, ...]) -> None:
-        """The messages of the outbox up to this number are in the logs of their queues."""
+    @property
+    def outbox_redirection(self) -> Settle | None:
+        return self._housekeeping.redirection
+
+    @property
+    def version(self) -> int:
+        """The version by whose rules the next entry is applied."""
+        return self._version
+
+    def outbox_delivered(self, settle: Settle) -> None:
+        """The first messages of the outbox are in the logs of their queues, or get another target."""
         if self.serving:
-            self._housekeeping.delivered(through, causes, self.replication.last.seq)
-            self._results.dead_letter_wait.delivered(through)
+            self._housekeeping.delivered(settle, self.replication.last.seq)
+            if not settle.instead:
+                self._results.dead_letter_wait.delivered(settle.through)
             self._env.flush_soon(self.shard)
 
     # --- what the queue holds --------------------------------------------------------------------------------------

@@ -264,7 +264,7 @@ def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
     state.task_mode, state.schedules, state.skipped_runs = row.task_mode, row.schedules, row.skipped_runs
     if row.index is not None:
         state.open_index(row.index)
-    state.outbox = Outbox(row.outbox_first, row.outbox_id)
+    state.outbox = Outbox(row.outbox_first, row.outbox_id, row.version)
     state.outbox.next = state.outbox.checkpoint_next = row.outbox_next
 
 

@@ -1,6 +1,6 @@
 """The order of a FIFO queue: message groups by their places, and within a group by key.
 
-Model: a group is *open* if its first message is visible and none of its messages waits in the outbox. Receives get the
+Model: a group is *open* if its first message is visible and the outbox does not block it. Receives get the
 messages of an open group up to its first invisible one, which is in flight or delayed. A group's *place* is the key of
 its first message, or the one that turns.py gave it after a receive. ``_fronts`` is a heap of the open groups' places.
 Invariant: between commands, the place of every open group is in ``_fronts``. Other numbers may be there too: they are

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.machine import window
 from shadow_nodes.core.machine.late_deletes import LateDeletes
 from shadow_nodes.core.machine.state import State
@@ -72,6 +74,9 @@ def upgrade(state: State, command: Upgrade) -> None:
         )
     if state.version == 1 and command.version > 1:
         state.accepted.use_all(state.now_ms)
+    if state.version < 3 <= command.version:
+        for group_id in state.outbox.stop_blocking_by_dead_letters():
+            outbox_changed(state, group_id)
     state.version = max(state.version, command.version)
     _follow_settings(state)
     _forget_purged(state)
@@ -103,7 +108,12 @@ def _forget_purged(state: State) -> None:
 
 
 def settle(state: State, command: Settle) -> None:
-    for group_id in state.outbox.settle(command.through):
+    outbox = state.outbox
+    if command.instead and state.version > 2:
+        for message in outbox.after(0, command.through + 1 - outbox.first):
+            if message.target == command.missing and not message.copy:
+                outbox.put(replace(message, number=outbox.next, target=command.instead), state.settings.fifo)
+    for group_id in outbox.settle(command.through):
         outbox_changed(state, group_id)
     if state.version > 1:
         state.outbox.skip_to(state.unused_number)

@@ -8,22 +8,32 @@ none is lost or delivered twice.
 An operator may let a queue go on from disks that were set back. Targets know numbers that it has forgotten, and would
 take new messages for repeats. So whenever the outbox is empty, its next number is raised (``State.unused_number``).
 ``blocked`` counts the waiting messages of each group of a FIFO queue. The group stays closed until they are settled.
-Copies do not count.
+Copies do not count. Since version 3 dead letters do not either: a missing dead-letter queue closes no group.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from itertools import islice
 
-from shadowq.protocol.commands import OutboxMessage
+from shadowq.protocol.commands import OUTSIDE, OutboxMessage
 
 
 class Outbox:
-    __slots__ = ("blocked", "checkpoint_first", "checkpoint_next", "first", "id", "messages", "next")
+    __slots__ = (
+        "_dead_letters_block",
+        "blocked",
+        "checkpoint_first",
+        "checkpoint_next",
+        "first",
+        "id",
+        "messages",
+        "next",
+    )
 
-    def __init__(self, first: int = 1, id_: int = 0) -> None:
+    def __init__(self, first: int = 1, id_: int = 0, version: int = 1) -> None:
+        self._dead_letters_block = version < 3
         self.id = id_
         self.messages: deque[OutboxMessage] = deque()
         self.first = first
@@ -37,9 +47,25 @@ class Outbox:
         assert message.number == self.next
         self.next += 1
         self.messages.append(message)
-        if fifo and not message.copy:
+        if fifo and self._blocks(message):
             group_id = message.content.group_id
             self.blocked[group_id] = self.blocked.get(group_id, 0) + 1
+
+    def _blocks(self, message: OutboxMessage) -> bool:
+        """A bridge's batch has a source once it is diverted."""
+        is_dead_letter = not (message.redriven or message.source or message.target == OUTSIDE)
+        return self._dead_letters_block if is_dead_letter else not message.copy
+
+    def stop_blocking_by_dead_letters(self) -> list[str]:
+        """Goes over to the rule of version 3. Returns the groups that are no longer blocked."""
+        self._dead_letters_block = False
+        if not self.blocked:
+            return []
+        counts = Counter(message.content.group_id for message in self.messages if self._blocks(message))
+        unblocked = sorted(self.blocked.keys() - counts.keys())
+        self.blocked.clear()
+        self.blocked.update(counts)
+        return unblocked
 
     def settle(self, through: int) -> list[str]:
         """Deletes the messages up to number ``through``. Returns the groups that are no longer blocked."""
@@ -48,7 +74,7 @@ class Outbox:
             message = self.messages.popleft()
             self.first += 1
             group_id = message.content.group_id
-            count = 0 if message.copy else self.blocked.get(group_id, 0)
+            count = self.blocked.get(group_id, 0) if self._blocks(message) else 0
             if count > 1:
                 self.blocked[group_id] = count - 1
             elif count:

@@ -87,9 +87,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
             if message.sent_ms <= horizon_ms:
                 state.drop_popped(message)
             else:
-                state.dead_lettered[id(command)] = state.outbox.next
-                state.move_popped_to_outbox(message, settings.dead_letter_queue)
-                order.skip_group()
+                _make_dead_letter(state, command, message)
             continue
         message.delivery = delivery = Delivery(number + 1, delivery.first_ms, now_ms, until_ms) if number else first
         if in_flight:
@@ -118,6 +116,13 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
         order.end_turns()
     order.finish(now_ms)
     return taken
+
+
+def _make_dead_letter(state: State, command: Receive, message: Message) -> None:
+    state.dead_lettered[id(command)] = state.outbox.next
+    state.move_popped_to_outbox(message, state.settings.dead_letter_queue)
+    if state.version < 3:  # the outbox blocks its group
+        state.order.skip_group()
 
 
 def _take_tasks(state: State, command: Receive, room: int, until_ms: int) -> list[Received]:

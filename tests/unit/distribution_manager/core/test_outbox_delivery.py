@@ -36,7 +36,7 @@ def world_without_target(name: str) -> World:
     suffix = ".fifo" if name.endswith(".fifo") else ""
     changed = msgspec.structs.replace(world.queue, attributes={"RedrivePolicy": POLICY % suffix}, version=2)
     world.etcd.transact(Transaction([], [Put(meta_key(QUEUE_ID), encode_record(changed))]))
-    world.run(10)
+    world.run(1_000)  # until the nodes have said that they hold no such queue either
     return world
 
 
@@ -227,7 +227,10 @@ def test_a_copy_is_written_once_though_regions_are_far_apart_or_another_subscrib
 
 
 def test_the_owner_delivers_what_is_before_a_bridge_s_batch_and_leaves_the_batch() -> None:
-    world = world_without_target("q")
+    world = World()
+    policy = POLICY.replace("gone", "q") % ""
+    own = msgspec.structs.replace(world.queue, attributes={"RedrivePolicy": policy}, version=2)
+    world.put(meta_key(QUEUE_ID), encode_record(own))
     world.ask(Send([Content("dead")]))
     assert bodies(world) == ["dead"]
     world.run(200)

@@ -195,7 +195,7 @@ class Reference:
             places.setdefault(m.content.group_id, self.turns.get(m.content.group_id, m.key))
         for group in sorted(places, key=lambda group: places[group]):
             members = [m for m in self.held if m.content.group_id == group]
-            if any(message.content.group_id == group for message in self.outbox):
+            if any(message.content.group_id == group for message in self.blocking()):
                 continue
             run = []
             for m in members:
@@ -323,7 +323,8 @@ class Reference:
                     self.held.remove(m)
                     if not self.expired(m):
                         self.move_to_outbox(m, self.settings.dead_letter_queue, "", False)
-                        break
+                        if self.version < 3:
+                            break
                     continue
                 m.count = count + 1
                 m.first_ms = m.first_ms if count else self.now
@@ -448,6 +449,9 @@ class Reference:
         if self.version > 1:
             self.raise_outbox_number()
 
+    def blocking(self) -> list[OutboxMessage]:
+        return [message for message in self.outbox if message.redriven or self.version < 3]
+
     def raise_outbox_number(self) -> None:
         if not self.outbox:
             self.next_number = max(self.next_number, self.now << 10)
@@ -472,7 +476,7 @@ class Reference:
         return self.moved(count, 0, ended)
 
     def moved(self, count: int, through: int, ended: bool) -> Redriven:
-        return self.moved_until(count, through, ended, bool(self.outbox or self.in_flight() or self.tail))
+        return self.moved_until(count, through, ended, bool(self.blocking() or self.in_flight() or self.tail))
 
     def moved_until(self, count: int, through: int, ended: bool, waits: bool) -> Redriven:
         if ended and not (self.settings.fifo and waits):
