@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from datetime import datetime
 from zlib import crc32
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
-from cronsim import CronSim, CronSimError
 
+from distribution_manager.core.cluster.cron import runs_after
 from distribution_manager.core.cluster.task_options import SCHEDULE, SCHEDULED_TIMESTAMP, options_of
 from shadowq.protocol.commands import Content, encode
 
@@ -40,15 +39,8 @@ class Schedule(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_field
             zone = ZoneInfo(self.time_zone)
         except (ZoneInfoNotFoundError, OSError, ValueError):
             raise ValueError(f"There is no time zone {self.time_zone}. Use a name like Europe/Berlin.") from None
-        try:
-            times = CronSim(self.cron, datetime.fromtimestamp(unix_ms // 1000, zone))
-        except CronSimError as error:
-            raise ValueError(f"{error} in {self.cron}. Use five fields, or six with the seconds first.") from None
-        for time in times:
-            time_ms = int(time.timestamp()) * 1000
-            if time_ms > unix_ms:  # when summer time ends, an hour comes twice
-                unix_ms = time_ms
-                yield time_ms
+        for time_s in runs_after(self.cron, zone, unix_ms // 1000):
+            yield time_s * 1000
 
     def message(self, name: str, unix_ms: int, *, fifo: bool) -> Content:
         """The message of one run. Raises InvalidOptionError."""
