@@ -17,11 +17,15 @@ import msgspec
 
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol.commands import Configure, Upgrade, decode_entry, encode
-from tests.releases import load_releases, python_of, unpack
+from tests.recorded_logs.further_histories import FurtherHistories, large_steps
+from tests.releases import Release, load_releases, python_of, unpack
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
 from tests.unit.shadow_nodes.core.machine.task_histories import TaskHistories
 
 HISTORIES = 40
+FURTHER_HISTORIES = 20
+"""Since version 2. The last one has large bodies."""
+LARGE_MESSAGES = 80
 STEPS = 60
 DIGEST_EVERY = 20
 
@@ -63,8 +67,9 @@ def load(version: int) -> list[RecordedLog]:
 
 
 def record(version: int, tree: Path) -> None:
-    """Writes the version's file anew. ``tree``: an empty directory for the release's files."""
-    logs = [make_log(version, seed) for seed in range(HISTORIES)]
+    """Writes the version's file anew; a released one only gets more logs. ``tree``: an empty directory."""
+    logs = [log.entries for log in load(version)] if _releases_of(version) else []
+    logs += [make_log(version, seed) for seed in range(len(logs), HISTORIES + FURTHER_HISTORIES * (version > 1))]
     recorded = [RecordedLog(log, found) for log, found in zip(logs, compute(version, logs, tree), strict=True)]
     path_of(version).write_bytes(gzip.compress(msgspec.msgpack.encode(recorded), mtime=0))
 
@@ -72,11 +77,15 @@ def record(version: int, tree: Path) -> None:
 def make_log(version: int, seed: int) -> list[bytes]:
     chance = random.Random(seed)
     seen, machine = Histories(fifo=bool(seed % 2)), Machine()
-    if version > 1 and seed >= HISTORIES // 2:
-        seen = TaskHistories(seen.fifo, chance)
+    is_large = seed == HISTORIES + FURTHER_HISTORIES - 1
+    if version > 1 and seed >= HISTORIES // 2 and not is_large:
+        seen = (TaskHistories if seed < HISTORIES else FurtherHistories)(seen.fifo, chance)
     first = [Configure(seen.settings(0, 0, RETENTION_MS, seen.fifo, False))]
     commands = [Upgrade(version), *first] if version > 1 else first
-    steps = [(0, [(0, 0, command) for command in commands], 0, ""), *dense_steps(chance, STEPS)]
+    steps = [(0, [(0, 0, command) for command in commands], 0, ""), *dense_steps(chance, 0 if is_large else STEPS)]
+    if is_large:
+        steps += large_steps(LARGE_MESSAGES)
+        steps += [(0, [], 0, "")] * (DIGEST_EVERY - len(steps))
     entries = []
     for dt_ms, operations, answered_step, _ in steps:
         entry = seen.entry(dt_ms, operations, answered_step)
@@ -85,9 +94,13 @@ def make_log(version: int, seed: int) -> list[bytes]:
     return entries
 
 
+def _releases_of(version: int) -> list[Release]:
+    return [release for release in load_releases() if release.cluster_version == version and release.commit]
+
+
 def compute(version: int, logs: list[list[bytes]], tree: Path) -> list[list[str]]:
     """The digests, by the last release of that version; by this code, if there is none yet."""
-    releases = [release for release in load_releases() if release.cluster_version == version and release.commit]
+    releases = _releases_of(version)
     python = [sys.executable]
     if releases:
         unpack(releases[-1].commit, tree)

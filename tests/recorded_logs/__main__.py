@@ -1,6 +1,6 @@
 """``python -m tests.recorded_logs VERSION ...`` records the logs of versions anew.
 
-Do that only for a version that no release has yet: a file whose digests change shows a change of the rules.
+The logs of a released version stay, and the release computes their digests. New histories are added to them.
 """
 
 from __future__ import annotations
