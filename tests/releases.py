@@ -36,14 +36,31 @@ class Release(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return self.prints or self.version
 
 
+class _History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    prerelease: Release
+    releases: list[Release]
+
+
 class HistoryError(Exception):
     """A commit cannot be had. The message says what to do."""
 
 
 def load_releases() -> list[Release]:
     """Oldest first."""
-    text = Path(__file__).with_suffix(".toml").read_bytes()
-    return msgspec.toml.decode(text, type=dict[str, list[Release]])["releases"]
+    return _load().releases
+
+
+def load_prerelease() -> Release:
+    return _load().prerelease
+
+
+def with_commits() -> list[Release]:
+    """All that can be run, oldest first: the pre-release, too."""
+    return [release for release in (load_prerelease(), *load_releases()) if release.commit]
+
+
+def _load() -> _History:
+    return msgspec.toml.decode(Path(__file__).with_suffix(".toml").read_bytes(), type=_History)
 
 
 def unpack(commit: str, tree: Path, repository: Path = REPOSITORY) -> None:

@@ -14,6 +14,7 @@ from shadowq.logs import time_text
 from shadowq.protocol import commands
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, OperationOutcome, Repeated, Taken
+from shadowq.protocol.prerelease import sent_id
 
 LogRecord = dict[str, Any]
 UNKNOWN_CALLER = commands.Caller(0, "?", "?")
@@ -47,7 +48,7 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
         command = operation.command
         asked = operation.caller and not isinstance(command, INTERNAL)
         caller = logged.callers.get(operation.caller, UNKNOWN_CALLER) if asked else None
-        described = _described(command, (entry.sessions[operation.session].id, operation.counter), bodies=bodies)
+        described = _described(entry, operation, bodies=bodies)
         described |= _result(described, command, logged.outcomes.get(place), fifo=fifo)
         for request, part in _by_request(operation, described):
             record: LogRecord = {
@@ -96,12 +97,13 @@ class MessageHistory:
 
 
 def _described(  # noqa: PLR0911, PLR0912 - a table
-    command: commands.Command, operation_id: tuple[int, int], *, bodies: bool
+    entry: commands.Entry, operation: commands.Operation, *, bodies: bool
 ) -> LogRecord:
+    command, operation_id = operation.command, (entry.sessions[operation.session].id, operation.counter)
     match command:
         case commands.Send() | commands.Recur():
             contents = [_content(content, bodies=bodies) for content in command.messages]
-            ids = [{"id": message_id(*operation_id, place)} for place in range(len(contents))]
+            ids = [{"id": message_id(*sent_id(entry, operation, place))} for place in range(len(contents))]
             return {"operation": "send", "messages": _joined(ids, contents)}
         case commands.Receive():
             return {"operation": "receive"} | msgspec.structs.asdict(command)

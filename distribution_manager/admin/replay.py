@@ -35,6 +35,7 @@ from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Recur, Refused, Send, Sent
 from shadowq.protocol.limits import ENTRY_BYTES_MAX
 from shadowq.protocol.log_pages import Repeated, Taken
+from shadowq.protocol.prerelease import sent_id
 
 REPLAY_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
 PLACE_BITS = 12
@@ -66,7 +67,7 @@ def arrivals(logged: LoggedEntry, counts: ReplayCounts) -> Iterator[ReplayedMess
         session = entry.sessions[operation.session].id
         if isinstance(command, Send | Recur):
             for place, content in enumerate(command.messages):
-                identity = (session, operation.counter, place)
+                identity = sent_id(entry, operation, place)
                 is_new = outcome is None
                 if isinstance(outcome, Sent):
                     sent = outcome.messages[place]

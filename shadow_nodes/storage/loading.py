@@ -12,21 +12,13 @@ import sqlite3
 from array import array
 
 from shadow_nodes.storage.shard_state import ShardState, Span
-from shadow_nodes.storage.tables import (
-    StoredShard,
-    intact,
-    log_crc,
-    unseal,
-    unseal_meta,
-    unseal_shard,
-    unseal_span,
-)
+from shadow_nodes.storage.tables import Layout, StoredShard, intact, log_crc, unseal, unseal_meta
 from shadow_nodes.storage.transaction import Contents, Leftovers
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, UnreadableError
 
 
-def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> Contents:
+def load(connection: sqlite3.Connection, layout: Layout, *, separate_log: bool = False) -> Contents:
     """Returns the store's contents.
 
     Raises CorruptError, UnreadableError, sqlite3.Error, and what decoding raises (see ``tables.sqlite_errors``).
@@ -39,12 +31,12 @@ def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> Conte
     shards: dict[ShardKey, ShardState] = {}
     last_id = connection.execute("SELECT max(id) FROM log").fetchone()[0] or 0
     for space, body in connection.execute("SELECT space, body FROM shards ORDER BY space").fetchall():
-        stored = unseal_shard(space, body)
+        stored = layout.unseal_shard(space, body)
         if separate_log:
             counts, drops = stored.row_counts(), dict(stored.drops)
             state = ShardState(space, stored.record(), [], None, counts, drops, stored.references, stored.packed_to)
         else:
-            state = _load_shard(connection, space, stored, leftovers)
+            state = _load_shard(connection, layout, space, stored, leftovers)
         shards[stored.shard] = state
         last_id = max(last_id, stored.last_id)
         if state.drops:
@@ -63,13 +55,15 @@ def load(connection: sqlite3.Connection, *, separate_log: bool = False) -> Conte
     return Contents(meta, last_id + 1, shards, {}, leftovers, staged_spaces, has_pieces, may_pack=separate_log)
 
 
-def _load_shard(connection: sqlite3.Connection, space: int, stored: StoredShard, leftovers: Leftovers) -> ShardState:
+def _load_shard(
+    connection: sqlite3.Connection, layout: Layout, space: int, stored: StoredShard, leftovers: Leftovers
+) -> ShardState:
     record = stored.record()
     spans: list[Span] = []
     covered_seq = 0
     found = connection.execute("SELECT first_seq, body FROM spans WHERE space = ? ORDER BY first_seq", (space,))
     for first_seq, body in found.fetchall():
-        span = Span(first_seq, *unseal_span(space, first_seq, body))
+        span = Span(first_seq, *layout.unseal_span(space, first_seq, body))
         covered_seq = span.end_seq
         if span.end_seq <= record.log_start.seq:
             leftovers.spans.append((space, span))

@@ -2,13 +2,15 @@
 
 Model: every store begins as a SqliteStore, whose database also has the log. Release 0.1 can go on with it, so an
 upgrade can be taken back. A node that hears that the cluster's upgrade is finished calls ``allow_new_format``. Its
-store is a LogStore from then on, or, if it has replicas already, from the next start.
+store is a LogStore from then on, or, if it has replicas already, from the next start. A store of format 1
+(first_format.py) becomes a SqliteStore when it is opened.
 Invariant: of the two formats, one is complete at any time. A crash while the files change places is made good when the
 directory is opened again.
 """
 
 from __future__ import annotations
 
+import errno
 import logging
 import shutil
 from contextlib import closing
@@ -28,6 +30,7 @@ from shadow_nodes.storage.data_directory import (
     sync_directory,
     write_durably,
 )
+from shadow_nodes.storage.first_format import FirstFormatStore, has_first_format
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.reserve import RESERVE
 from shadow_nodes.storage.sqlite import SqliteStore
@@ -78,6 +81,8 @@ def _open(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
     is_new = not any((path_dir / name).exists() for name in FILES)
     if is_new and any(path_dir.glob(SEGMENTS)):
         raise UnreadableError(f"{DATABASE} is missing")
+    if has_first_format(path_dir):
+        _migrate(path_dir, lock)
     may_change = (path_dir / ALLOWED).exists()
     if may_change if is_new else format_of(path_dir / DATABASE) == SEPARATE_LOG_VERSION:
         return LogStore(path_dir, lock)
@@ -89,6 +94,19 @@ def _open(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
             log.info("the store has the new format")
         return opened
     return store
+
+
+def _migrate(path_dir: Path, lock: DirectoryLock) -> None:
+    """Gives a store of format 1 format 2. Raises OSError, CorruptError, UnreadableError; then it has format 1 still."""
+    log.info("the store has format 1 and is migrated, which may take minutes")
+    store = FirstFormatStore(path_dir, lock)
+    try:
+        _copy(store, path_dir, SqliteStore)
+    except NoRoomError as error:
+        raise OSError(errno.ENOSPC, f"migrating the store needs {store.size_bytes()} free bytes for a copy") from error
+    finally:
+        store.close(keeps_lock=True)
+    adopt_copy(path_dir)
 
 
 def allow_new_format(path_dir: Path) -> None:
@@ -104,7 +122,7 @@ def in_new_format(store: SqliteStore) -> SqliteStore | LogStore:
     """
     path_dir = store.path_dir
     try:
-        _copy(store, path_dir)
+        _copy(store, path_dir, LogStore)
     except (NoRoomError, OSError) as error:
         if not isinstance(error, NoRoomError) and not is_full(error):
             raise
@@ -127,14 +145,14 @@ def adopt_copy(path_dir: Path) -> None:
     _take_over(path_dir)
 
 
-def _copy(store: SqliteStore, path_dir: Path) -> None:
+def _copy(store: SqliteStore, path_dir: Path, kind: type[SqliteStore | LogStore]) -> None:
     """Copies the store into a directory of its own. Raises NoRoomError, OSError, CorruptError, UnreadableError."""
     copy_dir = path_dir / COPYING
     shutil.rmtree(copy_dir, ignore_errors=True)
     if shutil.disk_usage(path_dir).free < store.size_bytes() - store.reusable_bytes():
         raise NoRoomError("a copy would fill the disk, which others may need")
     try:
-        with closing(LogStore(copy_dir)) as copy:
+        with closing(kind(copy_dir)) as copy:
             copy_store(store, copy)
             copy.reclaim_space()  # it folds: closing would leave the last checkpoints out if they find no room
     except BaseException:

@@ -41,9 +41,9 @@ from shadow_nodes.storage.pieces import InPieces
 from shadow_nodes.storage.reserve import Reserve
 from shadow_nodes.storage.tables import (
     ANY_KIND,
-    FORMAT_VERSION,
     PAGE_BYTES,
     SEPARATE_LOG_VERSION,
+    Layout,
     StoredShard,
     checked_value,
     intact,
@@ -54,7 +54,6 @@ from shadow_nodes.storage.tables import (
     row_value,
     rows_in,
     sqlite_errors,
-    unseal_shard,
 )
 from shadow_nodes.storage.transaction import Projection, StoreTransaction
 from shadow_nodes.storage.wal_mark import LogState, MarkValue
@@ -92,6 +91,8 @@ class SqliteStore:
     ``write`` raises ValueError if a write does not fit its shard; that is a bug in the caller, and the store cannot be
     used any more.
     """
+
+    layout = Layout()
 
     def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None, *, separate_log: bool = False) -> None:
         """Opens the store, or creates it if the directory has none.
@@ -135,7 +136,7 @@ class SqliteStore:
                 self._open()
 
     def _open(self) -> None:
-        version = SEPARATE_LOG_VERSION if self._separate_log else FORMAT_VERSION
+        version = SEPARATE_LOG_VERSION if self._separate_log else self.layout.version
         sqlite_files.prepare(self.path_dir, version)
         self._examined = sqlite_files.examine(self.path_dir, version)
         self._had_log = (self.path_dir / WAL).exists()
@@ -144,7 +145,7 @@ class SqliteStore:
             sqlite_files.refuse_other_tables(self._reader)
             self._index_descriptor = os.open(self.path_dir / WAL_INDEX, os.O_RDONLY)
             with self._checking_structure("opening"):
-                self._contents = load(self._reader, separate_log=self._separate_log)
+                self._contents = load(self._reader, self.layout, separate_log=self._separate_log)
         except BaseException:
             self._close_files()
             raise
@@ -528,7 +529,7 @@ class SqliteStore:
         connection.execute("BEGIN")
         space = self._contents.shards[shard].space
         found = connection.execute("SELECT body FROM shards WHERE space = ?", (space,)).fetchone()
-        return None if found is None else (space, unseal_shard(space, found[0]))
+        return None if found is None else (space, self.layout.unseal_shard(space, found[0]))
 
     def _rows(
         self, connection: sqlite3.Connection, space: int, stored: StoredShard, without: Collection[int]

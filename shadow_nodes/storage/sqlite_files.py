@@ -33,6 +33,7 @@ from shadow_nodes.storage.data_directory import (
 )
 from shadow_nodes.storage.tables import (
     APPLICATION_ID,
+    FIRST_FORMAT_VERSION,
     FORMAT_VERSION,
     PACKS_MARK,
     PAGE_BYTES,
@@ -270,7 +271,7 @@ def _refuse_other_formats(path: Path, scan: WalScan, format_version: int) -> Non
     if not header.startswith(_MAGIC) or application_id != APPLICATION_ID:
         raise UnreadableError(f"{DATABASE} is not the database of a ShadowQ store")
     if version != format_version:
-        known = f"{FORMAT_VERSION} and {SEPARATE_LOG_VERSION}"
+        known = f"{FIRST_FORMAT_VERSION} to {SEPARATE_LOG_VERSION}"
         raise UnreadableError(f"{DATABASE} has format {version}, and this release reads formats {known} only")
 
 

@@ -32,8 +32,9 @@ from shadowq.protocol.node_messages import FormerStore, Position, StoreAge, Toke
 
 PAGE_BYTES = 4096
 APPLICATION_ID = 0x53514E44
+FIRST_FORMAT_VERSION = 1
+"""It is migrated when it is opened: see ``first_format``."""
 FORMAT_VERSION = 2
-"""Format 1 was used by development versions before the first release."""
 SEPARATE_LOG_VERSION = 3
 """The format of a database without log entries: see ``log_store``. Its rows may have LogParts, InPieces, Packs."""
 IN_LOG = 1 << 32
@@ -213,6 +214,14 @@ def unseal_span(space: int, first_seq: int, sealed: bytes) -> StoredSpan:
     body = unseal(f"spans {space}", first_seq, sealed)
     epoch, attempt, size_bytes = _SPAN.unpack_from(body)
     return StoredSpan(epoch, attempt, size_bytes, array("q", body[_SPAN.size :]))
+
+
+class Layout(NamedTuple):
+    """How a format of the database is read."""
+
+    version: int = FORMAT_VERSION
+    unseal_shard: Callable[[int, bytes], StoredShard] = unseal_shard
+    unseal_span: Callable[[int, int, bytes], StoredSpan] = unseal_span
 
 
 def log_crc(key: tuple[int, int, int, int, int], data: bytes) -> int:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Mapping
 from heapq import heappop, heappush
+from itertools import islice
 from typing import cast
 
 import msgspec
@@ -20,6 +21,7 @@ from msgspec.structs import force_setattr
 from shadow_nodes.core.machine.message import GONE, Delivery, Message
 from shadow_nodes.core.machine.order import Container, Order
 from shadow_nodes.core.machine.turns import Turns
+from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX
 
 CONSUMED_MAX = 64
 """A group's list is shortened once more than this many of its items, and more than half, are consumed."""
@@ -41,6 +43,13 @@ class Group(msgspec.Struct, eq=False, gc=False):
     dead_letters: deque[Message] | None = None
 
 
+def _batch_is_in_flight(group: Group, now_ms: int) -> bool:
+    """Whether a message is in flight among as many of the group's first ones as a receive takes."""
+    deliveries = (group.items[index].delivery for index in range(group.head, len(group.items)))
+    first = islice((delivery for delivery in deliveries if delivery is not GONE), RECEIVE_MESSAGES_MAX)
+    return any(delivery.number and delivery.until_ms > now_ms for delivery in first)
+
+
 class FifoOrder(Order):
     """``blocked``: how many messages of each group wait in the outbox.
 
@@ -57,6 +66,7 @@ class FifoOrder(Order):
         "_ready",
         "_turns",
         "_visited",
+        "waits_for_whole_batches",
     )
 
     def __init__(self, messages: dict[int, Message], blocked: Mapping[str, int], turns: Turns) -> None:
@@ -70,6 +80,8 @@ class FifoOrder(Order):
         self._current: Group | None = None
         self._next_index = 0
         self._visited: list[Group] = []
+        self.waits_for_whole_batches = False
+        """The pre-release's rule: a group gives nothing while any of its messages is in flight."""
 
     def add(self, message: Message, now_ms: int) -> None:
         group = self._append(message, now_ms)
@@ -97,6 +109,9 @@ class FifoOrder(Order):
                 self._ready -= group.live
                 self._current = group
                 self._next_index = group.head
+                if self.waits_for_whole_batches and _batch_is_in_flight(group, now_ms):
+                    self.skip_group()
+                    continue
             items, at = group.items, self._next_index
             while at < len(items) and items[at].delivery is GONE:
                 at += 1

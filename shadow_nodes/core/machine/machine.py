@@ -10,7 +10,7 @@ the caller quarantines the replica.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -19,6 +19,7 @@ from shadow_nodes.core.machine import (
     browsing,
     checkpoint,
     maintenance,
+    prerelease,
     receipt_handles,
     receiving,
     sending,
@@ -77,6 +78,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.log_pages import OperationOutcome, Repeated, Taken
 from shadowq.protocol.node_messages import LOG_START, Consumption, Position
+from shadowq.protocol.prerelease import ATTEMPT as PRERELEASE_ATTEMPT
 
 _SEALED = Refused(Refusal.SEALED)
 _REPEATED = Repeated()
@@ -166,7 +168,8 @@ class Machine:
         sessions = [state.sessions.enter(session, now_ms) for session in entry.sessions]
         if state.task_mode:
             timers.before_entry(state, entry)
-        results = [self._once(sessions[operation.session], operation) for operation in entry.operations]
+        execute = self._execute_prerelease if entry.attempt == PRERELEASE_ATTEMPT else self._execute
+        results = [self._once(sessions[operation.session], operation, execute) for operation in entry.operations]
         if state.task_mode:
             timers.after_entry(state, entry)
         if state.tail.count:
@@ -183,7 +186,9 @@ class Machine:
             state.table.free_garbage()
         return results
 
-    def _once(self, session: SessionState, operation: Operation) -> Result | None:
+    def _once(
+        self, session: SessionState, operation: Operation, execute: Callable[[int, int, Command], Result | None]
+    ) -> Result | None:
         counter = operation.counter
         if counter < session.answered_below:
             return _SESSION_PASSED
@@ -193,11 +198,20 @@ class Machine:
         command = operation.command
         if type(command) is not Tick and (session.last_ms != self._state.now_ms or not session.changed):
             self._state.sessions.use(session, self._state.now_ms)
-        result = self._execute(session.id, counter, command)
+        result = execute(session.id, counter, command)
         if session.known:
             session.results[counter] = result
             session.counters.append(counter)
         return result
+
+    def _execute_prerelease(self, session: int, counter: int, command: Command) -> Result | None:
+        if isinstance(command, Send | Receive | Redrive) and not self._state.sealed:
+            return prerelease.execute(self._state, command, session, counter)
+        if not isinstance(command, Accept):
+            return self._execute(session, counter, command)
+        if skipped := prerelease.accept(self._state, command):
+            self.extra_outcomes.append((command, Taken(skipped)))
+        return None
 
     def _execute(  # noqa: PLR0911, PLR0912 (one case per command, and nothing else)
         self, session: int, counter: int, command: Command

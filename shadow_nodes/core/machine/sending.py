@@ -29,7 +29,7 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
     A change of the queue's delay applies to later messages only. On FIFO queues, SQS applies it to waiting ones too.
     """
     if state.settings.fifo:
-        return _send_fifo(state, command, session, counter)
+        return send_fifo(state, command, session, counter)
     batch: dependencies.Batch = []
     if type(command) is not Submit:
         if len(command.messages) > 1 and _need_no_attention(state, command.messages):
@@ -103,12 +103,12 @@ def _first_delivery(state: State, content: Content) -> Delivery:
     return Delivery(0, 0, 0, state.now_ms + min(delay_ms, VISIBILITY_TIMEOUT_MAX_MS)) if delay_ms > 0 else FRESH
 
 
-def _send_fifo(state: State, command: Send, session: int, counter: int) -> Sent:
+def send_fifo(state: State, command: Send, session: int, counter: int, first_index: int = 0) -> Sent:
     now_ms, settings = state.now_ms, state.settings
     state.duplicates.sweep(now_ms, SWEPT_PER_SEND_MAX)
     batch: dependencies.Batch = []
     outcomes: list[tuple[int, tuple[int, int, int]] | Refusal] = []
-    for index, content in enumerate(command.messages):
+    for index, content in enumerate(command.messages, first_index):
         if not content.group_id:
             outcomes.append(Refusal.GROUP_ID_MISSING)
             continue
