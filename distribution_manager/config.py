@@ -22,6 +22,7 @@ from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import MIB
 from shadowq.settings import about, check_choice, check_url, option_name
 from shadowq.telemetry_settings import TelemetrySettings
+from shadowq.text_files import TextFileError, read_text
 
 NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 """For names of managers, nodes, regions and clusters. They are parts of etcd keys, file names and metric labels."""
@@ -315,8 +316,10 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         if path is None:
             return ""
         try:
-            password = path.read_text("utf-8").strip()
-        except (OSError, UnicodeDecodeError) as error:
+            password = read_text(path).strip()
+        except TextFileError as error:
+            raise ConfigError(f"etcd-password-file: {error}") from error
+        except OSError as error:
             raise ConfigError(f"etcd-password-file: {path} cannot be read: {error}") from error
         if not password:
             raise ConfigError(f"etcd-password-file: {path} is empty")

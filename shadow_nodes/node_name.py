@@ -8,6 +8,7 @@ from dataclasses import replace
 from shadow_nodes.config import NAME_PATTERN, NodeSettings
 from shadow_nodes.storage.data_directory import write_durably
 from shadowq.protocol.errors import ConfigError
+from shadowq.text_files import TextFileError, read_text
 
 NAME_FILE = "name"
 SUFFIX_BYTES = 3
@@ -26,8 +27,8 @@ def settle_name(settings: NodeSettings) -> NodeSettings:
         if not path.exists():
             name = settings.node or f"node-{settings.region[:REGION_CHARACTERS]}-{secrets.token_hex(SUFFIX_BYTES)}"
             write_durably(path, f"{name}\n".encode())
-        stored = path.read_text("utf-8").strip()
-    except (OSError, UnicodeDecodeError) as error:
+        stored = read_text(path).strip()
+    except (OSError, TextFileError) as error:
         raise ConfigError(f"data: cannot use {path}: {error}; check the directory's disk and permissions") from error
     if not NAME_PATTERN.fullmatch(stored):
         raise ConfigError(f"data: {path} does not contain a valid node name: write this node's name into it")

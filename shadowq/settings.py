@@ -9,9 +9,7 @@ that begins with the setting's name, and says where it was set if that was not a
 from __future__ import annotations
 
 import argparse
-import difflib
 import os
-import tomllib
 from collections.abc import Callable, Mapping
 from dataclasses import MISSING, Field, fields
 from pathlib import Path
@@ -19,6 +17,8 @@ from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from shadowq.protocol.errors import ConfigError
+from shadowq.quoting import excerpt
+from shadowq.text_files import TextFileError, nearest, parse_toml, read_text
 
 T = TypeVar("T")
 
@@ -41,6 +41,11 @@ def option_name(name: str) -> str:
 
 def variable_name(name: str) -> str:
     return PREFIX + name.upper()
+
+
+def variable(name: str, environment: Mapping[str, str] = os.environ) -> str:
+    """Its value, or "". Without the CR that a file of variables with CRLF leaves at its end."""
+    return environment.get(name, "").removesuffix("\r")
 
 
 def add_settings(parser: argparse.ArgumentParser, kind: type[Any]) -> None:
@@ -83,11 +88,11 @@ def _gather(
 ) -> tuple[dict[str, str | bool | None], dict[str, str]]:
     """The values by field name, and where those were set that are no options. Raises ConfigError."""
     names = {setting.name: setting for setting in fields(kind)}
-    path = options.get("config") or environment.get(variable_name("config"))
+    path = options.get("config") or variable(variable_name("config"), environment)
     values: dict[str, str | bool | None] = {**_read_file(Path(path), names)} if path else {}
     sources = dict.fromkeys(values, str(path))
     for name in names:
-        if text := environment.get(variable_name(name)):
+        if text := variable(variable_name(name), environment):
             values[name], sources[name] = text, variable_name(name)
         if options.get(name) is not None:
             values[name] = options[name]
@@ -144,17 +149,17 @@ def _switch(option: str, given: str | bool) -> bool:
 def _read_file(path: Path, settings: Mapping[str, Field[Any]]) -> dict[str, str]:
     """The settings in the file, by field name, as the texts that options have. Raises ConfigError."""
     try:
-        found = tomllib.loads(path.read_text("utf-8"))
+        found = parse_toml(read_text(path), path)
     except OSError as error:
         raise ConfigError(f"config: {path} cannot be read: {error.strerror}") from error
-    except ValueError as error:  # also of tomllib, and of the encoding
-        raise ConfigError(f"config: {path} is not TOML, where texts have quotes: {error}") from error
+    except TextFileError as error:
+        raise ConfigError(f"config: {error}") from error
     known = {option_name(name): setting for name, setting in settings.items()}
     for option in found:
         if option not in known:
-            close = difflib.get_close_matches(option, known, n=1)
-            hint = f"did you mean {close[0]}?" if close else "see --help"
-            raise ConfigError(f"config: {path} has {option}, and there is no such setting: {hint}")
+            close = nearest(option, known)
+            hint = f"did you mean {close}?" if close else "see --help"
+            raise ConfigError(f"config: {path} has {excerpt(option)}, and there is no such setting: {hint}")
     return {known[option].name: _text(path, known[option], value) for option, value in found.items()}
 
 

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from distribution_manager.queues.texts import is_queue_name
 from shadowq.protocol.errors import ConfigError
+from shadowq.text_files import read_text
 from shadowq_dev.declared_queues import DeclaredQueue
 from shadowq_dev.elasticmq_file import read_elasticmq
 from shadowq_dev.home import home_in_arn
@@ -28,7 +29,7 @@ ELASTICMQ: Final = ".conf"
 def read_queue_file(path: Path) -> tuple[DeclaredQueue, ...]:
     """Raises ConfigError."""
     try:
-        text = path.read_text(encoding="utf-8")
+        text = read_text(path)
         queues = read_elasticmq(text) if path.suffix == ELASTICMQ else _read_toml(text)
         for queue in queues:
             if not is_queue_name(queue.name):

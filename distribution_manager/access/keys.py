@@ -12,8 +12,6 @@ import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-import msgspec
-
 from distribution_manager.access.patterns import matcher
 from distribution_manager.access.policy import ACTIONS
 from distribution_manager.access.principals import Principal
@@ -22,6 +20,7 @@ from distribution_manager.access.secret_encryption import SecretCipher, SecretCi
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.access.tokens import TokenChecker
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, UnreadableValueError
+from shadowq.text_files import TextFileError, read_json
 
 ACCESS_KEY_ID = re.compile(r"[A-Za-z0-9]{3,128}", re.ASCII)
 USER = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}", re.ASCII)
@@ -176,11 +175,11 @@ class KeyRing:
 def read_keys_file(path: Path) -> Mapping[str, AccessKeyRecord]:
     """Reads a JSON list of records like those in etcd. Raises InvalidKeyError; its message contains no secret."""
     try:
-        records = msgspec.json.decode(path.read_bytes(), type=list[AccessKeyRecord])
+        records = read_json(path, list[AccessKeyRecord])
     except OSError as error:
         raise InvalidKeyError(f"{path} cannot be read: {error.strerror}") from error
-    except msgspec.MsgspecError as error:
-        raise InvalidKeyError(f"{path} is not a JSON list of access keys: {error}") from None
+    except TextFileError as error:
+        raise InvalidKeyError(f"not a JSON list of access keys: {error}") from None
     keys: dict[str, AccessKeyRecord] = {}
     for record in records:
         try:

@@ -3,6 +3,7 @@
 Model: each line of the file is a passphrase of at least KEY_CHARACTERS_MIN characters (``openssl rand -hex 32`` makes
 one). The first line encrypts, and all lines decrypt. So a new passphrase is put on top, and old records stay readable.
 Invariant: an encrypted secret can be decrypted only for the access key id that it was encrypted for.
+Up to release 0.2, a byte order mark was part of the passphrase behind it. So each passphrase also decrypts with one.
 
 AES-GCM comes from the package ``cryptography``: the standard library has no cipher.
 """
@@ -19,6 +20,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from shadowq.protocol.versions import NEWEST
+from shadowq.text_files import BYTE_ORDER_MARK, TextFileError, clean_text, read_bytes
+
 KEY_CHARACTERS_MIN = 32
 NONCE_BYTES = 12
 _PURPOSE = b"shadowq access key secrets 1"
@@ -30,28 +34,37 @@ class SecretCipherError(ValueError):
 
 class SecretCipher:
     def __init__(self, passphrases: list[str]) -> None:
-        """Raises SecretCipherError."""
+        """A passphrase may begin with the byte order mark that it has in its file. Raises SecretCipherError."""
         if not passphrases or any(len(phrase) < KEY_CHARACTERS_MIN for phrase in passphrases):
             raise SecretCipherError(
                 f"needs lines of at least {KEY_CHARACTERS_MIN} random characters: make one with openssl rand -hex 32"
             )
-        self._ciphers = [AESGCM(_derived(phrase.encode())) for phrase in passphrases]
+        plain = [phrase.removeprefix(BYTE_ORDER_MARK).strip() for phrase in passphrases]
+        spellings = dict.fromkeys([*plain, *passphrases, *(BYTE_ORDER_MARK + phrase for phrase in plain)])
+        self._ciphers = [AESGCM(_derived(phrase.encode())) for phrase in spellings]
+        self._former = AESGCM(_derived(passphrases[0].encode()))
 
     @classmethod
     def read(cls, path: Path) -> SecretCipher:
         """Raises SecretCipherError."""
         try:
-            lines = path.read_text("utf-8").split("\n")
-        except (OSError, UnicodeDecodeError) as error:
-            raise SecretCipherError(f"{path} cannot be read") from error
+            data = read_bytes(path)
+            lines = [line for line in clean_text(data, path).split("\n") if line.strip()]
+        except OSError as error:
+            raise SecretCipherError(f"{path} cannot be read: {error.strerror}") from error
+        except TextFileError as error:
+            raise SecretCipherError(str(error)) from error
+        marked = [BYTE_ORDER_MARK + line if (BYTE_ORDER_MARK + line).encode() in data else line for line in lines]
         try:
-            return cls([line.strip() for line in lines if line.strip()])
+            return cls([line.strip() for line in marked])
         except SecretCipherError as error:
             raise SecretCipherError(f"{path} {error}") from None
 
-    def seal(self, access_key_id: str, secret: str) -> str:
+    def seal(self, access_key_id: str, secret: str, version: int = NEWEST) -> str:
+        """``version``: the cluster's. Below 3, a manager of an earlier release may have to decrypt the result."""
         nonce = os.urandom(NONCE_BYTES)
-        sealed = self._ciphers[0].encrypt(nonce, secret.encode(), access_key_id.encode())
+        cipher = self._ciphers[0] if version > 2 else self._former
+        sealed = cipher.encrypt(nonce, secret.encode(), access_key_id.encode())
         return base64.b64encode(nonce + sealed).decode()
 
     def open(self, access_key_id: str, sealed: str) -> str:

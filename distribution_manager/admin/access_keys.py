@@ -63,7 +63,8 @@ class AccessKeysApi:
             return refusal(400, str(error))
         name, secret = record.access_key_id, record.secret
         if self._cipher is not None:
-            record = msgspec.structs.replace(record, secret="", sealed=self._cipher.seal(name, secret))
+            sealed = self._cipher.seal(name, secret, self._driver.core.env.version)
+            record = msgspec.structs.replace(record, secret="", sealed=sealed)
         key = access_key_key(name)
         outcome = await self._driver.transact(
             Transaction([Compare(key, ABSENT)], [Put(key, encode_record(record))], [key])

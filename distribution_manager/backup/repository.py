@@ -21,8 +21,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from distribution_manager.access.secret_encryption import KEY_CHARACTERS_MIN, NONCE_BYTES
+from distribution_manager.access.secret_encryption import NONCE_BYTES
 from distribution_manager.backup.errors import BackupError, DamagedError
+from distribution_manager.backup.key_file import read_spellings
 from distribution_manager.backup.lock import Lock
 from distribution_manager.backup.manifest import LogPiece, Manifest, Versioned
 from distribution_manager.backup.messages import decode
@@ -44,14 +45,28 @@ class _Label(msgspec.Struct):
 
 
 def read_key(path: Path) -> bytes:
-    """Raises BackupError."""
-    try:
-        key = path.read_bytes().strip()
-    except OSError as error:
-        raise BackupError(f"cannot read {path} ({error.strerror}): correct --key-file") from error
-    if len(key) < KEY_CHARACTERS_MIN:
-        raise BackupError(f"{path} needs {KEY_CHARACTERS_MIN} random characters: make them with openssl rand -hex 32")
-    return key
+    """The key for a new place. Raises BackupError."""
+    return read_spellings(path)[0]
+
+
+def open_repository(target: Target, spellings: list[bytes]) -> Repository:
+    """With the first spelling that fits. If none does, as with the first of all. Raises BackupError."""
+    labelled = target.get(LABEL) is not None
+    for key in spellings:
+        if labelled:
+            with suppress(BackupError):
+                return Repository(target, key)
+        elif _opens_a_backup(repository := Repository(target, key)):
+            return repository
+    return Repository(target, spellings[0])
+
+
+def _opens_a_backup(repository: Repository) -> bool:
+    for number in repository.numbers(needed=False):
+        with suppress(DamagedError):
+            repository.read(manifest_name(number))
+            return True
+    return False
 
 
 class Repository:

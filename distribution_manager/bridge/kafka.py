@@ -27,6 +27,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec  # typ
 from distribution_manager.bridge import metrics
 from shadowq.protocol.bridging import REQUEST_BYTES_MAX
 from shadowq.protocol.errors import ConfigError, ShadowQError
+from shadowq.text_files import TextFileError, read_text
 
 TIMEOUT_S: Final = 10.0
 HEALTH_INTERVAL_MS: Final = 1_000
@@ -65,7 +66,9 @@ class Topic(NamedTuple):
 def read_settings(path: Path) -> dict[str, str]:
     """librdkafka's settings, from lines of ``name=value``. Raises ConfigError, which repeats no value."""
     try:
-        lines = path.read_text("utf-8", "replace").splitlines()
+        lines = read_text(path, has_comments=True).split("\n")
+    except TextFileError as error:
+        raise ConfigError(f"--kafka-settings: {error}") from error
     except OSError as error:
         raise ConfigError(f"--kafka-settings: {path} cannot be read ({error.strerror})") from error
     settings = {}

@@ -12,8 +12,9 @@ from typing import Any
 from distribution_manager.backup import upkeep
 from distribution_manager.backup.create import create
 from distribution_manager.backup.errors import BackupError, DamagedError
+from distribution_manager.backup.key_file import read_spellings
 from distribution_manager.backup.manifest import Manifest
-from distribution_manager.backup.repository import Repository, read_key
+from distribution_manager.backup.repository import Repository, open_repository
 from distribution_manager.backup.restore import GO_ON, abort, restore
 from distribution_manager.backup.restore_plan import Wish
 from distribution_manager.backup.targets import DirectoryTarget
@@ -99,16 +100,16 @@ def _add_place(command: argparse.ArgumentParser, *, required: bool = True) -> No
 def _repository(options: argparse.Namespace) -> Repository:
     if not options.place or options.key_file is None:
         raise BackupError("name the place of the backups, and their key with --key-file")
-    key = read_key(options.key_file)
+    keys = read_spellings(options.key_file)
     if not options.place.startswith("s3://"):
         if "://" in options.place or options.s3_endpoint:
             raise BackupError(f"{options.place} is no bucket: write s3://BUCKET/PREFIX, and its URL as --s3-endpoint")
-        return Repository(DirectoryTarget(Path(options.place)), key)
+        return open_repository(DirectoryTarget(Path(options.place)), keys)
     try:
         from distribution_manager.backup.bucket import BucketTarget  # noqa: PLC0415 - boto3 is an extra
     except ImportError as error:
         raise BackupError("buckets need boto3: install ShadowQ with its extra s3, or run pip install boto3") from error
-    return Repository(BucketTarget(options.place, options.s3_endpoint), key)
+    return open_repository(BucketTarget(options.place, options.s3_endpoint), keys)
 
 
 @contextmanager

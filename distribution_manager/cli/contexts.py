@@ -15,6 +15,7 @@ import msgspec
 
 from distribution_manager.cli.arguments import DATA_DEFAULT
 from shadowq.client.admin import ClusterError
+from shadowq.text_files import TextFileError, read_json
 
 LOCAL: Final = "local"
 """The cluster that ``shadowq up`` starts in the current directory."""
@@ -52,10 +53,12 @@ def load_contexts() -> Contexts:
     """Raises ClusterError."""
     path = _path()
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Contexts)
+        return read_json(path, Contexts)
     except FileNotFoundError:
         return Contexts()
-    except (OSError, msgspec.MsgspecError) as error:
+    except TextFileError as error:
+        raise ClusterError(f"{error} (correct or remove the file)") from error
+    except OSError as error:
         raise ClusterError(f"{path} cannot be read ({error}): correct or remove it") from error
 
 

@@ -10,7 +10,6 @@ Invariant: an error names the option, the variable or the context that is wrong.
 from __future__ import annotations
 
 import argparse
-import os
 import shlex
 import ssl
 from collections.abc import Callable, Mapping
@@ -27,7 +26,7 @@ from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.net.certificates import client_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.addresses import parse_address
-from shadowq.settings import variable_name
+from shadowq.settings import variable, variable_name
 
 TLS_FILES: Final = ("tls_ca", "tls_cert", "tls_key")
 VARIABLES: Final = {
@@ -201,11 +200,11 @@ def _from_elsewhere(options: argparse.Namespace) -> dict[str, Setting]:
     """What the environment or a context says. Raises ClusterError."""
     manager, name = options.manager, options.context
     if not manager and not name:
-        manager, name = os.environ.get(VARIABLES["manager"]), os.environ.get(CONTEXT_VARIABLE)
+        manager, name = variable(VARIABLES["manager"]), variable(CONTEXT_VARIABLE)
         if manager and name:
             raise ClusterError(f"{VARIABLES['manager']} and {CONTEXT_VARIABLE} each name a cluster: unset one of them")
     if manager:
-        variables = {name: (os.environ.get(variable), variable) for name, variable in VARIABLES.items()}
+        variables = {name: (variable(source), source) for name, source in VARIABLES.items()}
         return {name: Setting(value, variable) for name, (value, variable) in variables.items() if value}
     contexts = load_contexts()
     name = name or contexts.current

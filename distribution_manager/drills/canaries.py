@@ -27,6 +27,7 @@ from distribution_manager.drills.safety import CANARY_PREFIX
 from distribution_manager.drills.workload import ANY_KEY, Workload, WorkloadConfig, make_client
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Canary
+from shadowq.text_files import TextFileError, read_text
 
 VISIBILITY_MARGIN_S: Final = 2
 """A receipt handle outlasts the promised recovery by this much. A FIFO queue rightly refuses one that has expired."""
@@ -185,8 +186,8 @@ class CanaryLoad(Recorder):
 
 def _read_key(path: Path) -> tuple[str, str]:
     try:
-        key = msgspec.json.decode(path.read_bytes(), type=_AccessKey)
-    except (OSError, msgspec.MsgspecError) as error:
+        key = msgspec.json.decode(read_text(path), type=_AccessKey)  # a program wrote it, with further fields
+    except (OSError, TextFileError, msgspec.MsgspecError) as error:
         remedy = f"shadowq keys create drill --allow '*:{CANARY_PREFIX}*' --json"
         raise ClusterError(f"{path} has no access key ({error}): write into it what this prints: {remedy}") from error
     return key.access_key_id, key.secret_access_key

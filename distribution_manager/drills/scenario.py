@@ -5,7 +5,6 @@ Invariant: a fault lasts longer than the promised recovery. Otherwise a cluster 
 
 from __future__ import annotations
 
-import tomllib
 from pathlib import Path
 from typing import Annotated, Final, TypeVar
 
@@ -13,6 +12,7 @@ import msgspec
 
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import FaultKind, Target
+from shadowq.text_files import TextFileError, convert, parse_toml, read_text
 
 INCLUDED: Final = Path(__file__).with_name("scenarios")
 EACH_REGION: Final = "*"
@@ -125,9 +125,9 @@ def find_scenario(name: str) -> Path:
 def read_toml(path: Path, kind: type[T]) -> tuple[T, str]:
     """The value, and the text that it was made of. Raises ClusterError."""
     try:
-        text = path.read_text("utf-8")
-        return msgspec.convert(tomllib.loads(text), kind), text
+        text = read_text(path)
+        return convert(parse_toml(text, path), kind, path), text
     except OSError as error:
         raise ClusterError(f"{path} cannot be read: {error.strerror}") from error
-    except (ValueError, msgspec.ValidationError) as error:
-        raise ClusterError(f"{path}: {error}") from error
+    except TextFileError as error:
+        raise ClusterError(str(error)) from error

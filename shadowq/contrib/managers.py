@@ -26,6 +26,7 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
+from shadowq.text_files import wrong_encoding
 
 DEFAULT_PORT: Final = 9324
 DEFAULT_REGION: Final = "us-east-1"
@@ -134,7 +135,8 @@ class Managers:
         try:
             self._tls = ssl.create_default_context(cafile=address.ca_file or None) if address.tls else None
         except OSError as error:
-            raise ValueError(f"ssl_ca_certs: {address.ca_file} cannot be used: {error}") from None
+            reason = wrong_encoding(address.ca_file) or error
+            raise ValueError(f"ssl_ca_certs: {address.ca_file} cannot be used: {reason}") from None
         self._current = 0
         self._left_first_s = 0.0
         self._idle: list[_Idle] = [deque() for _ in address.hosts]

@@ -9,6 +9,8 @@ from __future__ import annotations
 import hmac
 from pathlib import Path
 
+from shadowq.text_files import TextFileError, read_text
+
 SECRET_BYTES_MIN = 16
 """As many as Consul's shortest gossip key, or the secret part of Kubernetes' bootstrap tokens."""
 SECRETS_MAX = 2
@@ -30,7 +32,10 @@ class ClusterSecret:
 
     def load(self, path: Path) -> None:
         """Takes the secrets of a file. Raises OSError, or ValueError with a message that contains no secret."""
-        lines = [line for line in map(bytes.strip, path.read_bytes().splitlines()) if line]
+        try:
+            lines = [line for line in map(str.strip, read_text(path).split("\n")) if line]
+        except TextFileError as error:
+            raise ValueError(f"{error}. If it is not printable ASCII, {_HOW_TO_MAKE_ONE}") from None
         if not 1 <= len(lines) <= SECRETS_MAX:
             raise ValueError(f"{path} has {len(lines)} secrets, not 1 or {SECRETS_MAX}: {_HOW_TO_MAKE_ONE}")
         for line in lines:
@@ -38,9 +43,9 @@ class ClusterSecret:
                 raise ValueError(
                     f"{path} has a secret of {len(line)} bytes, and {SECRET_BYTES_MIN} are needed: {_HOW_TO_MAKE_ONE}"
                 )
-            if not (line.isascii() and line.decode("ascii").isprintable()):
+            if not (line.isascii() and line.isprintable()):
                 raise ValueError(f"{path} has a secret that is not printable ASCII: {_HOW_TO_MAKE_ONE}")
-        self._secrets = tuple(line.decode("ascii") for line in lines)
+        self._secrets = tuple(lines)
 
     @property
     def headers(self) -> dict[str, str]:

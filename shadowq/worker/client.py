@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -14,6 +13,7 @@ from typing import Any, NamedTuple, Self, TypedDict, TypeVar, Unpack
 
 import grpc
 
+from shadowq.settings import variable
 from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
@@ -106,9 +106,9 @@ class Client:
         patience_s: float = 30.0,
     ) -> None:
         if managers is None:
-            managers = os.environ.get("SHADOWQ_GRPC") or LOCAL_MANAGERS
+            managers = variable("SHADOWQ_GRPC") or LOCAL_MANAGERS
         addresses = managers.split(",") if isinstance(managers, str) else managers
-        self.managers = Managers(addresses, key or key_from_environment(), ca_file or os.environ.get("SHADOWQ_CA_FILE"))
+        self.managers = Managers(addresses, key or key_from_environment(), ca_file or variable("SHADOWQ_CA_FILE"))
         self._patience_s = patience_s
 
     async def __aenter__(self) -> Self:

@@ -18,6 +18,7 @@ from google.rpc import error_details_pb2, status_pb2
 
 from shadowq.protocol.addresses import parse_address
 from shadowq.protocol.errors import ConfigError, ShadowQError
+from shadowq.text_files import read_key_bytes
 from shadowq.v1 import SERVICE
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.tokens import GrpcTokens, Key
@@ -143,7 +144,7 @@ def _target(address: str, ca_file: str | Path | None) -> tuple[str, Any]:
         raise ConfigError(f"grpc: {address!r} must be host:port, or https://host:port for TLS")
     try:
         parse_address(rest)
-        authorities = Path(ca_file).read_bytes() if ca_file else None
+        authorities = read_key_bytes(Path(ca_file)) if ca_file else None
     except ValueError as error:
         raise ConfigError(f"grpc: {error}") from None
     except OSError as error:

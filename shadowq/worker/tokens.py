@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterable
 
 import jwt
 
+from shadowq.settings import variable
 from shadowq.v1 import GRPC_AUDIENCE, TOKEN_ALGORITHM, WATCH_AUDIENCE
 
 TOKEN_S = 900
@@ -20,8 +20,8 @@ Key = tuple[str, str]
 
 def key_from_environment() -> Key | None:
     for prefix in ("SHADOWQ", "AWS"):
-        if key_id := os.environ.get(f"{prefix}_ACCESS_KEY_ID"):
-            return key_id, os.environ.get(f"{prefix}_SECRET_ACCESS_KEY", "")
+        if key_id := variable(f"{prefix}_ACCESS_KEY_ID"):
+            return key_id, variable(f"{prefix}_SECRET_ACCESS_KEY")
     return None
 
 

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Report
+from shadowq.text_files import read_key_bytes
 
 REPORT_FILE: Final = "report.json"
 SUMS_FILE: Final = "SHA256SUMS"
@@ -50,7 +51,7 @@ def make_key(path: Path) -> None:
 def read_key(path: Path) -> Ed25519PrivateKey:
     """Raises ClusterError, OSError."""
     try:
-        key = serialization.load_pem_private_key(path.read_bytes(), None)
+        key = serialization.load_pem_private_key(read_key_bytes(path), None)
     except (ValueError, TypeError, UnsupportedAlgorithm):
         key = None
     if not isinstance(key, Ed25519PrivateKey):

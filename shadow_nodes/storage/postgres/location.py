@@ -12,6 +12,7 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from shadowq.protocol.errors import ConfigError
+from shadowq.text_files import TextFileError, read_text
 
 EMBEDDED = "embedded"
 URL_FORM = "postgresql://USER@HOST:PORT/DATABASE"
@@ -52,11 +53,11 @@ class Location:
             return None
         setting = f"store-password-file: {self.password_file}"
         try:
-            password = self.password_file.read_text("utf-8").rstrip("\r\n")
+            password = read_text(self.password_file).rstrip("\n")
         except OSError as error:
             raise ConfigError(f"{setting} cannot be read: {error.strerror}") from error
-        except UnicodeDecodeError:
-            password = ""  # that error has the file's bytes
+        except TextFileError as error:
+            raise ConfigError(f"store-password-file: {error}") from error
         if not password or not password.isprintable():
             raise ConfigError(f"{setting} must have the password in one line of UTF-8, and nothing else")
         return password

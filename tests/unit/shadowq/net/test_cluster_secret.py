@@ -48,7 +48,7 @@ def test_no_step_of_a_rotation_refuses_a_process_that_is_one_step_behind(tmp_pat
         (f"{OLD}\n{OLD}\n{OLD}".encode(), "has 3 secrets"),
         (b"\xff" * 20, "not printable ASCII"),
         ("sécret sécret sécret".encode(), "not printable ASCII"),
-        (b"a\x00" * 20, "not printable ASCII"),
+        (b"a\x01" * 20, "not printable ASCII"),
     ],
 )
 def test_an_unusable_file_changes_nothing_and_the_message_helps(tmp_path: Path, content: bytes, problem: str) -> None:
