@@ -74,7 +74,7 @@ def test_the_file_of_contexts_is_private_and_has_no_secret(home: Path, secret: P
         (["add", "live"], "a context names either a cluster's managers, with --manager, or --data"),
         (["add", "local", "--data", "x"], "local is always the cluster in .shadowq"),
         (["add", "live", "--manager", "x"], "--manager: 'x' is not host:port"),
-        (["add", "live", "--manager", NOBODY, "--secret-file", "/nowhere"], "--secret-file: /nowhere is not JSON"),
+        (["add", "live", "--manager", NOBODY, "--secret-file", "/nowhere"], "--secret-file: /nowhere cannot be read"),
         (["add", "live", "--data", "x", "--tls-ca", "y"], "--tls-ca goes with --manager"),
         (["use", "nowhere"], "there is no context 'nowhere': choose one of local"),
         (["remove", "local"], "local is always there"),
@@ -125,7 +125,7 @@ def test_a_broken_file_of_contexts_is_named(home: Path, capsys: pytest.CaptureFi
     path.parent.mkdir(parents=True)
     path.write_text("[")
     assert cli.main(["upgrade"]) == FAILED
-    assert f"{path} cannot be read" in capsys.readouterr().err
+    assert f"{path} is not JSON" in capsys.readouterr().err
 
 
 def test_every_command_for_a_running_cluster_takes_every_cluster() -> None:
