@@ -26,6 +26,8 @@ _HANDLE = struct.Struct(">QHQI")
 _CHECKSUM = struct.Struct(">I")
 HANDLE_LENGTH = 36
 """Characters of a receipt handle."""
+_TO_PLAIN_BASE64 = bytes.maketrans(b"-_ ", b"+/+")
+"""Releases before 0.3 gave out URL-safe base64. A space is a ``+`` that was put into a URL or a form unescaped."""
 
 
 def message_id(session: int, counter: int, index: int) -> str:
@@ -55,10 +57,14 @@ def _session_part(session: int) -> str:
 
 
 def encode_handle(shard: ShardKey, key: int, delivery: int) -> str:
-    """A receipt handle identifies one delivery of one message of one shard."""
+    """A receipt handle identifies one delivery of one message of one shard.
+
+    It is plain base64, like those of SQS: AWS's extended client cuts a handle at its last hyphen. Every release reads
+    both alphabets, so this needs no cluster version.
+    """
     queue_id, _, number = shard.partition("/")
     packed = _HANDLE.pack(int(queue_id, 16), int(number), key, delivery)
-    return base64.urlsafe_b64encode(packed + _CHECKSUM.pack(crc32(packed)) + b"\0").decode()
+    return base64.b64encode(packed + _CHECKSUM.pack(crc32(packed)) + b"\0").decode()
 
 
 def decode_handle(handle: str) -> tuple[ShardKey, int, int] | None:
@@ -66,7 +72,7 @@ def decode_handle(handle: str) -> tuple[ShardKey, int, int] | None:
     if len(handle) != HANDLE_LENGTH:
         return None
     try:
-        raw = base64.b64decode(handle, altchars=b"-_", validate=True)
+        raw = base64.b64decode(handle.encode("ascii").translate(_TO_PLAIN_BASE64), validate=True)
     except (binascii.Error, ValueError):
         return None
     packed, checksum = raw[: _HANDLE.size], raw[_HANDLE.size : _HANDLE.size + 4]
