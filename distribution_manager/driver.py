@@ -300,12 +300,23 @@ class ManagerDriver:
         self.core.submit(shard, command, partial(self._answered, later), key=key, origin=ORIGIN.get())
         return later
 
-    def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
-        """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up."""
+    def receive(
+        self,
+        shard: ShardKey,
+        command: Receive,
+        wait_ms: int,
+        key: str = "",
+        *,
+        goes_on: Callable[[], bool] = lambda: True,
+    ) -> Later[Answer]:
+        """Waits up to ``wait_ms`` for messages of any shard of the queue. Cancel it to hang up.
+
+        ``goes_on``: is asked about once a second. If it says no, the receive ends without messages.
+        """
         later: Later[Answer] = Later()
         self.count_call()
         self.enter()
-        answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping
+        answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping and goes_on()
         poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=ORIGIN.get())
         later.on_cancel = partial(self._hang_up, poll)
         return later

@@ -13,11 +13,12 @@ import time
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 
-from distribution_manager.access.conditions import Context, PolicyError
-from distribution_manager.access.policy import AccessRequest, Decision, read_policy
+from distribution_manager.access.conditions import Context, PolicyError, ValueTooLongError
+from distribution_manager.access.policy import AccessRequest, Decision, KeptPolicies
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError
+from shadowq.quoting import excerpt
 
 REPAIRS = frozenset({"DeleteQueue", "GetQueueAttributes", "RemovePermission", "SetQueueAttributes"})
 """Where a queue's policy cannot be read, the key's grants alone decide these actions: they can replace the policy."""
@@ -40,7 +41,8 @@ class AccessControl:
     ) -> None:
         self._region = region
         self._account = account
-        self._enforced = enforced
+        self.enforced = enforced
+        self._policies = KeptPolicies()
         self._now_s = now_s
 
     def queue_arn(self, name: str) -> str:
@@ -61,7 +63,7 @@ class AccessControl:
         None where the queue does not exist (yet). ``conditions``: what the front end knows of the request, by condition
         key in lower case: ``aws:securetransport``, ``aws:sourceip``, ``aws:useragent``, ``aws:referer``.
         """
-        if not self._enforced:
+        if not self.enforced:
             return
         by_key = principal.allows(action, queue_name)
         policy = queue.attributes.get("Policy") if queue is not None else None
@@ -84,12 +86,15 @@ class AccessControl:
     ) -> Decision:
         """What the queue's policy says."""
         try:
-            policy = read_policy(text)
+            policy = self._policies.read(text)
         except PolicyError as error:
             _log.warning("the policy of queue %s cannot be read: %s", queue.name, error)
             return Decision.NOTHING if action in REPAIRS else Decision.DENY
         access = AccessRequest(principal.arn, principal.account, action, self.queue_arn(queue.name))
-        return policy.decide(access, lambda: self._context(principal, queue, conditions))
+        try:
+            return policy.decide(access, lambda: self._context(principal, queue, conditions))
+        except ValueTooLongError as error:
+            raise self._denied(principal, action, queue.name, f"because {error}") from None
 
     def _context(self, principal: Principal, queue: QueueMetadata, conditions: Mapping[str, str]) -> Context:
         """All condition keys of the request, in lower case."""
@@ -113,5 +118,5 @@ class AccessControl:
     def _denied(self, principal: Principal, action: str, queue_name: str, reason: str) -> AccessDeniedError:
         return AccessDeniedError(
             f"User: {principal.arn} is not authorized to perform: sqs:{action.lower()} "
-            f"on resource: {self.queue_arn(queue_name)} {reason}"
+            f"on resource: {self.queue_arn(excerpt(queue_name))} {reason}"
         )

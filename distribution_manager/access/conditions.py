@@ -21,6 +21,8 @@ Context = Mapping[str, str]
 """The condition keys that a request has, in lower case, with their values."""
 
 VALUES_MAX = 500
+COMPARED_CHARACTERS_MAX = 1_024
+"""Of a value of the request, such as its User-Agent, that a condition tests. Each of its values is compared with it."""
 KEYS = frozenset(
     {
         "aws:currenttime",
@@ -68,6 +70,10 @@ class PolicyError(ValueError):
     """A policy is malformed, or has a part that is not supported. The message names it."""
 
 
+class ValueTooLongError(ValueError):
+    """A condition asks about a value of the request that is too long to compare."""
+
+
 class Condition(NamedTuple):
     """``test``: of the key's value. ``when_absent``: the answer where the request lacks the key."""
 
@@ -76,8 +82,13 @@ class Condition(NamedTuple):
     when_absent: bool
 
     def holds(self, context: Context) -> bool:
+        """Raises ValueTooLongError."""
         value = context.get(self.key)
-        return self.when_absent if value is None else self.test(value)
+        if value is None:
+            return self.when_absent
+        if len(value) > COMPARED_CHARACTERS_MAX:
+            raise ValueTooLongError(f"{self.key} has more than {COMPARED_CHARACTERS_MAX} characters")
+        return self.test(value)
 
 
 def read_conditions(element: object, *, variables: bool) -> tuple[Condition, ...]:

@@ -2,7 +2,7 @@
 
 Model: a source of records (this manager's copy of etcd, or a file) has the record of each access key id. An AccessKey
 is made of the record when it is first needed, and again when the record has changed.
-Invariant: a key that is revoked or changed is so from the next request on.
+Invariant: a key that is revoked or changed is so from the next request on, and for the answer to an open receive.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 from distribution_manager.access.patterns import matcher
@@ -18,7 +19,7 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ClientConnection, ConnectionLimit, ThrottledError, TokenBucket
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.access.signing_keys import SigningKeys
-from distribution_manager.access.tokens import TokenChecker
+from distribution_manager.access.tokens import TokenChecker, UnauthenticatedError
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, UnreadableValueError
 from shadowq.text_files import TextFileError, read_json
 
@@ -64,16 +65,29 @@ def _check_grant(grant: Grant) -> None:
 class AccessKey:
     """An access key in use. ``signing_keys`` and ``tokens`` check signatures; ``principal``: who holds it."""
 
-    __slots__ = ("connections", "principal", "record", "requests", "signing_keys", "tokens")
+    __slots__ = ("connections", "principal", "record", "requests", "secret", "signing_keys", "tokens")
 
     def __init__(
-        self, record: AccessKeyRecord, secret: str, account: str, requests: TokenBucket, connections: ConnectionLimit
+        self,
+        record: AccessKeyRecord,
+        secret: str,
+        account: str,
+        requests: TokenBucket,
+        connections: ConnectionLimit,
+        *,
+        look_up: Callable[[], Principal] | None = None,
     ) -> None:
         self.record = record
+        self.secret = secret
         self.signing_keys = SigningKeys(secret)
         self.tokens = TokenChecker(secret)
         self.principal = Principal(
-            record.access_key_id, record.access_key_id, record.user, record.account or account, record.grants
+            record.access_key_id,
+            record.access_key_id,
+            record.user,
+            record.account or account,
+            record.grants,
+            look_up=look_up,
         )
         self.requests = requests
         self.connections = connections
@@ -158,10 +172,17 @@ class KeyRing:
             self._account,
             requests or TokenBucket(rate, self._now_s()),
             connections or ConnectionLimit(limit),
+            look_up=partial(self._holder, record.access_key_id, secret),
         )
         self._keys[record.access_key_id] = key
         self._logged.discard(record.access_key_id)
         return key
+
+    def _holder(self, access_key_id: str, secret: str) -> Principal:
+        key = self.find(access_key_id)
+        if key is None or key.secret != secret:
+            raise UnauthenticatedError("The access key was revoked.")
+        return key.principal
 
     def _secret(self, record: AccessKeyRecord) -> str:
         """Raises SecretCipherError."""

@@ -12,14 +12,16 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Any, NamedTuple
 
 import msgspec
 
 from distribution_manager.access.conditions import Condition, Context, PolicyError, read_conditions
 from distribution_manager.access.patterns import Matcher, any_matcher, matcher
+from shadowq.json_bounds import check_json_bounds
 
+KEPT_CHARACTERS_MAX = 256 * 1024
+"""Of the texts of all policies that are kept as they were read. Beyond that, all are read again."""
 VERSIONS = ("2008-10-17", "2012-10-17")
 VERSION_WITH_VARIABLES = "2012-10-17"
 ACTIONS = frozenset(
@@ -85,14 +87,23 @@ class _Statement(NamedTuple):
     action: Matcher
     resource: Matcher
     conditions: tuple[Condition, ...]
+    names_queues: bool
+    """Whether it has resources, and each is ``*`` or the ARN of a queue. Releases before 0.3 read no others."""
 
 
 class Policy(NamedTuple):
     statements: tuple[_Statement, ...]
 
+    @property
+    def names_queues(self) -> bool:
+        return all(statement.names_queues for statement in self.statements)
+
     def decide(self, access: AccessRequest, context: Callable[[], Context]) -> Decision:
-        """``context``: the request's condition keys. Called only where a statement has conditions."""
-        found = Decision.NOTHING
+        """``context``: the request's condition keys. Called only where a statement has conditions.
+
+        Raises ValueTooLongError.
+        """
+        found, keys = Decision.NOTHING, None
         for statement in self.statements:
             if not (statement.action(access.action) and statement.resource(access.resource)):
                 continue
@@ -100,7 +111,7 @@ class Policy(NamedTuple):
             if who is Decision.NOTHING:
                 continue
             if statement.conditions:
-                keys = context()
+                keys = keys or context()
                 if not all(condition.holds(keys) for condition in statement.conditions):
                     continue
             if statement.deny:
@@ -110,12 +121,31 @@ class Policy(NamedTuple):
         return found
 
 
-@lru_cache(maxsize=1024)
+class KeptPolicies:
+    """Reads each policy once. They count by their length: one may be a hundred times as large as another."""
+
+    def __init__(self) -> None:
+        self._policies: dict[str, Policy] = {}
+        self._characters = 0
+
+    def read(self, text: str) -> Policy:
+        """Raises PolicyError."""
+        policy = self._policies.get(text)
+        if policy is None:
+            policy = read_policy(text)
+            if self._characters + len(text) > KEPT_CHARACTERS_MAX:
+                self._policies, self._characters = {}, 0
+            self._policies[text] = policy
+            self._characters += len(text)
+        return policy
+
+
 def read_policy(text: str) -> Policy:
     """Raises PolicyError."""
     try:
+        check_json_bounds(text)
         document = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except (msgspec.DecodeError, ValueError):
         raise PolicyError("The policy is not a valid JSON map.") from None
     if not isinstance(document, dict):
         raise PolicyError("The policy is not a valid JSON map.")
@@ -143,12 +173,19 @@ def _statement(element: Any, variables: bool) -> _Statement:
         raise PolicyError("Effect must be Allow or Deny.")
     if not isinstance(element.get("Sid", ""), str):
         raise PolicyError("Sid must be text.")
+    deny = element["Effect"] == "Deny"
+    if "Resource" in element or "NotResource" in element:
+        resource = _either(element, "Resource", lambda patterns: _resources(patterns, variables))
+        names_queues = all(map(_names_queues, _strings(element.get("Resource") or element["NotResource"], "Resource")))
+    else:  # SQS stores it, and does not say what it means. So it may deny, and never allows
+        resource, names_queues = (lambda _: deny), False
     return _Statement(
-        element["Effect"] == "Deny",
+        deny,
         _principal(element.get("Principal")),
         _either(element, "Action", _actions),
-        _either(element, "Resource", lambda patterns: _resources(patterns, variables)),
+        resource,
         read_conditions(element["Condition"], variables=variables) if "Condition" in element else (),
+        names_queues,
     )
 
 
@@ -185,13 +222,15 @@ def _actions(patterns: list[str]) -> Matcher:
 
 
 def _resources(patterns: list[str], variables: bool) -> Matcher:
-    for pattern in patterns:
-        if variables and "${" in pattern:
-            raise PolicyError("Policy variables (${...}) are not supported.")
-        parts = pattern.split(":")
-        if pattern != "*" and not (len(parts) == 6 and parts[0] == "arn" and parts[2] == "sqs"):
-            raise PolicyError(f"Resource {pattern} is not the ARN of a queue.")
+    """As in SQS, a resource may be any text. It counts where it matches the queue's ARN."""
+    if variables and any("${" in pattern for pattern in patterns):
+        raise PolicyError("Policy variables (${...}) are not supported.")
     return any_matcher(patterns)
+
+
+def _names_queues(pattern: str) -> bool:
+    parts = pattern.split(":")
+    return pattern == "*" or (len(parts) == 6 and parts[0] == "arn" and parts[2] == "sqs")
 
 
 # --- principals ----------------------------------------------------------------------------------------------------

@@ -2,26 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from distribution_manager.access.patterns import any_matcher
 from distribution_manager.core.cluster.records import Grant
 
 ALLOWED_CACHE_MAX = 10_000
+NAME_CHARACTERS_MAX = 128
+"""More than the name of any queue. Of a longer text only so much is matched, and nothing is kept."""
 
 
 class Principal:
     """``arn``, ``account`` and ``user``: what policies may name; "" for a client without a key.
 
     ``access_key_id``: the operation log records it; "" without a key. ``sender_id``: what receivers of a message see
-    as its sender.
+    as its sender. ``look_up``: see ``latest``.
     """
 
-    __slots__ = ("_allowed", "_grants", "access_key_id", "account", "arn", "sender_id", "user")
+    __slots__ = ("_allowed", "_grants", "_look_up", "access_key_id", "account", "arn", "sender_id", "user")
 
     def __init__(
-        self, sender_id: str, access_key_id: str = "", user: str = "", account: str = "", grants: Iterable[Grant] = ()
+        self,
+        sender_id: str,
+        access_key_id: str = "",
+        user: str = "",
+        account: str = "",
+        grants: Iterable[Grant] = (),
+        *,
+        look_up: Callable[[], Principal] | None = None,
     ) -> None:
+        self._look_up = look_up
         self.sender_id = sender_id
         self.access_key_id = access_key_id
         self.user = user
@@ -33,15 +43,24 @@ class Principal:
     def __repr__(self) -> str:
         return f"Principal({self.sender_id!r})"
 
+    def latest(self) -> Principal:
+        """The holder as its key is now, for a request that has waited.
+
+        Raises UnauthenticatedError if the key is revoked or has another secret; UnreadableValueError.
+        """
+        return self if self._look_up is None else self._look_up()
+
     def allows(self, action: str, queue_name: str) -> bool:
         """Whether the key's own grants allow the action on a queue of that name."""
         asked = (action, queue_name)
         allowed = self._allowed.get(asked)
         if allowed is None:
+            name = queue_name[:NAME_CHARACTERS_MAX]
+            allowed = any(actions(action) and queues(name) for actions, queues in self._grants)
             if len(self._allowed) >= ALLOWED_CACHE_MAX:
                 self._allowed.clear()
-            allowed = any(actions(action) and queues(queue_name) for actions, queues in self._grants)
-            self._allowed[asked] = allowed
+            if name == queue_name:
+                self._allowed[asked] = allowed
         return allowed
 
 

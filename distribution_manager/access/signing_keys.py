@@ -10,6 +10,8 @@ import hmac
 TERMINATOR = "aws4_request"
 SIGNING_KEYS_MAX = 64
 """Keys kept per secret: one for each day, region and service in use. Beyond that, all are derived again."""
+SCOPE_CHARACTERS_MAX = 128
+"""The key of a longer scope is not kept. The client chooses the region in it, and has proved nothing yet."""
 
 
 class SigningKeys:
@@ -27,5 +29,6 @@ class SigningKeys:
             key = f"AWS4{self._secret}".encode()
             for part in scope.split("/"):
                 key = hmac.digest(key, part.encode("utf-8", "surrogateescape"), "sha256")
-            self._keys[scope] = key
+            if len(scope) <= SCOPE_CHARACTERS_MAX:
+                self._keys[scope] = key
         return key

@@ -10,10 +10,12 @@ import functools
 import msgspec
 
 from shadowq.protocol.errors import RejectedError
+from shadowq.quoting import excerpt
 from shadowq.v1 import TOKEN_ALGORITHM, TOKEN_S_MAX
 
 TOKENS_KEPT = 256
 """So that a token's signature is checked once, not at each call."""
+TOKEN_CHARACTERS_MAX = 8_192
 CLOCK_SKEW_S = 300
 
 
@@ -38,9 +40,10 @@ def key_id_in(token: str) -> str:
     """Which access key the token claims to be of. Raises UnauthenticatedError."""
     import jwt  # noqa: PLC0415 - slow, and shadowq dev never needs it
 
+    _check_length(token)
     try:
         return str(jwt.get_unverified_header(token)["kid"])
-    except (jwt.PyJWTError, KeyError, UnicodeError, RecursionError):
+    except (jwt.PyJWTError, KeyError, ValueError, RecursionError):
         raise UnauthenticatedError("A token is needed: a JSON Web Token with the access key id as its kid.") from None
 
 
@@ -63,7 +66,13 @@ class TokenChecker:
 def _read(secret: str, token: str) -> Claims:
     import jwt  # noqa: PLC0415
 
+    _check_length(token)
     try:
         return msgspec.json.decode(jwt.PyJWS().decode(token, secret, [TOKEN_ALGORITHM]), type=Claims)
-    except (jwt.PyJWTError, msgspec.MsgspecError) as error:
-        raise UnauthenticatedError(f"The token is invalid: {error}.") from None
+    except (jwt.PyJWTError, msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise UnauthenticatedError(f"The token is invalid: {excerpt(error)}.") from None
+
+
+def _check_length(token: str) -> None:
+    if len(token) > TOKEN_CHARACTERS_MAX:
+        raise UnauthenticatedError(f"A token has at most {TOKEN_CHARACTERS_MAX} characters.")

@@ -67,6 +67,16 @@ class QueueFinder(ShardCalls):
             raise NoSuchQueueError(name)
         return queue
 
+    def check_again(
+        self, queue: QueueMetadata, action: str, principal: Principal, conditions: Mapping[str, str]
+    ) -> None:
+        """For a call that has waited: whether the key and the queue's policy, as they are now, still allow it.
+
+        Raises AccessDeniedError, UnauthenticatedError.
+        """
+        latest = self._directory.queue(queue.name) or queue
+        self.access.check(principal.latest(), action, queue.name, latest, conditions)
+
     async def find_queue(self, name: str) -> QueueMetadata | None:
         """The queue of that name, without a check of permissions: for queues that a request only refers to."""
         queue = self._directory.queue(name)

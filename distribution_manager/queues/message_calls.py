@@ -7,6 +7,8 @@ for more than the answer of one shard.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -61,6 +63,7 @@ from shadowq.protocol.commands import (
     Statuses,
     Submit,
 )
+from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.ids import encode_handle, message_id, message_ids
 from shadowq.protocol.tasks import Status, WorkReport
 
@@ -71,6 +74,7 @@ for 3,000 years. The last shard's numbers fit into 63 bits."""
 
 SendOutcome = SentMessage | RefusalReason | InvalidMessageError
 SendOutcomes = list[SendOutcome]
+_Poll = Callable[[ShardKey, Receive, int, str], Later[Answer]]
 
 
 class MessageCalls(QueueFinder):
@@ -165,29 +169,59 @@ class MessageCalls(QueueFinder):
         wait_ms: int | None = None,
         attempt_id: str = "",
         client: str = "",
+        conditions: Mapping[str, str] = NO_CONDITIONS,
     ) -> Later[list[Message]]:
         """At most ``max_messages`` messages; waits up to ``wait_ms`` for the first. Raises OperationRefusedError.
 
         ``visibility_timeout_ms``, ``wait_ms``: None takes the queue's. ``attempt_id``: for FIFO queues; a receive that
         is repeated with the same id gets the same messages again. ``client``: its address, for messages' statuses.
+        The permission is checked again while it waits, and before it answers. Raises the errors of ``check_again``.
         """
         if wait_ms is None:
             wait_ms = 1000 * int(queue.attributes.get("ReceiveMessageWaitTimeSeconds", 0))
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         command = Receive(max_messages, visibility_timeout_ms, attempt_id, consumer=consumer)
-        return self._receive(queue, command, wait_ms, principal.access_key_id)
+        if not self.access.enforced:
+            return self._receive(queue, command, wait_ms, principal.access_key_id, self._driver.receive)
 
-    def _receive(self, queue: QueueMetadata, command: Receive, wait_ms: int, key: str) -> Later[list[Message]]:
+        def refusal() -> RejectedError | None:
+            try:
+                self.check_again(queue, "ReceiveMessage", principal, conditions)
+            except RejectedError as error:
+                return error.with_traceback(None)
+            return None
+
+        def answer(messages: list[Message]) -> OrCoroutine[list[Message]]:
+            error = refusal()
+            return messages if error is None else self._give_back(queue, messages, principal, error)
+
+        poll = partial(self._driver.receive, goes_on=lambda: refusal() is None) if wait_ms else self._driver.receive
+        return self._receive(queue, command, wait_ms, principal.access_key_id, poll).then(answer)
+
+    async def _give_back(
+        self, queue: QueueMetadata, messages: list[Message], principal: Principal, error: RejectedError
+    ) -> list[Message]:
+        """Makes the messages visible again, and raises the error. If that fails, their visibility timeout does it."""
+        if messages:
+            with suppress(RejectedError):
+                receipts = [message.receipt for message in messages]
+                latest = self._directory.queue(queue.name) or queue
+                await self.change_visibility(latest, receipts, [0] * len(receipts), principal)
+        raise error
+
+    def _receive(
+        self, queue: QueueMetadata, command: Receive, wait_ms: int, key: str, poll: _Poll
+    ) -> Later[list[Message]]:
         def received(answer: Answer) -> OrCoroutine[list[Message]]:
             try:
                 result = self._result(answer, queue)
             except NoSuchQueueError:
-                return self._at_successor(queue, lambda other: self._receive(other, command, wait_ms, key))
+                return self._at_successor(queue, lambda other: self._receive(other, command, wait_ms, key, poll))
             assert isinstance(result, Batch), "a receive is answered by Batch"
             return [message_from(answer.shard, message) for message in result.messages]
 
-        return self._driver.receive(queue.home, command, wait_ms, key).then(received)
+        return poll(queue.home, command, wait_ms, key).then(received)
 
     def delete(
         self, queue: QueueMetadata, receipts: Sequence[str], principal: Principal, results: Sequence[str] = ()

@@ -2,7 +2,8 @@
 
 Model: a token makes a Caller. Each use of the queue service is a Call, named after the SQS action whose permission it
 needs. It is limited, logged, measured and billed like one SQS request.
-Invariant: the access key is looked up for each call. So a revoked key does nothing more on its open streams.
+Invariant: the access key is looked up for each call, and again before the call tells anything. So a revoked key
+gets nothing more on its open streams.
 """
 
 from __future__ import annotations
@@ -136,12 +137,16 @@ class Call:
         self._began_s = time.perf_counter()
 
     async def queue(self, name: str, action: str = "") -> QueueMetadata:
-        """The queue, if the caller may do the action on it. ``action``: "" for the call's own."""
+        """The queue, if the caller may do the action on it. ``action``: "" for the call's own.
+
+        Call it again after a wait: the key or the queue's policy may have changed.
+        """
         caller, gate = self._caller, self._caller.gate
         if gate.open is not None:
             await gate.open.wait()
         self.record.queue = shortened(name)
-        queue = await gate.queues.open_queue(name, action or self.record.operation, caller.principal, caller.conditions)
+        principal = caller.principal.latest()
+        queue = await gate.queues.open_queue(name, action or self.record.operation, principal, caller.conditions)
         self._opened = name
         return queue
 

@@ -10,8 +10,9 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 
 from distribution_manager.access.access_control import AccessDeniedError
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION
-from distribution_manager.frontends.calls.callers import Caller
+from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, Code, check_range, invalid
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import check_references
@@ -60,24 +61,31 @@ async def task_changes(
 
 
 async def _statuses(caller: Caller, name: str, tasks: list[str], group: str) -> list[Status | None]:
-    """A status has progress and result. So it is for producers and consumers, not for all who may read attributes."""
     with caller.call("GetQueueAttributes") as call:
-        await call.queue(name)
-        try:
-            queue = await call.queue(name, "SendMessage")
-        except AccessDeniedError:
-            queue = await call.queue(name, "ReceiveMessage")
+        queue = await _open_for_statuses(call, name)
         if STATUS_RETENTION not in queue.attributes:
             raise CallError(Code.FAILED_PRECONDITION, f"Queue {name} keeps no statuses: set its {STATUS_RETENTION}.")
         named = [(task, group) for task in tasks]
         parts = (named[first : first + BATCH_MESSAGES_MAX] for first in range(0, len(named), BATCH_MESSAGES_MAX))
         found = await asyncio.gather(*(caller.gate.queues.describe(queue, part, caller.principal) for part in parts))
+        await _open_for_statuses(call, name)
         return [status for part in found for status in part]
+
+
+async def _open_for_statuses(call: Call, name: str) -> QueueMetadata:
+    """A status has progress and result. So it is for producers and consumers, not for all who may read attributes."""
+    await call.queue(name)
+    try:
+        return await call.queue(name, "SendMessage")
+    except AccessDeniedError:
+        return await call.queue(name, "ReceiveMessage")
 
 
 async def counts_of(caller: Caller, queue: str) -> Counts:
     with caller.call("GetQueueAttributes") as call:
-        return await caller.gate.queues.counts(await call.queue(queue))
+        counts = await caller.gate.queues.counts(await call.queue(queue))
+        await call.queue(queue)
+        return counts
 
 
 async def queue_changes(caller: Caller, queue: str) -> AsyncIterator[Counts]:

@@ -180,6 +180,7 @@ class WorkStream:
                 visibility_timeout_ms=self._lease_ms,
                 wait_ms=LONG_POLL_SLICE_MS if receive.waits else 0,
                 client=self._worker,
+                conditions=self._caller.conditions,
             )
             call.used.received = len(messages)
             call.used.received_bytes = sum(content_bytes(message.content) for message in messages)

@@ -103,7 +103,7 @@ class MemoryManager(ManagerDriver):
     def random_bits(self) -> int:
         return next(self._random)
 
-    def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "") -> Later[Answer]:
+    def receive(self, shard: ShardKey, command: Receive, wait_ms: int, key: str = "", **_: object) -> Later[Answer]:
         self.waits_ms.append(wait_ms)
         return self.submit(shard, command, key)
 

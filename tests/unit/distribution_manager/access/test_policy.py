@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fnmatch
+import itertools
 import json
 from typing import Any
 
@@ -67,6 +68,9 @@ def test_principals(principal: Any, mine: str, theirs: str) -> None:
         ({"Resource": "arn:aws:sqs:*:000000000000:ord*"}, True),
         ({"Resource": [QUEUE + "2", "arn:aws:sqs:us-east-1:000000000000:other"]}, False),
         ({"Resource": None, "NotResource": QUEUE}, False),
+        ({"Resource": "orders"}, False),
+        ({"Resource": ["arn:aws:s3:::bucket", QUEUE]}, True),
+        ({"Resource": "arn:aws:sqs:*"}, True),
     ],
 )
 def test_actions_and_resources(changes: dict[str, Any], allowed: bool) -> None:
@@ -160,9 +164,8 @@ def test_conditions(condition: dict[str, Any], context: dict[str, str], holds: b
         ({"Action": "sns:Publish"}, "Action sns:Publish is not one of SQS"),
         ({"Action": "sqs:SendMessages"}, "Action sqs:SendMessages is not one of SQS"),
         ({"Action": []}, "Action must be"),
-        ({"Resource": None}, "Resource or NotResource"),
-        ({"Resource": "orders"}, "not the ARN of a queue"),
-        ({"Resource": "arn:aws:s3:::bucket"}, "not the ARN of a queue"),
+        ({"NotResource": "*"}, "Resource or NotResource"),
+        ({"Resource": []}, "Resource must be"),
         ({"Resource": "arn:aws:sqs:us-east-1:1:${aws:username}"}, "variables"),
         ({"Condition": []}, "Condition"),
         ({"Condition": {"StringEquals": "x"}}, "object of keys"),
@@ -194,6 +197,11 @@ def test_not_policies(text: str) -> None:
         read_policy(text)
 
 
+def test_a_statement_without_a_resource_may_deny_and_never_allows() -> None:
+    assert verdict(statement(Resource=None)) is Decision.NOTHING
+    assert verdict(statement(), statement(Resource=None, Effect="Deny")) is Decision.DENY
+
+
 def test_variables_are_plain_text_in_the_older_version() -> None:
     condition = {"StringEquals": {"aws:username": "${x}"}}
     assert verdict(statement(Condition=condition), version="2008-10-17", aws_username="${x}") is Decision.ALLOW
@@ -205,6 +213,12 @@ def test_variables_are_plain_text_in_the_older_version() -> None:
 @given(st.text("ab*?[.\n", max_size=8), st.text("ab[.\n", max_size=12))
 def test_wildcards_are_as_in_a_shell(pattern: str, text: str) -> None:
     assert matcher(pattern)(text) == fnmatch.fnmatchcase(text, pattern.replace("[", "[[]"))
+
+
+def test_every_short_pattern_matches_as_in_fnmatch() -> None:
+    texts = ["".join(letters) for length in range(6) for letters in itertools.product("ab", repeat=length)]
+    for pattern in ("".join(signs) for length in range(6) for signs in itertools.product("ab*?", repeat=length)):
+        assert list(filter(matcher(pattern), texts)) == fnmatch.filter(texts, pattern), pattern
 
 
 def test_no_pattern_is_slow() -> None:
