@@ -41,9 +41,16 @@ from distribution_manager.queues.errors import (
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
-from distribution_manager.queues.texts import find_invalid_character
+from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
+from shadowq.json_bounds import check_json_bounds
+from shadowq.quoting import excerpt
 
+ATTRIBUTES_MAX = 1_000
+"""In one call: more than any queue can have."""
+NAME_CHARACTERS_MAX = 128
 POLICY_BYTES_MAX = 8_192
+"""Also of redrive policies, and of lists of regions."""
+ARN_CHARACTERS_MAX = 256
 POLICY_STATEMENTS_MAX = 20
 REDRIVE_SOURCES_MAX = 10
 RECEIVES_MAX = 1_000
@@ -95,6 +102,7 @@ def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
 
     Raises UnsupportedAttributeError, InvalidAttributeError, InvalidRedriveError, TooManyStatementsError.
     """
+    _check_names(given)
     result: dict[str, str] = {}
     for name, value in given.items():
         if is_task_attribute(name):
@@ -124,6 +132,13 @@ def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:
     if result.get("FifoQueue") == "false":
         raise InvalidAttributeError("FifoQueue", "Modifying queue type is not supported.")
     return result
+
+
+def _check_names(names: Collection[str]) -> None:
+    if len(names) > ATTRIBUTES_MAX:
+        raise InvalidAttributeError("", f"A call sets at most {ATTRIBUTES_MAX} attributes, not {len(names)}.")
+    if any(len(name) > NAME_CHARACTERS_MAX for name in names):
+        raise UnsupportedAttributeError(f"The name of an attribute has at most {NAME_CHARACTERS_MAX} characters.")
 
 
 def check_throughput(attributes: Mapping[str, str | None]) -> None:
@@ -162,7 +177,7 @@ def implied_by(changes: Mapping[str, str], before: Mapping[str, str]) -> dict[st
 
 
 def unknown_attribute(name: str) -> UnsupportedAttributeError:
-    return UnsupportedAttributeError(f"Unknown Attribute {name}.")
+    return UnsupportedAttributeError(f"Unknown Attribute {excerpt(name)}.")
 
 
 def _not_fifo(name: str) -> UnsupportedAttributeError:
@@ -188,10 +203,12 @@ def _choice(name: str, text: str) -> str:
 
 def _places(name: str, text: str) -> str:
     """Sorts the names, so that equal lists have equal texts."""
+    if utf8_length(text) > POLICY_BYTES_MAX:
+        raise InvalidAttributeError(name, f"It is longer than {POLICY_BYTES_MAX} bytes.")
     names = region_names(text)
     for region in names:
         if not NAME_PATTERN.fullmatch(region):
-            raise InvalidAttributeError(name, f"{region} is not a region's name.")
+            raise InvalidAttributeError(name, f"{excerpt(region)} is not a region's name.")
     if len(names) > PLACES[name]:
         raise InvalidAttributeError(name, f"It names {len(names)} regions, and the maximum is {PLACES[name]}.")
     return ",".join(names)
@@ -201,11 +218,14 @@ def _places(name: str, text: str) -> str:
 
 
 def _json_object(name: str, text: str, reason: str) -> dict[str, Any]:
+    if utf8_length(text) > POLICY_BYTES_MAX:
+        raise InvalidAttributeError(name, f"The policy is longer than {POLICY_BYTES_MAX} bytes.")
     try:
+        check_json_bounds(text)
         value = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except (msgspec.DecodeError, ValueError):
         value = None
-    if not isinstance(value, dict):
+    if not isinstance(value, dict) or not is_xml_text(_compact(value)):
         raise InvalidAttributeError(name, reason)
     return value
 
@@ -234,12 +254,13 @@ def _check_redrive_policy(text: str) -> str:
     count = policy["maxReceiveCount"]
     is_integer = isinstance(count, int | str) and not isinstance(count, bool) and str(count).isascii()
     if not (is_integer and str(count).isdigit() and len(str(count)) <= 9 and 1 <= int(count) <= RECEIVES_MAX):
-        given = count if isinstance(count, str) else _compact(count)
+        given = excerpt(count if isinstance(count, str) else _compact(count))
         raise InvalidRedriveError(
             "RedrivePolicy",
             text,
             f"Invalid value for maxReceiveCount: {given}, valid values are from 1 to {RECEIVES_MAX} both inclusive.",
         )
+    _check_arn_lengths("RedrivePolicy", [policy["deadLetterTargetArn"]])
     if not is_queue_arn(policy["deadLetterTargetArn"]):
         raise InvalidRedriveError("RedrivePolicy", text, "Invalid value for deadLetterTargetArn.")
     return _compact({"deadLetterTargetArn": policy["deadLetterTargetArn"], "maxReceiveCount": int(count)})
@@ -265,6 +286,7 @@ def _check_redrive_allow_policy(text: str) -> str:
     if len(sources) > REDRIVE_SOURCES_MAX:
         reason = f"The maximum number of source queue ARNs you can specify is {REDRIVE_SOURCES_MAX}."
         raise InvalidRedriveError("RedriveAllowPolicy", text, prefix + reason)
+    _check_arn_lengths("RedriveAllowPolicy", sources)
     if not all(is_queue_arn(source) for source in sources):
         raise InvalidAttributeError("RedriveAllowPolicy", unsupported)
     return _compact(policy)
@@ -272,8 +294,6 @@ def _check_redrive_allow_policy(text: str) -> str:
 
 def _check_policy(text: str) -> str:
     """A policy is accepted only if ``access/`` can evaluate all of it."""
-    if len(text.encode()) > POLICY_BYTES_MAX:
-        raise InvalidAttributeError("Policy", f"The policy is longer than {POLICY_BYTES_MAX} bytes.")
     policy = _json_object("Policy", text, "The policy is not a valid JSON map.")
     statements = statements_of(policy)
     if len(statements) > POLICY_STATEMENTS_MAX:
@@ -297,8 +317,13 @@ def statements_of(policy: dict[str, Any]) -> list[Any]:
     return statements
 
 
+def _check_arn_lengths(name: str, arns: list[Any]) -> None:
+    if any(isinstance(arn, str) and len(arn) > ARN_CHARACTERS_MAX for arn in arns):
+        raise InvalidAttributeError(name, f"An ARN has at most {ARN_CHARACTERS_MAX} characters.")
+
+
 def is_queue_arn(value: object) -> bool:
-    parts = value.split(":") if isinstance(value, str) else []
+    parts = value.split(":") if isinstance(value, str) and len(value) <= ARN_CHARACTERS_MAX else []
     return len(parts) == 6 and parts[0] == "arn" and parts[1].startswith("aws") and parts[2] == "sqs" and bool(parts[5])
 
 

@@ -9,9 +9,10 @@ Invariant: an operation happens at most once, however often it is repeated insid
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from uuid import UUID
 
+from distribution_manager.access.policy import read_policy
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster import queue_transactions, redrive_tasks
 from distribution_manager.core.cluster.queue_attributes import (
@@ -30,7 +31,6 @@ from distribution_manager.core.cluster.shard_layout import (
     SHARD_ATTRIBUTES,
     conflict,
 )
-from distribution_manager.core.cluster.task_attributes import is_task_attribute
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
@@ -52,11 +52,13 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCalls
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.procedures import Procedure
+from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.shards import together
 from distribution_manager.queues.tags import (
     attributes_in,
     attributes_without,
     check_tags,
+    is_own_tag,
 )
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.texts import is_queue_name
@@ -83,19 +85,18 @@ class QueueService(MessageCalls):
         """
         if not is_queue_name(name):
             raise InvalidQueueNameError(name)
-        given = check_attributes(attributes, fifo=name.endswith(".fifo"))
         check_tags(tags)
+        self.check_may_tag(name, None, tags, asker)
+        given = check_attributes(attributes, fifo=name.endswith(".fifo"))
         given = {key: value for key, value in given.items() if value}
         wanted_attributes = {key: value for key, value in (attributes_in(tags) | given).items() if value}
         check_throughput(wanted_attributes)
-        self._check_may_shard(wanted_attributes)
+        self._check_upgraded_for(wanted_attributes)
         given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if given_factor is None else int(given_factor)
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
         factor = self._core.growth.first_factor(allowed_regions) if shadow_factor is None else shadow_factor
         check_placement(wanted_attributes, factor, self.regions())
-        await self._check_dead_letter_queue(name, wanted_attributes.get("RedrivePolicy", ""))
-        await self._task_checks.attributes(name, {}, wanted_attributes, asker)
         now_ms = self._driver.now().clock_ms
         wanted = QueueMetadata(
             queue_id=f"{self._driver.random_bits():016x}",
@@ -107,6 +108,9 @@ class QueueService(MessageCalls):
             shadow_factor=factor,
             shadow_factor_grows=shadow_factor is None and self._core.env.version > 1,
         )
+        check_growth(None, wanted)
+        await self._task_checks.attributes(name, {}, wanted_attributes, asker)
+        await self._check_dead_letter_queue(name, wanted_attributes.get("RedrivePolicy", ""))
         best = self.first_placement(wanted)
         attempt = self._driver.random_bits()
         # an owner far from its primary would promote a nearer replica: see Results.next_primary
@@ -131,10 +135,23 @@ class QueueService(MessageCalls):
             await self.summarize_all(created.metadata)
         return created.metadata
 
-    def _check_may_shard(self, attributes: Mapping[str, str | None]) -> None:
+    def check_may_tag(self, name: str, queue: QueueMetadata | None, keys: Iterable[str], asker: Asker | None) -> None:
+        """ShadowQ's own tags set attributes, and need the permission for that. Raises AccessDeniedError."""
+        if asker is not None and any(map(is_own_tag, keys)):
+            self.access.check(asker[0], "SetQueueAttributes", name, queue, asker[1])
+
+    def _check_upgraded_for(self, attributes: Mapping[str, str | None]) -> None:
         for name in SHARD_ATTRIBUTES:
             if attributes.get(name) and self._core.env.version == 1:
                 raise InvalidAttributeError(name, NEEDS_UPGRADE)
+        policy = attributes.get("Policy")
+        # a manager of release 0.2 could not read it, and would deny everything
+        if policy and self.access.enforced and self._core.env.version < 3 and not read_policy(policy).names_queues:
+            raise InvalidAttributeError(
+                "Policy",
+                "Each statement needs a Resource that is * or the ARN of a queue, until an operator has run: "
+                "shadowq upgrade --finish",
+            )
 
     def first_placement(self, queue: QueueMetadata) -> Placement:
         """Where the replicas of a new queue go. Raises UnavailableError if there are too few regions."""
@@ -166,24 +183,23 @@ class QueueService(MessageCalls):
         ``expected``: values (None: no value) that attributes must still have, or ChangedMeanwhileError is raised.
         Raises the errors of ``check_attributes`` and ``check_tags``.
         """
+        asker, tags = (principal, conditions), dict(tags or {})
+        self.check_may_tag(queue.name, queue, tags, asker)
         given = check_attributes(attributes, fifo=queue.fifo)
         given.pop("FifoQueue", None)  # it is part of the name, and never changes
-        set_tags = {key: value for key, value in (tags or {}).items() if value is not None}
-        if set_tags:
-            check_tags({**queue.tags, **set_tags})
+        set_tags = {key: value for key, value in tags.items() if value is not None}
+        check_tags(set_tags)
         given = attributes_in(set_tags) | given
-        removed_tags = [key for key, value in (tags or {}).items() if value is None]
+        removed_tags = [key for key, value in tags.items() if value is None]
         changes = {**attributes_without(removed_tags), **given, **implied_by(given, queue.attributes)}
         if not changes and not tags:
             return
+        check_growth(queue, queue_transactions.changed(queue, changes, tags))  # before the checks that cost more
         if attributes:
             check_throughput({**queue.attributes, **changes})
-            await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
-        self._check_may_shard(changes)
-        # these can stop a queue, change its order, or make it drop messages
-        if tags and any(is_task_attribute(name) or name in SHARD_ATTRIBUTES for name in changes):
-            self.access.check(principal, "SetQueueAttributes", queue.name, queue, conditions)
-        await self._task_checks.attributes(queue.name, queue.attributes, changes, (principal, conditions))
+        self._check_upgraded_for(changes)
+        await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
+        await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
         if given.keys() & TAGS.values():
             check_changed_placement(queue, given, self.regions())
         grows = self._core.env.version > 1 and SHADOW_FACTOR in changes and changes[SHADOW_FACTOR] is None
@@ -191,16 +207,24 @@ class QueueService(MessageCalls):
         shadow_factor = None if factor is None else int(factor)
         now_ms = self._driver.now().clock_ms
         logged = await self._logged_version(queue)
+
+        def check(before: QueueMetadata, after: QueueMetadata) -> None:
+            check_growth(before, after)
+            if changes and before.attributes != queue.attributes:  # another call came first
+                check_throughput(after.attributes)
+                self._task_checks.combination(queue.name, after.attributes)
+
         after = await self._etcd.run(
             lambda: queue_transactions.change_queue(
                 queue.queue_id,
                 changes,
-                dict(tags or {}),
+                tags,
                 shadow_factor,
                 now_ms,
                 logged_version=logged,
                 grows=grows,
                 provided=expected or {},
+                check=check,
             )
         )
         if changes or factor is not None:

@@ -11,6 +11,7 @@ from distribution_manager.core.cluster import queue_attributes as meaning
 from distribution_manager.queues.attribute_validation import check_attributes
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError
 from distribution_manager.queues.texts import find_invalid_character
+from shadowq.quoting import excerpt
 
 TAG_PREFIX = "shadowq:"
 """The beginning of tags that set attributes. No other tag may begin so."""
@@ -19,10 +20,19 @@ TAG_KEY_CHARACTERS_MAX = 128
 TAG_VALUE_CHARACTERS_MAX = 256
 
 
+def is_own_tag(key: str) -> bool:
+    """Whether the key begins with TAG_PREFIX, in any letter case."""
+    return key[: len(TAG_PREFIX)].lower() == TAG_PREFIX
+
+
+def check_tag_count(count: int) -> None:
+    if count > TAGS_MAX:
+        raise InvalidTagError(f"Too many tags added: {count}. Maximum allowed is {TAGS_MAX}.")
+
+
 def check_tags(tags: Mapping[str, str]) -> None:
-    """``tags``: all that the queue will have. Raises InvalidTagError."""
-    if len(tags) > TAGS_MAX:
-        raise InvalidTagError(f"Too many tags added: {len(tags)}. Maximum allowed is {TAGS_MAX}.")
+    """``tags``: those that a call sets. Raises InvalidTagError."""
+    check_tag_count(len(tags))
     for key, value in tags.items():
         if not 0 < len(key) <= TAG_KEY_CHARACTERS_MAX or find_invalid_character(key):
             raise InvalidTagError("Tag keys must be between 1 and 128 characters in length.")
@@ -39,7 +49,7 @@ def attributes_in(tags: Mapping[str, str]) -> dict[str, str]:
     """
     for tag in tags:
         if tag.startswith(TAG_PREFIX) and tag not in meaning.TAGS:
-            raise InvalidTagError(f"There is no tag {tag}; there are {', '.join(meaning.TAGS)}.")
+            raise InvalidTagError(f"There is no tag {excerpt(tag)}; there are {', '.join(meaning.TAGS)}.")
     found: dict[str, str] = {}
     for tag, name in meaning.TAGS.items():
         if tag in tags:

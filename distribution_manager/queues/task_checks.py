@@ -1,4 +1,4 @@
-"""The checks of tasks, copies and schedules that need the cluster: its version, other queues, and permissions.
+"""The checks of tasks, copies, schedules and dead letters that need the cluster: its version, queues, permissions.
 
 Invariant: nobody can make a queue send what they could not send themselves, or pass on what they could not receive.
 """
@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import Principal
+from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.schedules import SCHEDULE_PREFIX
 from distribution_manager.core.cluster.task_attributes import COPY_TO, is_task_attribute
@@ -29,7 +30,7 @@ Asker = tuple[Principal, Mapping[str, str]]
 
 
 class TaskChecks:
-    """Both checks raise AccessDeniedError."""
+    """The checks that get an asker raise AccessDeniedError."""
 
     def __init__(
         self, driver: ManagerDriver, access: AccessControl, find_queue: Callable[[str], Awaitable[QueueMetadata | None]]
@@ -66,10 +67,10 @@ class TaskChecks:
         self, queue_name: str, before: Mapping[str, str], changes: Mapping[str, str | None], asker: Asker | None
     ) -> None:
         """``asker`` None: the process itself. Raises InvalidAttributeError."""
-        after = {name: value for name, value in {**before, **changes}.items() if value}
-        if not any(map(is_task_attribute, after)):
-            return
-        check_combination(queue_name, after, self._driver.now().clock_ms)
+        if self._access.enforced and (redrive := redrive_policy(changes.get("RedrivePolicy") or "")):
+            await self._open(redrive[0], "SendMessage", asker)
+        if changes:
+            self.combination(queue_name, {name: value for name, value in {**before, **changes}.items() if value})
         for name, value in changes.items():
             if not value or not is_task_attribute(name):
                 continue
@@ -80,6 +81,11 @@ class TaskChecks:
             for target in targets_of(name, value):
                 if not await self._open(target, "SendMessage", asker):
                     raise invalid(name, value, f"There is no queue {target}.")
+
+    def combination(self, queue_name: str, attributes: Mapping[str, str]) -> None:
+        """``attributes``: all that the queue will have. Raises InvalidAttributeError."""
+        if any(map(is_task_attribute, attributes)):
+            check_combination(queue_name, attributes, self._driver.now().clock_ms)
 
     async def _open(self, name: str, action: str, asker: Asker | None) -> bool:
         """Returns whether the queue exists."""

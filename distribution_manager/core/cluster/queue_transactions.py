@@ -8,7 +8,7 @@ Invariant: nothing is changed where a value that is needed cannot be read; Unrea
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from types import MappingProxyType
 
 import msgspec
@@ -140,6 +140,7 @@ def change_queue(
     logged_version: int = 0,
     grows: bool = False,
     provided: Mapping[str, str | None] = MappingProxyType({}),
+    check: Callable[[QueueMetadata, QueueMetadata], None] = lambda before, after: None,
 ) -> Generator[Transaction, Outcome, QueueMetadata]:
     """Sets attributes and tags; a value of None removes one.
 
@@ -147,6 +148,7 @@ def change_queue(
     a backup, and the newest one is being put back (restored/queue_records.py).
     ``grows``: from now on, the cluster decides the ShadowFactor (placement/growth.py).
     ``provided``: attributes that must still have these values (None: must not be set), or nothing is changed.
+    ``check``: gets the record that is replaced, and the new one. If it raises, nothing is changed.
     Raises NoSuchQueueError, ChangedMeanwhileError, ShardConflictError, QueueBusyError.
     """
     key = meta_key(queue_id)
@@ -162,14 +164,13 @@ def change_queue(
             if before.attributes.get(name) != value:
                 raise ChangedMeanwhileError(name)
         after = msgspec.structs.replace(
-            before,
-            attributes=_changed(before.attributes, attributes),
-            tags=_changed(before.tags, tags),
+            changed(before, attributes, tags),
             shadow_factor=before.shadow_factor if shadow_factor is None else shadow_factor,
             shadow_factor_grows=grows or (before.shadow_factor_grows and shadow_factor is None),
             modified_ms=now_ms,
             version=before.version + 1,
         )
+        check(before, after)
         if attributes and (reason := conflict(after)):
             raise ShardConflictError(reason)
         outcome = yield Transaction([Compare(key, item.mod_revision)], [Put(key, encode_record(after))], [key])
@@ -178,7 +179,16 @@ def change_queue(
     raise QueueBusyError(f"queue {before.name} is being changed by others")
 
 
-def _changed(before: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:
+def changed(
+    queue: QueueMetadata, attributes: Mapping[str, str | None], tags: Mapping[str, str | None]
+) -> QueueMetadata:
+    """The record with these attributes and tags; a value of None removes one."""
+    return msgspec.structs.replace(
+        queue, attributes=_changed(queue.attributes, attributes), tags=_changed(queue.tags, tags)
+    )
+
+
+def _changed(before: dict[str, str], changes: Mapping[str, str | None]) -> dict[str, str]:
     merged = {**before, **changes}
     return {name: value for name, value in merged.items() if value is not None}
 

@@ -9,6 +9,7 @@ import pytest
 from distribution_manager.access.access_control import AccessControl, AccessDeniedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import Grant
+from distribution_manager.queues.errors import InvalidAttributeError
 from distribution_manager.queues.service import QueueService
 from shadowq.protocol.commands import Content, encode
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
@@ -39,6 +40,52 @@ async def test_the_permission_to_tag_cannot_make_a_queue_lose_messages(
         await queues.change_queue(queue, user(topic="*tagQueue"), {}, tags)
     await queues.change_queue(queue, user(topic="*tagQueue"), {}, {"team": "a"})
     await queues.change_queue(queue, user(topic="*"), {}, tags)
+
+
+@pytest.mark.parametrize(
+    "tags",
+    [{"shadowq:shadow-factor": "0"}, {"shadowq:allowed-regions": "a b c"}, {"ShadowQ:Failback": "true"}],
+    ids=str,
+)
+async def test_own_tags_need_the_permission_to_set_attributes(queues: QueueService, tags: dict[str, str]) -> None:
+    tagger, owner = user(q="*Queue"), user(q="*")
+    with pytest.raises(AccessDeniedError, match="setqueueattributes"):
+        await queues.create_queue("q", {}, tags, (tagger, {}))
+    queue = await queues.create_queue("q", {}, tags, (owner, {}))
+    for change in (tags, dict.fromkeys(tags)):
+        with pytest.raises(AccessDeniedError, match="setqueueattributes"):
+            await queues.change_queue(queue, tagger, {}, change)
+        await queues.change_queue(queue, owner, {}, change)
+
+
+def redrive_to(name: str) -> dict[str, str]:
+    arn = f"arn:aws:sqs:us-east-1:{ACCOUNT}:{name}"
+    return {"RedrivePolicy": json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})}
+
+
+async def test_a_redrive_policy_needs_the_permission_to_send_to_its_target(queues: QueueService) -> None:
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage", "Resource": "*"}
+    await queues.create_queue("closed", {"Policy": json.dumps({"Statement": deny})}, {})
+    queue = await queues.create_queue("mine", {}, {})
+    for target in ("other", "closed", "absent"):
+        principal = user(mine="*", new="*", closed="*")
+        with pytest.raises(AccessDeniedError, match=f"sendmessage .*:{target}"):
+            await queues.create_queue("new", redrive_to(target), {}, (principal, {}))
+        with pytest.raises(AccessDeniedError, match=f"sendmessage .*:{target}"):
+            await queues.change_queue(queue, principal, redrive_to(target))
+    await queues.change_queue(queue, user(mine="Set*", other="SendMessage"), redrive_to("other"))
+    await queues.change_queue(queue, user(mine="Set*"), {"RedrivePolicy": ""})
+
+
+@pytest.mark.parametrize("resource", [{}, {"Resource": "not-an-arn"}], ids=str)
+async def test_a_policy_that_the_last_release_cannot_read_waits_for_the_upgrade(
+    queues: QueueService, resource: dict[str, str]
+) -> None:
+    policy = {"Policy": json.dumps({"Statement": {"Effect": "Allow", "Principal": "*", "Action": "*", **resource}})}
+    with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
+        await queues.create_queue("q", policy, {})
+    queues.driver.core.env.version = 3
+    assert "Policy" in (await queues.create_queue("q", policy, {})).attributes
 
 
 async def test_copies_schedules_and_notices_need_the_permissions_for_what_they_do(queues: QueueService) -> None:
