@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Mapping, Sequence, Sized
 from typing import Any
 
 import msgspec
@@ -11,6 +12,7 @@ import msgspec
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
+from distribution_manager.access.tokens import UnauthenticatedError
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.http.messages import HttpRequest, Respond
 from distribution_manager.frontends.sqs import errors
@@ -41,9 +43,14 @@ from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
+from shadowq.quoting import excerpt
 
 RECENT_MAX = 10_000
-"""How many names each ``Recent`` keeps. Beyond that, outdated names are dropped."""
+"""How many names each ``Recent`` keeps. Beyond that, the oldest is dropped."""
+NAMES_MAX = 1_000
+"""Entries in a request's list of attribute names, tag keys or accounts."""
+HOST_CHARACTERS_MAX = 261
+"""Of a Host header that goes into queue URLs: a DNS name and a port. An answer may repeat it 1,000 times."""
 
 
 class Recent:
@@ -51,14 +58,15 @@ class Recent:
 
     def __init__(self, seconds: int) -> None:
         self._milliseconds = seconds * 1000
-        self._when_ms: dict[str, int] = {}
+        self._when_ms: OrderedDict[str, int] = OrderedDict()
 
     def note(self, name: str, now_ms: int) -> None:
         if not self._milliseconds:
             return
-        if len(self._when_ms) >= RECENT_MAX:
-            self._when_ms = {key: then for key, then in self._when_ms.items() if now_ms - then < self._milliseconds}
         self._when_ms[name] = now_ms
+        self._when_ms.move_to_end(name)
+        if len(self._when_ms) > RECENT_MAX:
+            self._when_ms.popitem(last=False)
 
     def holds(self, name: str, now_ms: int) -> bool:
         then = self._when_ms.get(name)
@@ -148,7 +156,8 @@ class Call(msgspec.Struct, eq=False):
         try:
             queue = await self.queues.open_queue(self.named_queue, self.action, self.principal, self.conditions)
         except InvalidQueueNameError as error:
-            raise SqsError(errors.INVALID_ADDRESS, f"The address {url} is not valid for this endpoint.") from error
+            text = f"The address {excerpt(url)} is not valid for this endpoint."
+            raise SqsError(errors.INVALID_ADDRESS, text) from error
         self.queue_name = queue.name
         return queue
 
@@ -162,8 +171,14 @@ class Call(msgspec.Struct, eq=False):
         base = config.public_url
         if base is None:
             host = self.request.headers.get("host", "")
-            base = f"{self.request.scheme}://{host if host.isascii() and host.isprintable() and host else 'localhost'}"
+            usable = 0 < len(host) <= HOST_CHARACTERS_MAX and host.isascii() and host.isprintable()
+            base = f"{self.request.scheme}://{host if usable else 'localhost'}"
         return f"{base.rstrip('/')}/{config.account}/{name}"
+
+
+def check_count(entries: Sized, count_max: int, parameter: str) -> None:
+    if len(entries) > count_max:
+        raise invalid_parameter(f"{parameter} has {len(entries)} entries. Maximum allowed is {count_max}.")
 
 
 def _name_in(url: str) -> str:
@@ -175,6 +190,7 @@ def _name_in(url: str) -> str:
 _KINDS: dict[ErrorKind, type[Exception] | tuple[type[Exception], ...]] = {
     errors.SERVICE_UNAVAILABLE: TRY_AGAIN,
     errors.ACCESS_DENIED: AccessDeniedError,
+    errors.UNKNOWN_ACCESS_KEY: UnauthenticatedError,
     errors.REQUEST_THROTTLED: ThrottledError,
     errors.INVALID_ATTRIBUTE_NAME: UnsupportedAttributeError,
     errors.INVALID_ATTRIBUTE_VALUE: InvalidAttributeError,
@@ -206,6 +222,7 @@ def refusal_error(reason: RefusalReason, receipt: str = "") -> SqsError:  # noqa
     """``receipt``: the receipt handle that was refused, if there is one."""
     if reason is not RefusalReason.RECEIPT_INVALID:
         receipt = receipt.partition("#")[0]  # errors are logged, and a result is as private as a body
+    receipt = excerpt(receipt)
     match reason:
         case RefusalReason.TOO_MANY_IN_FLIGHT:
             return SqsError(errors.OVER_LIMIT, reason.value)

@@ -9,7 +9,6 @@ https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_StartM
 from __future__ import annotations
 
 import base64
-import binascii
 
 import msgspec
 
@@ -31,6 +30,8 @@ from distribution_manager.frontends.sqs.models import (
 from distribution_manager.frontends.sqs.validation import check_range
 from distribution_manager.queues.attribute_validation import is_queue_arn
 from distribution_manager.queues.errors import NoSuchRedriveError, RedriveRunningError
+from shadowq.protocol.answers import decode_json
+from shadowq.protocol.errors import ProtocolError
 
 RATE_MAX = 500
 LISTED_MAX = 10
@@ -152,6 +153,6 @@ def _decode_handle(text: str) -> _TaskHandle:
     try:
         if len(text) > HANDLE_CHARACTERS_MAX:
             raise ValueError("too long")
-        return msgspec.json.decode(base64.b64decode(text, validate=True), type=_TaskHandle)
-    except (binascii.Error, ValueError, msgspec.MsgspecError):
+        return decode_json(base64.b64decode(text, validate=True), _TaskHandle)
+    except (ValueError, ProtocolError):
         raise invalid_parameter("Value for parameter TaskHandle is invalid.") from None

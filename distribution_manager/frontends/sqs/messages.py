@@ -11,7 +11,7 @@ from distribution_manager.core.cluster.shard_layout import has_size
 from distribution_manager.core.cluster.task_options import PROGRESS
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
-from distribution_manager.frontends.sqs.call import Call, refusal_error, sqs_error
+from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, check_count, refusal_error, sqs_error
 from distribution_manager.frontends.sqs.digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.models import (
@@ -40,6 +40,7 @@ from distribution_manager.frontends.sqs.validation import (
 )
 from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.later import Later
+from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
 from distribution_manager.queues.message_rules import (
@@ -263,10 +264,12 @@ def receive_message(call: Call, queue: QueueMetadata, request: ReceiveMessageReq
         check_visibility(visibility)
     if wait is not None:
         check_range(wait, 0, WAIT_SECONDS_MAX, "WaitTimeSeconds", "Must be >= 0 and <= 20, if provided.")
-    attempt_id = request.receive_request_attempt_id or ""
+    attempt_id = request.receive_request_attempt_id or "" if queue.fifo else ""  # SQS ignores it otherwise
     if attempt_id:
-        _check_attempt_id(queue, attempt_id)
+        check_id(attempt_id, "ReceiveRequestAttemptId")
     names, filters = _system_names(request), request.message_attribute_names
+    if filters:
+        check_count(filters, NAMES_MAX, "MessageAttributeNames")
 
     def answer(received: list[Message]) -> ReceiveMessageResult:
         call.received = received
@@ -297,28 +300,23 @@ def receive_message(call: Call, queue: QueueMetadata, request: ReceiveMessageReq
         wait_ms=None if wait is None else wait * 1000,
         attempt_id=attempt_id,
         client=call.request.remote or "",
+        conditions=call.conditions,
     ).then(answer)
 
 
-def _check_attempt_id(queue: QueueMetadata, attempt_id: str) -> None:
-    if not queue.fifo:
-        raise invalid_value(
-            attempt_id,
-            "ReceiveRequestAttemptId",
-            "The request includes a parameter that is not valid for this queue type.",
-        )
-    check_id(attempt_id, "ReceiveRequestAttemptId")
-
-
 def _system_names(request: ReceiveMessageRequest) -> frozenset[str]:
-    """The names of both parameters: AttributeNames is the older name of MessageSystemAttributeNames."""
+    """The names of both parameters: AttributeNames is the older name of MessageSystemAttributeNames.
+
+    SQS also takes the names of queue attributes, which no message has.
+    """
     names = [*(request.message_system_attribute_names or ()), *(request.attribute_names or ())]
     if not names:
         return frozenset()
+    check_count(names, NAMES_MAX, "AttributeNames")
     for name in names:
-        if name not in SYSTEM_ATTRIBUTES:
-            raise SqsError(errors.INVALID_ATTRIBUTE_NAME, f"Unknown Attribute {name}.")
-    return SYSTEM_ATTRIBUTES if "All" in names else frozenset(names)
+        if name not in SYSTEM_ATTRIBUTES and name not in READABLE:
+            raise unknown_attribute(name)
+    return SYSTEM_ATTRIBUTES if "All" in names else SYSTEM_ATTRIBUTES.intersection(names)
 
 
 def _system_attributes(call: Call, queue: QueueMetadata, message: Message, names: frozenset[str]) -> dict[str, str]:

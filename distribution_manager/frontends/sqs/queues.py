@@ -10,7 +10,7 @@ from itertools import islice, takewhile
 from distribution_manager.core.cluster.queue_attributes import effective
 from distribution_manager.core.cluster.task_attributes import is_task_attribute
 from distribution_manager.frontends.sqs import errors, task_forms
-from distribution_manager.frontends.sqs.call import Call
+from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, check_count
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, missing_parameter
 from distribution_manager.frontends.sqs.models import (
     CreateQueueRequest,
@@ -32,6 +32,7 @@ from distribution_manager.queues.errors import AttributesDifferError
 from distribution_manager.queues.texts import is_queue_name
 
 LIST_MAX = 1_000
+TOKEN_CHARACTERS_MAX = 1_024
 _NAME_RULE = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
 _FIFO_NAME_RULE = (
     "The name of a FIFO queue can only include alphanumeric characters, hyphens, or underscores, "
@@ -67,6 +68,7 @@ async def create_queue(call: Call, request: CreateQueueRequest) -> QueueUrlResul
 
 def _texts(attributes: Scalars) -> dict[str, str]:
     """SQS also takes numbers and booleans for texts."""
+    check_count(attributes, NAMES_MAX, "Attributes")
     return {
         name: str(value).lower() if isinstance(value, bool) else str(value)
         for name, value in attributes.items()
@@ -103,6 +105,7 @@ async def delete_queue(call: Call, request: QueueRequest) -> None:
 
 async def get_queue_attributes(call: Call, request: GetQueueAttributesRequest) -> GetQueueAttributesResult:
     queue = await call.queue(request.queue_url)
+    check_count(request.attribute_names or (), NAMES_MAX, "AttributeNames")
     names = set(request.attribute_names or ())
     for name in names:
         if not (name in READABLE or is_task_attribute(name) or name.startswith(task_forms.STATUS)):
@@ -172,6 +175,8 @@ def _page(queues: Iterable[str], token: str | None, limit: int | None) -> tuple[
 
 def _decode_token(token: str) -> str:
     try:
+        if len(token) > TOKEN_CHARACTERS_MAX:
+            raise ValueError("too long")
         return base64.b64decode(token.encode(), altchars=b"-_", validate=True).decode()
     except (binascii.Error, ValueError):
         raise invalid_parameter("Invalid or expired next token.") from None

@@ -117,9 +117,9 @@ def change_message_visibility_batch(
         receipt, seconds = entry.receipt_handle, entry.visibility_timeout
         if receipt is None:
             raise missing_parameter(f"ChangeMessageVisibilityBatchRequestEntry.{number}.ReceiptHandle")
-        if seconds is None:
-            raise missing_parameter(f"ChangeMessageVisibilityBatchRequestEntry.{number}.VisibilityTimeout")
         try:
+            if seconds is None:  # older SDKs for Go leave out a timeout of 0
+                raise missing_parameter(f"ChangeMessageVisibilityBatchRequestEntry.{number}.VisibilityTimeout")
             check_visibility(seconds)
         except SqsError as error:
             failed.append(failed_entry(entry.id or "", error))

@@ -10,7 +10,7 @@ import msgspec
 from distribution_manager.access.policy import ACTIONS
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import errors
-from distribution_manager.frontends.sqs.call import Call
+from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, check_count
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.models import (
     AddPermissionRequest,
@@ -56,6 +56,8 @@ async def untag_queue(call: Call, request: UntagQueueRequest) -> None:
     queue = await call.queue(request.queue_url)
     if not request.tag_keys:
         raise missing_parameter("TagKeys")
+    check_count(request.tag_keys, NAMES_MAX, "TagKeys")
+    call.queues.check_may_tag(queue.name, queue, request.tag_keys, (call.principal, call.conditions))
     gone: dict[str, str | None] = {key: None for key in request.tag_keys if key in queue.tags}
     if gone:
         await call.queues.change_queue(queue, call.principal, {}, gone, conditions=call.conditions)
@@ -124,7 +126,9 @@ async def _change_policy(call: Call, queue: QueueMetadata, edit: Callable[[list[
         text = msgspec.json.encode({**policy, "Statement": statements}).decode() if statements else ""
         before = latest.attributes.get("Policy")
         try:
-            await call.queues.change_queue(latest, call.principal, {"Policy": text}, expected={"Policy": before})
+            await call.queues.change_queue(
+                latest, call.principal, {"Policy": text}, expected={"Policy": before}, conditions=call.conditions
+            )
         except ChangedMeanwhileError:
             continue
         return
@@ -142,6 +146,8 @@ def _permission(request: AddPermissionRequest) -> tuple[str, list[str], list[str
         raise missing_parameter("Actions")
     if not is_name(label, LABEL_CHARACTERS_MAX):
         raise invalid_value(label, "Label", "Can only include alphanumeric characters, hyphens, or underscores.")
+    check_count(accounts, NAMES_MAX, "AWSAccountIds")
+    check_count(actions, NAMES_MAX, "Actions")
     for account in accounts:
         if not (len(account) == 12 and account.isascii() and account.isdigit()):
             raise invalid_value(account, "PrincipalId", "Unable to verify.")

@@ -118,6 +118,24 @@ def test_signed_requests_are_served(client: Client) -> None:
     assert message["Body"] == "é &=+%"
 
 
+def test_a_key_that_is_revoked_during_a_receive_gets_no_message(
+    door: Door, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin, manager = client("admin"), door.server.manager
+    url = admin.create_queue(QueueName="orders")["QueueUrl"]
+    admin.send_message(QueueUrl=url, MessageBody="x")
+    monkeypatch.setitem(RECORDS, "AKIALEAVER", record("leaver"))
+    receive = manager.receive
+
+    def revoke_and_receive(*arguments: Any) -> Any:
+        RECORDS["AKIALEAVER"] = None  # type: ignore[assignment]
+        return receive(*arguments)
+
+    monkeypatch.setattr(manager, "receive", revoke_and_receive)
+    refused("InvalidClientTokenId", client("leaver").receive_message, QueueUrl=url)
+    assert len(admin.receive_message(QueueUrl=url)["Messages"]) == 1
+
+
 def test_wrong_secrets_and_unknown_keys(client: Client) -> None:
     assert "does not match" in refused("SignatureDoesNotMatch", client("admin", SECRET + "x").list_queues)
     message = refused("InvalidClientTokenId", client("ghost").list_queues)

@@ -240,6 +240,34 @@ def test_attribute_names_may_have_letters_of_any_script(sqs: Any, url: str) -> N
     assert message["MessageAttributes"] == attributes
 
 
+def test_a_standard_queue_ignores_the_attempt_id(sqs: Any, url: str) -> None:
+    for body in "ab":
+        sqs.send_message(QueueUrl=url, MessageBody=body)
+    got = [sqs.receive_message(QueueUrl=url, ReceiveRequestAttemptId="the same")["Messages"] for _ in range(2)]
+    assert [message["Body"] for (message,) in got] == ["a", "b"]
+
+
+@pytest.mark.parametrize("parameter", ["AttributeNames", "MessageSystemAttributeNames"])
+def test_a_receive_takes_the_names_of_queue_attributes(sqs: Any, url: str, parameter: str) -> None:
+    names = [name for name in sqs.meta.service_model.shape_for("QueueAttributeName").enum if name != "All"]
+    sqs.send_message(QueueUrl=url, MessageBody="x")
+    (message,) = sqs.receive_message(QueueUrl=url, VisibilityTimeout=0, **{parameter: names})["Messages"]
+    assert "Attributes" not in message
+    (message,) = sqs.receive_message(QueueUrl=url, **{parameter: [*names, "SenderId"]})["Messages"]
+    assert list(message["Attributes"]) == ["SenderId"]
+    assert refused(sqs.receive_message, QueueUrl=url, **{parameter: ["Colour"]})[0] == "InvalidAttributeName"
+
+
+def test_a_batch_entry_without_a_timeout_fails_alone(sqs: Any, url: str) -> None:
+    sqs.send_message(QueueUrl=url, MessageBody="x")
+    handle = sqs.receive_message(QueueUrl=url)["Messages"][0]["ReceiptHandle"]
+    entries = [{"Id": "a", "ReceiptHandle": handle}, {"Id": "b", "ReceiptHandle": handle, "VisibilityTimeout": 0}]
+    answer = sqs.change_message_visibility_batch(QueueUrl=url, Entries=entries)
+    assert [(entry["Id"], entry["Code"]) for entry in answer["Failed"]] == [("a", "MissingParameter")]
+    assert answer["Successful"] == [{"Id": "b"}]
+    assert sqs.receive_message(QueueUrl=url)["Messages"]
+
+
 def test_parameters_out_of_range(sqs: Any, url: str) -> None:
     for parameters in (
         {"MaxNumberOfMessages": 0},
@@ -247,7 +275,8 @@ def test_parameters_out_of_range(sqs: Any, url: str) -> None:
         {"VisibilityTimeout": -1},
         {"VisibilityTimeout": 43_201},
         {"WaitTimeSeconds": 21},
-        {"ReceiveRequestAttemptId": "only-fifo"},
+        {"AttributeNames": ["All"] * 1_001},
+        {"MessageAttributeNames": ["a.*"] * 1_001},
     ):
         assert refused(sqs.receive_message, QueueUrl=url, **parameters)[0] == "InvalidParameterValue"
     assert refused(sqs.send_message, QueueUrl=url, MessageBody="x", DelaySeconds=-1)[0] == "InvalidParameterValue"
