@@ -64,7 +64,7 @@ def to_message(record: Record, envelope: Envelope, *, fifo: bool) -> Incoming:
         group_id, envelope.key = _substitute_group_id(record.key, envelope.partition), record.key
     message = Incoming(envelope.offset + 1, body, group_id)
     uses = Counter(name for name, _ in record.headers)
-    for name, value in sorted(record.headers, key=lambda header: not header[0].startswith(PREFIX)):
+    for name, value in sorted(record.headers, key=lambda header: not header[0].lower().startswith(PREFIX)):
         has_room = len(message.texts) + len(message.binaries) < ATTRIBUTES_MAX - 1
         if not (value and has_room and uses[name] == 1 and _is_attribute_name(name)):
             envelope.headers.append((name, value))

@@ -9,7 +9,13 @@ from msgspec.structs import replace
 
 from distribution_manager.core.cluster.queue_attributes import DEFAULTS
 from distribution_manager.core.cluster.task_attributes import KEEP_ORIGINALS, STATUS_RETENTION
-from distribution_manager.core.cluster.task_options import PREFIX, InvalidOptionError, options_of
+from distribution_manager.core.cluster.task_options import (
+    PREFIX,
+    InvalidOptionError,
+    options_of,
+    own_name,
+    with_own_names,
+)
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import unpack_attributes
 from distribution_manager.queues.texts import utf8_length
@@ -26,15 +32,15 @@ Errors = list[InvalidMessageError | None]
 def may_ask(messages: list[Content]) -> bool:
     """Quick. False: none of them asks for anything."""
     for content in messages:  # noqa: SIM110 - every send pays for this
-        if _PACKED_PREFIX in content.attributes:
+        if content.attributes and _PACKED_PREFIX in content.attributes.lower():
             return True
     return False
 
 
 def with_options(content: Content, queue: Mapping[str, str], unix_ms: int, *, fifo: bool) -> Content:
     """The message with its ``task``. ``queue``: the queue's attributes. Raises InvalidMessageError."""
-    attributes = unpack_attributes(content.attributes)
     try:
+        attributes = with_own_names(unpack_attributes(content.attributes))
         options = options_of(attributes)
     except InvalidOptionError as error:
         raise InvalidMessageError(str(error)) from None
@@ -48,7 +54,9 @@ def with_options(content: Content, queue: Mapping[str, str], unix_ms: int, *, fi
 
 def invalid_option(content: Content, name: str, reason: str) -> InvalidMessageError:
     """``name``: without the prefix; "" for the message's first option."""
-    found, _, value = next(one for one in unpack_attributes(content.attributes) if one[0].startswith(PREFIX + name))
+    found, _, value = next(
+        one for one in unpack_attributes(content.attributes) if own_name(one[0]).startswith(PREFIX + name)
+    )
     return InvalidMessageError(str(InvalidOptionError(found, value, reason)))
 
 
@@ -90,7 +98,7 @@ def check_dependencies(messages: list[Content], errors: Errors, *, fifo: bool) -
     places: dict[tuple[str, str | bytes], int] = {}
     for place, content in enumerate(messages):
         for name, _, value in unpack_attributes(content.attributes):  # an invalid message has no ``task``
-            if name == PREFIX + "name" and places.setdefault((content.group_id, value), place) != place:
+            if own_name(name) == PREFIX + "name" and places.setdefault((content.group_id, value), place) != place:
                 errors[place] = invalid_option(content, "name", "Another message of this batch and group has it.")
     waits_for = {
         place: [places[content.group_id, name] for name in content.task.after if (content.group_id, name) in places]

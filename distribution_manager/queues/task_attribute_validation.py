@@ -21,7 +21,7 @@ from distribution_manager.core.cluster.task_attributes import (
     TASK_NUMBERS,
     subscribers_of,
 )
-from distribution_manager.core.cluster.task_options import QUOTED_CHARACTERS_MAX
+from distribution_manager.core.cluster.task_options import QUOTED_CHARACTERS_MAX, own_name
 from distribution_manager.queues import message_rules
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidMessageError
 from distribution_manager.queues.option_validation import with_options
@@ -58,12 +58,18 @@ def check_value(name: str, text: str) -> str:
     if name == PAUSED_SCHEDULES:
         return ",".join(region_names(text))
     try:
-        return (
-            _copy_to(text) if name == COPY_TO else msgspec.json.encode(decode_schedule(text), order="sorted").decode()
-        )
+        return _copy_to(text) if name == COPY_TO else _schedule(name, text)
     except msgspec.MsgspecError as error:
         example = _COPY_TO_EXAMPLE if name == COPY_TO else _SCHEDULE_EXAMPLE
         raise invalid(name, text, f"{error}. An example: {example}") from None
+
+
+def _schedule(name: str, text: str) -> str:
+    schedule = decode_schedule(text)
+    attributes = {own_name(attribute): value for attribute, value in schedule.attributes.items()}
+    if len(attributes) < len(schedule.attributes):
+        raise invalid(name, text, "One of its attributes is given twice, in different letter case.")
+    return msgspec.json.encode(msgspec.structs.replace(schedule, attributes=attributes), order="sorted").decode()
 
 
 def _copy_to(text: str) -> str:

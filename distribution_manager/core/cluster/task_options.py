@@ -8,9 +8,11 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from datetime import datetime
-from typing import Any
+from typing import Any, TypeVar
 
 from shadowq.protocol.tasks import PRIORITY_HIGHEST, PRIORITY_LOWEST, TaskOptions
+
+T = TypeVar("T")
 
 PREFIX = "shadowq."
 PROGRESS = "shadowq.progress"
@@ -37,8 +39,28 @@ class InvalidOptionError(ValueError):
         super().__init__(f"Value {shown} for message attribute {name} is invalid. Reason: {reason}")
 
 
+def own_name(name: str) -> str:
+    """An attribute's name as ShadowQ knows it: one with the prefix in any letter case is in lower case."""
+    lowered = name.lower()
+    return lowered if lowered.startswith(PREFIX) else name
+
+
+def with_own_names(attributes: Iterable[tuple[str, str, T]]) -> list[tuple[str, str, T]]:
+    """See ``own_name``. Raises InvalidOptionError if two names become the same."""
+    found: dict[str, tuple[str, str, T]] = {}
+    for name, kind, value in attributes:
+        own = own_name(name)
+        if own in found:
+            raise InvalidOptionError(name, value, "It is given twice, in different letter case.")
+        found[own] = own, kind, value
+    return list(found.values())
+
+
 def options_of(attributes: Iterable[tuple[str, str, str | bytes]]) -> TaskOptions | None:
-    """``attributes``: (name, type, value) of each. None: they ask for nothing. Raises InvalidOptionError."""
+    """``attributes``: (name, type, value) of each. None: they ask for nothing. Raises InvalidOptionError.
+
+    New input goes through ``with_own_names`` first. Stored schedules do not: they keep the meaning that they had.
+    """
     fields: dict[str, Any] = {}
     for name, _, value in attributes:
         if not name.startswith(PREFIX) or name in TOLD_TO_CONSUMERS:

@@ -12,7 +12,7 @@ import time
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from distribution_manager.core.cluster.task_options import PREFIX, TOLD_TO_CONSUMERS
+from distribution_manager.core.cluster.task_options import PREFIX, TOLD_TO_CONSUMERS, own_name
 from distribution_manager.frontends.calls.errors import CallError, invalid
 from distribution_manager.frontends.trace_parents import from_w3c, from_x_ray
 from distribution_manager.queues.errors import InvalidMessageError
@@ -78,7 +78,7 @@ def content_of(task: pb.NewTask, sender_id: str, trace_header: str, *, fifo: boo
 
 
 def _is_option(name: str) -> bool:
-    return name.startswith(PREFIX) and name not in TOLD_TO_CONSUMERS
+    return own_name(name).startswith(PREFIX) and own_name(name) not in TOLD_TO_CONSUMERS
 
 
 def invalid_task(place: int, error: InvalidMessageError) -> CallError:
