@@ -22,6 +22,7 @@ from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.data_directory import DirectoryInUseError
 from shadow_nodes.store_choice import move_store, open_store
 from shadowq.gc_pauses import GcPauses
+from shadowq.logs import printable_lines
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.open_files import allow_open_files
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError
@@ -42,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         except ConfigError as error:
             raise with_its_source(error, arguments) from None
     except (ConfigError, _CannotStartError) as error:
-        print(f"shadowq node: {error}", file=sys.stderr)
+        print(printable_lines(f"shadowq node: {error}"), file=sys.stderr)
         return 1
     return 0
 

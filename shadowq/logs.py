@@ -39,6 +39,28 @@ def printable(text: str) -> str:
     return text if text.isprintable() else "".join(one if one.isprintable() else ascii(one)[1:-1] for one in text)
 
 
+def printable_lines(text: str) -> str:
+    """As ``printable``, but line breaks stay."""
+    return "\n".join(map(printable, text.split("\n")))
+
+
+class PrintableFormatter(logging.Formatter):
+    """For logs in another format than the cluster's. The lines of a traceback are indented."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        return printable(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        return printable_lines(super().format(record)).replace("\n", "\n  ")
+
+
+def printable_handler(form: str) -> logging.Handler:
+    """Writes to stderr. ``form``: as for logging.Formatter."""
+    handler = logging.StreamHandler(sys.stderr)
+    handler.setFormatter(PrintableFormatter(form))
+    return handler
+
+
 class TextFormatter(logging.Formatter):
     """Writes the time (UTC), the level, the message, and ``FIELDS``."""
 

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Final, NoReturn
 
 from distribution_manager.cli.arguments import Parser, fail
+from shadowq.logs import printable_handler
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import add_settings, read_settings
 from shadowq.version import PROGRAM
@@ -33,6 +34,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--version", action="version", version=PROGRAM)
     add_settings(parser, Settings)
     options = parser.parse_args(arguments)
+    logging.basicConfig(handlers=[printable_handler("%(levelname)s: %(message)s")])
     signal.signal(signal.SIGINT, signal.default_int_handler)  # scripts start background processes that ignore it
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     try:

@@ -1,19 +1,26 @@
 """Shared by all commands: the parser, common options, and the printing of errors and results.
 
 Invariant: an error is one line on standard error that says what to do, and an exit status other than 0. People never
-see a traceback. This module is imported before errors can be handled, so it imports only the standard library.
+see a traceback. This module is imported before errors can be handled, so it imports next to nothing.
+All output goes through ``say``: no text of a client or an administrator can steer a terminal.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import csv
+import io
 import json
+import re
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TextIO
+
+from shadowq.logs import printable, printable_lines
 
 DATA_DEFAULT: Final = Path(".shadowq")
 PROGRAMS: Final = {"dev": "shadowq_dev.__main__", "node": "shadow_nodes.__main__", "worker": "shadowq.worker.__main__"}
@@ -24,13 +31,17 @@ ATTENTION: Final = 3
 """The command worked, and has found what needs a person."""
 ERASE_LINE: Final = "\r\x1b[K"
 """On a terminal, the line may have a progress bar."""
+PORT_MAX: Final = 65_535
+_NOT_ASCII: Final = re.compile(r"[^\n -~]")
+_FORMULA: Final = re.compile(r"(?:^|(?<=;))(?= *[-=+@])")
+"""Where one would begin. In many countries, spreadsheets divide cells at semicolons."""
 
 
 class Parser(argparse.ArgumentParser):
     """Reports a wrong argument in one line. argparse would also print the usage."""
 
     def error(self, message: str) -> NoReturn:
-        self.exit(MISUSED, f"{self.prog}: {message} (see {self.prog} --help)\n")
+        self.exit(MISUSED, f"{self.prog}: {printable(message)} (see {self.prog} --help)\n")
 
 
 def add_local_command(
@@ -52,25 +63,61 @@ def positive_number(text: str) -> int:
     return int(text)
 
 
+def whole_number(text: str) -> int:
+    """An argument's type: 0 or more."""
+    if not (text.isascii() and text.isdigit()):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number")
+    return int(text)
+
+
+def port_number(text: str) -> int:
+    """An argument's type."""
+    if whole_number(text) > PORT_MAX:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a port: the highest is {PORT_MAX}")
+    return int(text)
+
+
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}
+_AGE: Final = re.compile(r"([0-9]{1,11})([smhd])")
+_DATE_FIRST: Final = re.compile(r"[0-9]{4}-?([0-9]{2}-?[0-9]{2}|W[0-9]{2}(-?[0-9])?)([T _].+)?")
+"""``fromisoformat`` takes any character after the date, so it would misread Unix times and 2026-01-31+02:00."""
+
+
+def is_age(text: str) -> bool:
+    return _AGE.fullmatch(text.strip()) is not None
 
 
 def time_ms(text: str) -> int:
-    """Unix milliseconds, from a time (UTC without a time zone) or from an age such as 15m."""
-    if text[-1:] in _UNITS and text[:-1].isdigit():
-        return int((time.time() - int(text[:-1]) * _UNITS[text[-1]]) * 1000)
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a time: write 2026-01-31T12:00:00Z, or an age such as 90s, 15m, 2h, 1d"
-        ) from None
-    return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000)
+    """Unix milliseconds, from a time (UTC without a time zone) or from an age such as 15m. None is before 1970."""
+    if age := _AGE.fullmatch(text.strip()):
+        return max(0, int((time.time() - int(age[1]) * _UNITS[age[2]]) * 1000))
+    if _DATE_FIRST.fullmatch(written := text.strip().upper()):
+        with contextlib.suppress(ValueError):
+            moment = datetime.fromisoformat(written)
+            return max(0, int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp() * 1000))
+    raise argparse.ArgumentTypeError(
+        f"{text!r} is not a time: write 2026-01-31T12:00:00Z, or an age such as 90s, 15m, 2h, 1d"
+    )
+
+
+def say(text: str, file: TextIO | None = None, *, end: str = "\n", flush: bool = True) -> None:
+    """Prints lines, by default on standard output. What would steer a terminal or cannot be encoded is escaped."""
+    file = file or sys.stdout
+    encoding = file.encoding or "utf-8"
+    print(printable_lines(text).encode(encoding, "backslashreplace").decode(encoding), file=file, end=end, flush=flush)
+
+
+def redraw(line: str) -> None:
+    """Replaces the last line of the terminal on standard error."""
+    sys.stderr.write(ERASE_LINE)
+    say(printable(line), sys.stderr, end="")
 
 
 def notify(text: str) -> None:
     """Prints a line for people on standard error, apart from the command's output."""
-    print(f"{ERASE_LINE if sys.stderr.isatty() else ''}shadowq: {text}", file=sys.stderr, flush=True)
+    if sys.stderr.isatty():
+        redraw("")
+    say(printable(f"shadowq: {text}"), sys.stderr)
 
 
 def fail(message: str) -> int:
@@ -82,4 +129,21 @@ def fail(message: str) -> int:
 def print_result(options: argparse.Namespace, value: Any, text: str) -> None:
     """Prints the value as JSON if there is ``--json``, otherwise the text, unless it is empty."""
     if options.json or text:
-        print(json.dumps(value, indent=2, ensure_ascii=False) if options.json else text, flush=True)
+        say(_json_text(value) if options.json else text)
+
+
+def _json_text(value: Any) -> str:
+    """Letters of all languages stay readable. What is not printable gets JSON's own escapes."""
+    text = json.dumps(value, indent=2, ensure_ascii=(sys.stdout.encoding or "utf-8").lower() != "utf-8")
+    return _NOT_ASCII.sub(lambda found: found[0] if found[0].isprintable() else json.dumps(found[0])[1:-1], text)
+
+
+def print_csv(rows: Iterable[Iterable[object]]) -> None:
+    """A text that a spreadsheet would take for a formula gets an apostrophe before it."""
+    lines = io.StringIO()
+    csv.writer(lines, lineterminator="\n").writerows([_cell(value) for value in row] for row in rows)
+    say(lines.getvalue(), end="")
+
+
+def _cell(value: object) -> object:
+    return _FORMULA.sub("'", printable(value)) if isinstance(value, str) else value

@@ -23,6 +23,7 @@ from distribution_manager.cli.arguments import (
     ATTENTION,
     add_local_command,
     fail,
+    is_age,
     notify,
     positive_number,
     print_result,
@@ -229,6 +230,6 @@ def run_restore(options: argparse.Namespace) -> int:
 def _moment(text: str) -> int:
     """An argument's type. An age would mean another time when an interrupted restore is repeated."""
     unix_ms = time_ms(text)
-    if text[:-1].isdigit() and not text.isdigit():
+    if is_age(text):
         raise argparse.ArgumentTypeError(f"a repeated command must mean the same time: write {utc_text(unix_ms)}")
     return unix_ms

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
+from distribution_manager.cli.arguments import say
+
 SCRIPT: Final = """\
 [ -z "$ZSH_VERSION" ] || {{ autoload -Uz bashcompinit && bashcompinit; }}
 _shadowq() {{
@@ -38,7 +40,7 @@ def add_commands(commands: Any) -> None:
 
 def run_completion(commands: Any, _: argparse.Namespace) -> int:
     table = {"": [*commands.choices, "--help", "--version"]} | dict(_words("", commands))
-    print(
+    say(
         SCRIPT.format(
             commands=" | ".join(f'"{command}"' for command in table if command),
             words="\n".join(f'    "{command}") words="{" ".join(words)}" ;;' for command, words in table.items()),

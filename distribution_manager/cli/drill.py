@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from distribution_manager.cli.arguments import ATTENTION, add_local_command, fail, notify, print_result
+from distribution_manager.cli.arguments import ATTENTION, add_local_command, fail, notify, print_result, say
 from distribution_manager.cli.contexts import config_folder
 from distribution_manager.cli.diagnosis import diagnose
 from distribution_manager.cli.doctor import look
@@ -101,7 +101,7 @@ def run_drill(options: argparse.Namespace) -> int:
     if options.dry_run:
         print_result(options, {"steps": msgspec.to_builtins(journal.steps), "plan": text}, text)
         return 0
-    print(text, file=sys.stderr)
+    say(text, sys.stderr)
     if not (cluster.is_local or options.yes or _agreed()):
         return fail("the drill does not begin: answer yes, or add --yes")
     folder, report = _carry_out(options, journal, admin)
@@ -188,8 +188,8 @@ def _ask_doctor(admin: AdminClient, *, local: bool) -> None:
 def _agreed() -> bool:
     if not sys.stdin.isatty():
         return False
-    print("Type yes to begin: ", end="", file=sys.stderr, flush=True)
-    return sys.stdin.readline().strip() == "yes"
+    say("Type yes to begin: ", sys.stderr, end="")
+    return sys.stdin.readline().strip().lower() == "yes"
 
 
 def _carry_out(options: argparse.Namespace, journal: Journal, admin: AdminClient) -> tuple[Path, Report]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from distribution_manager.cli.arguments import add_local_command, print_result
+from distribution_manager.cli.arguments import add_local_command, print_result, whole_number
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
 from distribution_manager.core.placement.placement import FAILOVER_SHARE
 from distribution_manager.devcluster.status import table
@@ -19,7 +19,7 @@ def add_commands(commands: Any) -> None:
 
     explain = add_local_command(commands, "explain", run_explain, "show why a queue's replicas are where they are")
     explain.add_argument("queue", metavar="QUEUE")
-    explain.add_argument("--shard", type=int, metavar="N", help="which shard, if the queue has several")
+    explain.add_argument("--shard", type=whole_number, metavar="N", help="which shard, if the queue has several")
     for command in (latency, explain):
         add_manager_options(command)
 

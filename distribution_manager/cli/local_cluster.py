@@ -13,7 +13,15 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
-from distribution_manager.cli.arguments import add_local_command, fail, notify, positive_number, print_result
+from distribution_manager.cli.arguments import (
+    add_local_command,
+    fail,
+    notify,
+    port_number,
+    positive_number,
+    print_result,
+    say,
+)
 from distribution_manager.cli.manager_options import (
     ChosenCluster,
     add_manager_options,
@@ -53,7 +61,9 @@ for message in there.receive_message(QueueUrl=queue, WaitTimeSeconds=5)["Message
 
 def add_commands(commands: Any) -> None:
     up = add_process_command(commands, "up", run_up, "start etcd, and a node and a manager per region, on this machine")
-    up.add_argument("--port", type=int, help=f"the first manager's port; the others' follow (default: {PORT_DEFAULT})")
+    up.add_argument(
+        "--port", type=port_number, help=f"the first manager's port; the others' follow (default: {PORT_DEFAULT})"
+    )
     up.add_argument("--regions", type=_names, help=f"comma-separated (default: {','.join(REGIONS_DEFAULT)})")
     up.add_argument("--detach", action="store_true", help="return when it is ready; stop it with: shadowq down")
     up.add_argument("--trace-endpoint", metavar="URL", help="trace every request, to this receiver of OTLP over HTTP")
@@ -214,15 +224,13 @@ def _watch(cluster: LocalCluster, signals: StopSignals) -> int:
             if cluster.state_of(name) is ProcessState.STOPPED:
                 running.discard(name)
                 how = _how_it_ended(cluster.exit_status(name))
-                print(
-                    f"{name} {how}; start it again with: shadowq restart {name} --data {cluster.data_dir}", flush=True
-                )
+                say(f"{name} {how}; start it again with: shadowq restart {name} --data {cluster.data_dir}")
         for name in cluster.serve_requests():
-            print(f"{name} was started{' again' if name in known else ''}", flush=True)
+            say(f"{name} was started{' again' if name in known else ''}")
             running.add(name)
             known.add(name)
         running.intersection_update(cluster.names)
-    print("stopping", flush=True)
+    say("stopping")
     cluster.stop()
     return 0
 

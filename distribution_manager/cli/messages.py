@@ -13,11 +13,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
-from distribution_manager.cli.arguments import add_local_command, notify, positive_number, print_result, time_ms
+from distribution_manager.cli.arguments import add_local_command, notify, positive_number, print_result, say, time_ms
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
 from distribution_manager.cli.operation_log import all_logs, operation_line
 from distribution_manager.cli.progress import ProgressBar
 from shadowq.client.admin import ClusterError, Record
+from shadowq.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
 
 PAGE_MESSAGES: Final = 1_000
 BODY_CHARACTERS_SHOWN: Final = 60
@@ -136,7 +137,7 @@ def _line(message: Record) -> str:
 
 def run_export(options: argparse.Namespace) -> int:
     for message in _matches(options, _filters(options) | {"bodies": "1"}, sys.maxsize):
-        print(json.dumps(message))
+        say(json.dumps(message), flush=False)
     return 0
 
 
@@ -162,7 +163,7 @@ def run_show(options: argparse.Namespace) -> int:
 
 
 def run_send(options: argparse.Namespace) -> int:
-    body = sys.stdin.read() if options.body == "-" else options.body
+    body = _body_from_stdin() if options.body == "-" else options.body
     message = {"body": body, "group": options.group, "attributes": dict(options.attribute)}
     job, client = options.resume or secrets.token_hex(8), admin_client(options)
     try:
@@ -172,6 +173,15 @@ def run_send(options: argparse.Namespace) -> int:
         raise ClusterError(f"{str(error).rstrip('.') or 'interrupted'}. {again}") from error
     print_result(options, sent, "the message would be sent" if options.dry_run else sent["id"])
     return 0
+
+
+def _body_from_stdin() -> str:
+    """Without a byte order mark; its line ends stay. Raises ClusterError."""
+    source = "the body on standard input"
+    try:
+        return decode(within_limit(sys.stdin.buffer.read(FILE_BYTES_MAX + 1), source), source)
+    except TextFileError as error:
+        raise ClusterError(str(error)) from error
 
 
 def run_act(options: argparse.Namespace) -> int:

@@ -9,11 +9,20 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, Final
 
-from distribution_manager.cli.arguments import add_local_command, notify, positive_number, print_result, time_ms
+from distribution_manager.cli.arguments import (
+    add_local_command,
+    notify,
+    positive_number,
+    print_result,
+    say,
+    time_ms,
+    whole_number,
+)
 from distribution_manager.cli.manager_options import add_manager_options, admin_client, choose_cluster
 from distribution_manager.cli.progress import ProgressBar
 from distribution_manager.cli.recent_requests import list_requests
 from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.logs import printable
 
 WHO_CHARACTERS: Final = 22
 
@@ -40,7 +49,7 @@ def add_commands(commands: Any) -> None:
 
 def _command(commands: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
     command = add_local_command(commands, name, run, text)
-    command.add_argument("--shard", type=int, metavar="N", help="which shard, if the queue has several")
+    command.add_argument("--shard", type=whole_number, metavar="N", help="which shard, if the queue has several")
     command.add_argument("--from", dest="first", type=positive_number, metavar="SEQ", help="begin with this log entry")
     command.add_argument("--to", dest="last", type=positive_number, metavar="SEQ", help="end with this log entry")
     command.add_argument(
@@ -69,7 +78,7 @@ def run_log(options: argparse.Namespace) -> int:
         ):
             if record["type"] == "operation" and _is_wanted(record, options):
                 listed = True
-                print(json.dumps(record) if options.json else operation_line(record), flush=options.follow)
+                say(json.dumps(record) if options.json else operation_line(record), flush=options.follow)
             elif record["type"] == "notice":
                 notify(record["text"])
             elif record["type"] == "failed":
@@ -118,7 +127,7 @@ def operation_line(record: Record) -> str:
     what = f"{record['operation']} {_detail(record)}".rstrip()
     head = f"{place:>8}  {record['time']}  epoch {record['epoch']:<3} {who:<{WHO_CHARACTERS}}"
     origin = f"  ({record['client']}, request {record['request_id']})" if "request_id" in record else ""
-    return f"{head}  {what}  -> {record['result']}{reason}{origin}"
+    return printable(f"{head}  {what}  -> {record['result']}{reason}{origin}")
 
 
 def _detail(record: Record) -> str:  # noqa: PLR0911 (a table)

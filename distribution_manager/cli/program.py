@@ -65,11 +65,17 @@ GROUPS = (
     completion,
 )
 """The order is that of ``shadowq --help``."""
+FILE_NAMES = frozenset({"place", "scenario", "config"})
+"""Arguments that are no Path, but may name a file. Such a name can have any bytes."""
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Returns the exit status. Handles KeyboardInterrupt only for commands that have set ``goes_on``."""
-    options = build_parser().parse_args(argv)
+    parser = build_parser()
+    options = parser.parse_args(argv)
+    for name, value in vars(options).items():
+        if name not in FILE_NAMES and not _is_unicode(value):
+            parser.error(f"{name.replace('_', '-')}: it is not UTF-8: check the encoding of the terminal or script")
     try:
         return int(options.run(options))
     except (ConfigError, ShadowQError) as error:
@@ -82,6 +88,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         # the reader of our output (less, head) has ended; without this, Python would report it again at exit
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
+
+
+def _is_unicode(value: object) -> bool:
+    """Python gives the bytes of an argument that it cannot decode as surrogates."""
+    if isinstance(value, list | tuple):
+        return all(map(_is_unicode, value))
+    return not isinstance(value, str) or not any("\ud800" <= one <= "\udfff" for one in value)
 
 
 def build_parser() -> argparse.ArgumentParser:

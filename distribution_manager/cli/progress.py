@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final, Self
 
-from distribution_manager.cli.arguments import ERASE_LINE, notify
+from distribution_manager.cli.arguments import notify, redraw
 from shadowq.client.admin import Record
 
 POLL_S: Final = 0.5
@@ -53,7 +53,7 @@ class ProgressBar:
 
     def _draw(self, line: str) -> None:
         if self.visible:
-            print(ERASE_LINE + line[: shutil.get_terminal_size().columns - 1], end="", file=sys.stderr, flush=True)
+            redraw(line[: shutil.get_terminal_size().columns - 1])
 
 
 def polls(

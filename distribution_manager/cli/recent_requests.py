@@ -6,10 +6,11 @@ import argparse
 import json
 import re
 
-from distribution_manager.cli.arguments import notify
+from distribution_manager.cli.arguments import notify, say
 from distribution_manager.cli.manager_options import admin_client
 from distribution_manager.request_log import HUNG_UP
 from shadowq.client.admin import ClusterError, Record
+from shadowq.logs import printable
 
 X_RAY_ID = re.compile(r"\b1-([0-9a-f]{8})-([0-9a-f]{24})\b")
 """A trace id as consumers see it, in AWSTraceHeader."""
@@ -27,7 +28,7 @@ def list_requests(options: argparse.Namespace, times: Record) -> int:
         query["request"] = "".join(x_ray.groups())
     found = admin_client(options).get("/admin/requests", times | query | {"errors": int(options.errors)})
     for record in found["requests"]:
-        print(json.dumps(record) if options.json else _line(record))
+        say(json.dumps(record) if options.json else printable(_line(record)))
     for notice in found["notices"]:
         notify(notice)
     if not found["requests"]:

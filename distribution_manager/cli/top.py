@@ -20,6 +20,7 @@ from distribution_manager.cli.arguments import add_local_command, fail, print_re
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
 from distribution_manager.devcluster.status import table
 from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.logs import printable
 from shadowq.protocol.limits import MIB
 
 KEY_WAIT_MS: Final = 200
@@ -103,7 +104,7 @@ def _show(screen: curses.window, feed: _Feed, order: str) -> None:
         with contextlib.suppress(curses.error):  # the window may have shrunk meanwhile
             for row, line in enumerate(lines[: height - 1]):
                 style = curses.A_BOLD if row == 0 else curses.A_NORMAL if lines[row - 1] else curses.A_REVERSE
-                screen.addnstr(row, 0, line.ljust(width), width, style)
+                screen.addnstr(row, 0, printable(line).ljust(width), width, style)
             screen.addnstr(height - 1, 0, f"sorted by {order}   o: operations  d: depth  a: age  q: quit", width - 1)
         key = screen.getch()
 

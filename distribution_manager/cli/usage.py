@@ -8,8 +8,6 @@ Nothing is printed unless all hours were read.
 from __future__ import annotations
 
 import argparse
-import csv
-import sys
 from base64 import b64decode
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
@@ -17,7 +15,7 @@ from typing import Any, Final
 
 from msgspec.structs import astuple
 
-from distribution_manager.cli.arguments import add_local_command, notify, print_result, time_ms
+from distribution_manager.cli.arguments import add_local_command, notify, print_csv, print_result, say, time_ms
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
 from distribution_manager.cli.progress import ProgressBar
 from distribution_manager.devcluster.status import table
@@ -57,11 +55,11 @@ def run_usage(options: argparse.Namespace) -> int:
     header = [*options.by, *COUNTERS]
     rows = [(*names, *astuple(sums[names])) for names in sorted(sums)]
     if options.csv:
-        csv.writer(sys.stdout, lineterminator="\n").writerows([header, *rows])
+        print_csv([header, *rows])
     elif options.json:
         print_result(options, [dict(zip(header, row, strict=True)) for row in rows], "")
     else:
-        print(_table(header, rows, len(options.by)) if rows else "no usage is recorded in the hours of this range")
+        say(_table(header, rows, len(options.by)) if rows else "no usage is recorded in the hours of this range")
     return 0
 
 
@@ -113,7 +111,7 @@ def _table(header: list[str], rows: list[tuple[Any, ...]], names: int) -> str:
 
 
 def _columns(text: str) -> tuple[str, ...]:
-    columns = tuple(dict.fromkeys(text.split(",")))
+    columns = tuple(dict.fromkeys(name.strip().lower() for name in text.split(",")))
     if not set(columns) <= set(COLUMNS):
         raise argparse.ArgumentTypeError(f"{text!r} is not a list of {', '.join(COLUMNS)}")
     return columns

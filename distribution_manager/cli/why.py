@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from distribution_manager.cli.arguments import FAILED, add_local_command, print_result
+from distribution_manager.cli.arguments import FAILED, add_local_command, print_result, whole_number
 from distribution_manager.cli.diagnosis import limits
 from distribution_manager.cli.doctor import BETWEEN_LOOKS_S, finding_text, look
 from distribution_manager.cli.flow_diagnosis import own_limits, troubles
@@ -63,7 +63,7 @@ class Why(msgspec.Struct, frozen=True):
 def add_commands(commands: Any) -> None:
     why = add_local_command(commands, "why", run_why, "show where the time of sends to a queue goes")
     why.add_argument("queue", metavar="QUEUE")
-    why.add_argument("--shard", type=int, default=0, metavar="N", help="which shard, if the queue has several")
+    why.add_argument("--shard", type=whole_number, default=0, metavar="N", help="which shard, if the queue has several")
     add_manager_options(why)
 
 

@@ -14,6 +14,7 @@ from distribution_manager.devcluster import ports
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.processes import ProcessState
 from distribution_manager.devcluster.state import Member
+from shadowq.logs import printable
 from shadowq.protocol.limits import LAG_MAX
 
 STATUS_PATH: Final = "/admin/status"
@@ -219,7 +220,7 @@ def _shadows(queue: Report) -> str:
 
 def table(header: Sequence[str], rows: Sequence[Sequence[object]], *, numbers_from: int | None = None) -> str:
     """Text with aligned columns. ``numbers_from``: this column and those after it are aligned at the right."""
-    lines = [header, *([str(cell) for cell in row] for row in rows)]
+    lines = [header, *([printable(str(cell)) for cell in row] for row in rows)]
     widths = [max(len(line[column]) for line in lines) for column in range(len(header))]
     left = len(header) if numbers_from is None else numbers_from
     formats = [f"{'<' if column < left else '>'}{width}" for column, width in enumerate(widths)]

@@ -13,6 +13,7 @@ from importlib import import_module
 
 import uvloop
 
+from shadowq.logs import printable, printable_handler
 from shadowq.protocol.errors import ConfigError
 from shadowq.v1 import TASKS_MAX
 from shadowq.worker import Client, ClientError, Worker
@@ -35,10 +36,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         worker = _load(options.app)
         _adjust(worker, options.queues, options.concurrency)
-        logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+        logging.basicConfig(
+            level=logging.INFO, handlers=[printable_handler("%(asctime)s %(levelname)s %(name)s: %(message)s")]
+        )
         uvloop.run(_run(worker, Client(options.grpc, ca_file=options.ca_file)))
     except (ConfigError, ClientError) as error:
-        print(f"shadowq: {error}", file=sys.stderr)
+        print(printable(f"shadowq: {error}"), file=sys.stderr)
         return 1
     return 0
 
@@ -63,9 +66,10 @@ def _load(path: str) -> Worker:
 
 def _adjust(worker: Worker, queues: str | None, concurrency: int | None) -> None:
     if queues is not None:
-        if unknown := set(queues.split(",")) - worker.handlers.keys():
+        names = [name.strip() for name in queues.split(",")]
+        if unknown := set(names) - worker.handlers.keys():
             raise ConfigError(f"queues: {min(unknown)!r} has no handler; there are {', '.join(worker.handlers)}")
-        worker.handlers = {queue: worker.handlers[queue] for queue in queues.split(",")}
+        worker.handlers = {queue: worker.handlers[queue] for queue in names}
     if concurrency is not None:
         if not 1 <= concurrency <= TASKS_MAX:
             raise ConfigError(f"concurrency: must be 1 to {TASKS_MAX}, not {concurrency}")
