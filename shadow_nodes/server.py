@@ -25,6 +25,7 @@ from shadow_nodes.copy_room import CopyRoom
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.store_interface import Store
+from shadow_nodes.deprecated import deprecated_gauges
 from shadow_nodes.driver import NodeDriver
 from shadow_nodes.health import NodeHealth
 from shadow_nodes.joining import Joining
@@ -354,6 +355,7 @@ class NodeServer:
             ),
             "contents_bytes": ("Message contents in memory", lambda: core.room.contents_bytes),
             "disk_full": ("1: the disk is full, and a write waits for room", lambda: core.out_of_room),
+            **deprecated_gauges(core),
         }
 
     def _measure(self) -> None:

@@ -48,7 +48,7 @@ class AccessKeysApi:
         unreadable = sorted(self._directory.unreadable.items())
         return web.json_response(
             {
-                "keys": [_shown(record) for _, record in sorted(self._directory.access_keys.items())],
+                "keys": [shown(record) for _, record in sorted(self._directory.access_keys.items())],
                 "unreadable": [item.reason for key, item in unreadable if key.startswith(access_key_key(""))],
             }
         )
@@ -95,7 +95,7 @@ class AccessKeysApi:
         return web.json_response({})
 
 
-def _shown(record: AccessKeyRecord) -> dict[str, Any]:
+def shown(record: AccessKeyRecord) -> dict[str, Any]:
     """A key without its secret."""
     return {
         "access_key_id": record.access_key_id,

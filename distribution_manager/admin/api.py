@@ -35,6 +35,7 @@ from distribution_manager.core.cluster.task_attributes import COPY_TO, LIMITS, s
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.browser import MessageBrowser
 from distribution_manager.queues.service import QueueService
+from shadowq.deprecated import NODE_STATUS_KEYS
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import health_answer
 from shadowq.net.peer_http import PeerHttp
@@ -208,7 +209,7 @@ class AdminApi:
                 row["memory_bytes"] = link.load.memory_bytes
                 row["short_of"] = link.short_of
                 row["cpu"] = round(link.load.cpu, 3)
-            rows.append(row)
+            rows.append(row | NODE_STATUS_KEYS)
         return rows
 
     def _queue(self, queue: QueueMetadata, replicas: dict[str, dict[str, Inspection]]) -> dict[str, Any]:

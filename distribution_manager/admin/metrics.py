@@ -19,6 +19,7 @@ from prometheus_client.samples import Exemplar
 
 from distribution_manager.admin.queue_metrics import QueueMetrics
 from distribution_manager.core.manager import ManagerCore
+from distribution_manager.deprecated.metrics import deprecated_families
 from distribution_manager.driver import ManagerDriver
 from shadowq.histogram import Histogram
 from shadowq.version import VERSION
@@ -32,6 +33,7 @@ class Metrics(Collector):
 
     def __init__(self, driver: ManagerDriver) -> None:
         self.registry = CollectorRegistry()
+        self._core = driver.core
         self._queues = QueueMetrics(driver)
         self._pages: dict[bool, asyncio.Task[bytes]] = {}
         """The pages that are being made, by their format."""
@@ -102,7 +104,8 @@ class Metrics(Collector):
         return await asyncio.shield(page)
 
     async def _make_page(self, open_metrics: bool) -> bytes:
-        queues = "".join(family.text(open_metrics=open_metrics) for family in await self._queues.families())
+        families = [*await self._queues.families(), *await deprecated_families(self._core)]
+        queues = "".join(family.text(open_metrics=open_metrics) for family in families)
         encode: Callable[[CollectorRegistry], bytes] = generate_open_metrics if open_metrics else generate_latest
         return queues.encode() + encode(self.registry)
 

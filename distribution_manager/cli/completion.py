@@ -54,7 +54,11 @@ def _words(before: str, commands: Any) -> Iterator[tuple[str, list[str]]]:
     """Each command with the words before it, and what can follow it: its actions and its options."""
     for name, parser in commands.choices.items():
         command = f"{before} {name}"
-        options = [option for option in parser._option_string_actions if option.startswith("--")]
+        options = [
+            option
+            for option, action in parser._option_string_actions.items()
+            if option.startswith("--") and action.help != argparse.SUPPRESS
+        ]
         actions = [action for action in parser._actions if isinstance(action.choices, dict)]
         yield command, [*(word for action in actions for word in action.choices), *options]
         for action in actions:

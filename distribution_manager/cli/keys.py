@@ -14,6 +14,7 @@ from typing import Any
 
 from distribution_manager.cli.arguments import FAILED, add_local_command, fail, notify, print_result
 from distribution_manager.cli.manager_options import add_manager_options, admin_client
+from distribution_manager.deprecated.keys_options import add_deprecated_options, keys_in_etcd
 from shadowq.client.admin import ClusterError, Record
 
 ID_PREFIX = "SQKA"
@@ -52,6 +53,7 @@ def add_commands(commands: Any) -> None:
 def _action(actions: Any, name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
     parser = add_local_command(actions, name, run, text)
     add_manager_options(parser)
+    add_deprecated_options(parser)
     return parser
 
 
@@ -80,7 +82,7 @@ def run_create(options: argparse.Namespace) -> int:
     }
     if options.allow is not None:
         key["grants"] = [grant for grant in options.allow if grant is not None]
-    if not admin_client(options).create_access_key(key)["encrypted"]:
+    if not (keys_in_etcd(options) or admin_client(options)).create_access_key(key)["encrypted"]:
         notify(
             "WARNING: the secret is stored in etcd UNENCRYPTED: anyone who can read etcd, or a backup of it, can use "
             "this key. Give --key-encryption-file to every manager, and create another key."
@@ -94,7 +96,7 @@ def run_create(options: argparse.Namespace) -> int:
 
 def run_list(options: argparse.Namespace) -> int:
     """Shows all keys that can be read. If one cannot, names it on standard error and fails."""
-    found = admin_client(options).access_keys()
+    found = (keys_in_etcd(options) or admin_client(options)).access_keys()
     print_result(options, found["keys"], "\n".join(map(_line, found["keys"])) or "there are no access keys")
     for reason in found["unreadable"]:
         fail(f"{reason}: correct it with etcdctl, or revoke the key and create another")
@@ -110,7 +112,7 @@ def _line(key: Record) -> str:
 
 def run_revoke(options: argparse.Namespace) -> int:
     """A key that cannot be revoked does not save the others."""
-    admin, exit_status, revoked = admin_client(options), 0, []
+    admin, exit_status, revoked = keys_in_etcd(options) or admin_client(options), 0, []
     for access_key_id in options.ids:
         try:
             admin.revoke_access_key(access_key_id)

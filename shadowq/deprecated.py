@@ -1,0 +1,41 @@
+"""All that former releases offered and that has a successor. It keeps working; docs/deprecated.md lists it.
+
+Model: each table gives the successor of a name. The code behind the names is in distribution_manager/deprecated/ and
+shadow_nodes/deprecated.py, since the two programs do not import each other.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+KEYS_OPTIONS: Final = {
+    **dict.fromkeys(("--etcd", "--cluster", "--dns-server"), "--manager"),
+    **dict.fromkeys(("--etcd-user", "--etcd-password-file"), "--secret-file"),
+    "--etcd-ca": "--tls-ca",
+    "--etcd-cert": "--tls-cert",
+    "--etcd-key": "--tls-key",
+    "--key-encryption-file": "shadowq manager --key-encryption-file",
+}
+"""Of ``shadowq keys``."""
+
+METRICS: Final = {
+    "shadowq_owned_shards": "shadowq_queues_owned",
+    "shadowq_shard_epoch": "shadowq_queue_epoch",
+    "shadowq_shard_operations_total": "shadowq_queue_requests_total",
+    "shadowq_shard_messages_sent_total": "shadowq_queue_messages_sent_total",
+    "shadowq_shard_clients_share": "shadowq explain",
+    "shadowq_load": "shadowq_queue_load_ratio",
+    "shadowq_load_forecast": "shadowq_queue_load_forecast_ratio",
+    "shadowq_load_over_seconds_total": "shadowq_queue_load_over_seconds_total",
+    "shadowq_node_applied": "shadowq_node_entries_written_total",
+    "shadowq_node_cpu": "process_cpu_seconds_total",
+    "shadowq_node_memory_bytes": "process_resident_memory_bytes",
+    "shadowq_node_disk_free": "shadowq_node_disk_free_ratio",
+}
+
+NODE_STATUS_KEYS: Final = {"pid": 0}
+"""Of each node in ``/admin/status``, with the only value that it ever had."""
+
+
+def metric_help(name: str) -> str:
+    return f"Deprecated: use {METRICS[name]}"
