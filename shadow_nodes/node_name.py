@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from shadow_nodes.config import NAME_PATTERN, NodeSettings
 from shadow_nodes.storage.data_directory import write_durably
+from shadowq.private_files import make_private_directory
 from shadowq.protocol.errors import ConfigError
 from shadowq.text_files import TextFileError, read_text
 
@@ -23,7 +24,7 @@ def settle_name(settings: NodeSettings) -> NodeSettings:
     """
     path = settings.data / NAME_FILE
     try:
-        settings.data.mkdir(parents=True, exist_ok=True)
+        make_private_directory(settings.data)
         if not path.exists():
             name = settings.node or f"node-{settings.region[:REGION_CHARACTERS]}-{secrets.token_hex(SUFFIX_BYTES)}"
             write_durably(path, f"{name}\n".encode())

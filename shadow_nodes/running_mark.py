@@ -35,6 +35,7 @@ from shadow_nodes.storage.data_directory import (
     sync_directory,
 )
 from shadow_nodes.storage.witness import WITNESSED, Witness, renew_witness, witnesses
+from shadowq.private_files import private_opener
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import MIB
 
@@ -153,7 +154,7 @@ def _write_mark(data: Path, seal: int | None) -> None:
     with suppress(OSError):
         witness = renew_witness(data)
         sync_directory(data)
-        with new.open("wb") as file:
+        with open(new, "wb", opener=private_opener) as file:
             file.write(msgspec.json.encode(_Mark(_inode(new), modified_s, _inode(witness), seal)))
             file.flush()
             os.utime(new, (modified_s, modified_s))

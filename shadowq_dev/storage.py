@@ -15,6 +15,7 @@ from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.storage.memory import MemoryStore
+from shadowq.private_files import make_private
 from shadowq.protocol.errors import ConfigError, OutcomeUnknownError, ShadowQError
 from shadowq_dev.home import Home
 
@@ -59,6 +60,7 @@ class DiskStorage:
         except (OSError, ShadowQError) as error:
             raise _cannot_use(data, error) from error
         self._database = sqlite3.connect(data / RECORDS)
+        make_private(data / RECORDS)
         try:
             self._database.execute(
                 "CREATE TABLE IF NOT EXISTS records (key TEXT PRIMARY KEY, value BLOB) WITHOUT ROWID"

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Protocol
 
 from distribution_manager.backup.errors import BackupError
+from shadowq.private_files import private_opener
 
 PARTIAL = "partial-"
 """Files that are being written. A killed process leaves them behind."""
@@ -47,7 +48,7 @@ class DirectoryTarget:
         with self._explained("write to"):
             _make_directory(path.parent)
             try:
-                with partial.open("wb") as file:
+                with open(partial, "wb", opener=private_opener) as file:
                     file.write(data)
                     file.flush()
                     os.fsync(file.fileno())

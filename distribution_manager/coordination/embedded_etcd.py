@@ -19,6 +19,8 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from shadowq.private_files import make_private_directory
+
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 5.0
 HEALTH_TIMEOUT_S = 2.0
@@ -219,7 +221,7 @@ class EmbeddedEtcd:
         self._process.send_signal(number)
 
     def _spawn(self) -> None:
-        self.data_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_private_directory(self.data_dir)
         # etcd also reads its settings from ETCD_* variables, which the user's shell may have set for another etcd
         environment = {key: value for key, value in os.environ.items() if not key.startswith("ETCD_")}
         with self.log_path.open("ab") as log:

@@ -46,6 +46,7 @@ from distribution_manager.devcluster.state import (
     save_state,
 )
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.private_files import make_private_directory
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.versions import NEWEST
 
@@ -385,7 +386,7 @@ class LocalCluster:
     def _make_directories(self) -> None:
         try:
             for folder in (self.data_dir, self.data_dir / "logs", self.data_dir / REQUESTS_FOLDER):
-                folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+                make_private_directory(folder)
             make_secret(self.data_dir)
         except OSError as error:
             raise ClusterError(f"{self.data_dir} cannot be used ({error.strerror}): use another --data") from error

@@ -13,6 +13,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from shadowq.private_files import DIRECTORY_MODE, FILE_MODE, make_private, make_private_directory
 from shadowq.protocol.errors import ShadowQError
 
 DATABASE = "store.db"
@@ -28,6 +29,8 @@ RUNNING = "running"
 FILES = (DATABASE, WAL, WAL_INDEX, MARK, CONDEMNED)
 """All files of a store, in the order in which they are moved aside. ``condemned`` is last, so after a crash the
 remaining files still count as damaged."""
+_OTHER_NAMES = (LOCK, "name", "reserve", "new-format", "written-*", "corrupt-*")
+"""What else a node makes there. Files of the operator's stay as they are."""
 
 
 class DirectoryInUseError(ShadowQError):
@@ -38,7 +41,7 @@ class DirectoryLock:
     """Holds the lock until ``release`` or the end of the process. Raises DirectoryInUseError, OSError."""
 
     def __init__(self, path_dir: Path) -> None:
-        self._descriptor = os.open(path_dir / LOCK, os.O_RDWR | os.O_CREAT, 0o644)
+        self._descriptor = os.open(path_dir / LOCK, os.O_RDWR | os.O_CREAT, FILE_MODE)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -73,6 +76,15 @@ class OpenFile:
             os.close(self.descriptor)
 
 
+def make_data_directory(path_dir: Path) -> None:
+    """Creates it. Earlier releases let everybody read it, and its files. Raises OSError."""
+    make_private_directory(path_dir)
+    # not RUNNING: its change time is evidence, and the node writes it anew
+    for pattern in (*FILES, SEGMENTS, SEGMENT_MARK, *_OTHER_NAMES):
+        for path in path_dir.glob(pattern):
+            make_private(path)
+
+
 def sync_directory(path_dir: Path) -> None:
     """Makes created, renamed and removed names in a directory durable. Raises OSError."""
     descriptor = os.open(path_dir, os.O_RDONLY | os.O_DIRECTORY)
@@ -84,7 +96,7 @@ def sync_directory(path_dir: Path) -> None:
 
 def write_durably(path: Path, content: bytes) -> None:
     """Creates or replaces a small file. Raises OSError."""
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o644)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE)
     try:
         os.write(descriptor, content)
         os.fsync(descriptor)
@@ -116,7 +128,7 @@ def move_aside(path_dir: Path, why: str = "corrupt") -> Path:
     while (path_dir / f"{why}-{number}").exists():
         number += 1
     target = path_dir / f"{why}-{number}"
-    target.mkdir()
+    target.mkdir(DIRECTORY_MODE)
     segments = sorted(path.name for path in path_dir.glob(SEGMENTS))
     for name in (*segments, SEGMENT_MARK, *FILES):
         if (path_dir / name).exists():

@@ -26,6 +26,7 @@ from shadow_nodes.storage.data_directory import (
     WAL_INDEX,
     DirectoryLock,
     condemn,
+    make_data_directory,
     move_aside,
     sync_directory,
     write_durably,
@@ -55,7 +56,7 @@ def open_or_replace(path_dir: Path | str) -> tuple[SqliteStore | LogStore, str |
     in ``corrupt-<n>``. Raises DirectoryInUseError, UnreadableError, OSError; then nothing was changed.
     """
     path_dir = Path(path_dir)
-    path_dir.mkdir(parents=True, exist_ok=True)
+    make_data_directory(path_dir)
     lock = DirectoryLock(path_dir)
     try:
         _take_over(path_dir)

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from shadowq.private_files import FILE_MODE
 from shadowq.protocol.limits import KIB, MIB
 
 RESERVE = "reserve"
@@ -64,7 +65,7 @@ class Reserve:
 
     def _allocate(self, size_bytes: int) -> bool:
         try:
-            descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o644)
+            descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT, FILE_MODE)
             try:
                 os.posix_fallocate(descriptor, 0, size_bytes)
             finally:

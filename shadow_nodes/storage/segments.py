@@ -29,6 +29,7 @@ from zlib_ng.zlib_ng import crc32
 
 from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, OpenFile, sync_directory
 from shadow_nodes.storage.log_part import LogPart, Place, offset_of, place_at, segment_of
+from shadowq.private_files import FILE_MODE
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import KIB, MIB
 
@@ -241,7 +242,7 @@ class SegmentLog:
         and another sync does nothing. If the disk has no room for a copy, the same bytes are written in their place.
         Raises OSError.
         """
-        self._mark = os.open(self._path_dir / SEGMENT_MARK, os.O_WRONLY | os.O_CREAT, 0o644)
+        self._mark = os.open(self._path_dir / SEGMENT_MARK, os.O_WRONLY | os.O_CREAT, FILE_MODE)
         # before the segment loses a commit that was dropped; but the last commit may not be durable yet
         os.pwrite(self._mark, _packed_mark(min(self._durable, self.last_commit)), 0)
         os.fsync(self._mark)
@@ -449,7 +450,7 @@ class SegmentLog:
         if spares and size_bytes == self._segment_bytes:
             spares[0].rename(path)
             sync_directory(path.parent)  # or a power loss could leave the new content under the former name
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o644)
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, FILE_MODE)
         try:
             os.posix_fallocate(descriptor, 0, size_bytes)
             _write_all(descriptor, content, 0)

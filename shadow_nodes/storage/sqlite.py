@@ -33,7 +33,7 @@ import msgspec
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
 from shadow_nodes.storage import sqlite_files
 from shadow_nodes.storage.chunks import first_values, in_chunks
-from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn
+from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn, make_data_directory
 from shadow_nodes.storage.loading import load
 from shadow_nodes.storage.log_part import LogPart
 from shadow_nodes.storage.packs import PACK_ROWS_MAX, OpenPack, Pack
@@ -102,7 +102,7 @@ class SqliteStore:
         """
         self._separate_log = separate_log
         self.path_dir = Path(path_dir)
-        self.path_dir.mkdir(parents=True, exist_ok=True)
+        make_data_directory(self.path_dir)
         self.directory_lock = DirectoryLock(self.path_dir) if lock is None else lock
         self._write_lock = threading.RLock()
         self._read_lock = threading.Lock()

@@ -48,6 +48,7 @@ from shadow_nodes.storage.wal_mark import LogState, MarkValue, WalMark, encode_m
 from shadow_nodes.storage.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BYTES, WalScan, scan_wal
 from shadow_nodes.storage.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
 from shadow_nodes.storage.witness import overwriting_database
+from shadowq.private_files import FILE_MODE
 from shadowq.protocol.errors import CorruptError, UnreadableError
 
 LOCK_PAGE = (1 << 30) // PAGE_BYTES + 1
@@ -100,7 +101,7 @@ def create(path_dir: Path, format_version: int) -> None:
     creating = path_dir / CREATING
     for leftover in path_dir.glob(f"{CREATING}*"):
         leftover.unlink()
-    creating.touch()
+    creating.touch(FILE_MODE)  # SQLite gives its other files the same mode
     connection = connect(creating, writing=True, shrinks=format_version == SEPARATE_LOG_VERSION)
     try:
         connection.execute("BEGIN")

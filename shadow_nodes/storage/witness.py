@@ -22,6 +22,7 @@ from threading import RLock
 from typing import NamedTuple
 
 from shadow_nodes.storage.data_directory import DATABASE, MARK, RUNNING, SEGMENT_MARK, WAL, OpenFile
+from shadowq.private_files import FILE_MODE
 
 WITNESSED = (DATABASE, WAL, MARK, SEGMENT_MARK)
 """The store itself refuses segments that are older than these."""
@@ -87,7 +88,7 @@ def renew_witness(data: Path, names: Container[str] = WITNESSED) -> Path:
             if former:
                 former[0].path.rename(path)
             else:
-                path.touch()
+                path.touch(FILE_MODE)
         return path
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from shadow_nodes.core.store_interface import StoreIdentity
-from shadow_nodes.storage.data_directory import DirectoryLock, has_store
+from shadow_nodes.storage.data_directory import DirectoryLock, has_store, make_data_directory
 from shadow_nodes.storage.postgres import schema
 from shadow_nodes.storage.postgres.connection import StatementError, UnavailableError
 from shadow_nodes.storage.postgres.database import Database, Stamp
@@ -68,7 +68,7 @@ def open_or_replace(location: Location, name: NodeName, path_dir: Path) -> tuple
 
 def lock_both(stack: ExitStack, location: Location, path_dir: Path) -> Database:
     """Locks the data directory and the database until ``stack`` ends."""
-    path_dir.mkdir(parents=True, exist_ok=True)
+    make_data_directory(path_dir)
     stack.callback(DirectoryLock(path_dir).release)
     database = stack.enter_context(closing(Database(location)))
     database.lock()
