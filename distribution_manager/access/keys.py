@@ -27,6 +27,8 @@ ACCESS_KEY_ID = re.compile(r"[A-Za-z0-9]{3,128}", re.ASCII)
 USER = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}", re.ASCII)
 ACCOUNT = re.compile(r"\d{12}", re.ASCII)
 SECRET_CHARACTERS_MIN = 16
+RATE_MAX = 10**9
+"""A greater limit on requests counts as this one: a record may have a number that no float can hold."""
 
 _log = logging.getLogger(__name__)
 
@@ -162,7 +164,7 @@ class KeyRing:
                 self._logged.add(record.access_key_id)
                 _log.error("access key %s cannot be used: %s", record.access_key_id, error)
             raise UnreadableValueError(f"This manager cannot check access key {record.access_key_id}.") from error
-        rate = record.requests_per_second or self._requests_per_second
+        rate = min(record.requests_per_second or self._requests_per_second, RATE_MAX)
         limit = record.connections_max or self._connections_max
         requests = known.requests if known is not None and known.requests.rate == rate else None
         connections = known.connections if known is not None and known.connections.limit == limit else None

@@ -27,6 +27,8 @@ from shadowq.protocol.errors import ProtocolError
 
 KEYS_PATH: Final = "/admin/keys"
 REVOKE_PATH: Final = "/admin/keys/revoke"
+KEY_BYTES_MAX: Final = 64 * 1024
+"""Of a new key's record. Every manager holds all of them."""
 _NO_ANSWER: Final = "etcd did not answer: repeat the command"
 
 
@@ -56,8 +58,11 @@ class AccessKeysApi:
     async def _create(self, request: web.Request) -> web.Response:
         if self._file is not None:
             return refusal(409, f"the managers take access keys from a file: add the key to {self._file}")
+        body = await request.read()
+        if len(body) > KEY_BYTES_MAX:
+            return refusal(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
         try:
-            record = decode_json(await request.read(), AccessKeyRecord)
+            record = decode_json(body, AccessKeyRecord)
             check_record(record)
         except (ProtocolError, InvalidKeyError) as error:
             return refusal(400, str(error))

@@ -22,8 +22,10 @@ from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueE
 from distribution_manager.queues.message_rules import Attribute, check_attributes, pack_attributes, unpack_attributes
 from distribution_manager.queues.service import QueueService
 from shadowq.logs import time_text
+from shadowq.protocol.answers import decode_json
 from shadowq.protocol.browsing import Cursor, Filter, Found, Number
 from shadowq.protocol.commands import Content
+from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import derived_id, message_id
 from shadowq.protocol.tasks import Phase
 
@@ -103,7 +105,7 @@ class MessagesApi:
         return msgspec.structs.asdict(step) | {"cursor": _cursor_text(step)}
 
     async def _send(self, query: _Query, body: bytes) -> dict[str, Any]:
-        new, queue = msgspec.json.decode(body, type=_NewMessage), await self._queue(query.queue)
+        new, queue = decode_json(body, _NewMessage), await self._queue(query.queue)
         if not query.job:
             raise InvalidMessageError("give the parameter job: a random text, the same if you repeat the request")
         if queue.fifo and not new.group:
@@ -140,7 +142,13 @@ def _handler(
             value = await answer(msgspec.convert(given, _Query, strict=False), await request.read())
         except NoSuchQueueError as error:
             return refusal(404, f"there is no queue {error.args[0]!r}")
-        except (msgspec.MsgspecError, AccessDeniedError, InvalidMessageError, OperationRefusedError) as error:
+        except (
+            msgspec.MsgspecError,
+            ProtocolError,
+            AccessDeniedError,
+            InvalidMessageError,
+            OperationRefusedError,
+        ) as error:
             return refusal(400, str(error))
         return web.Response(body=msgspec.json.encode(value), content_type="application/json")
 

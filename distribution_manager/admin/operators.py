@@ -41,6 +41,7 @@ from shadowq.protocol.bridging import DIVERT_PATH, EXPORT_PATH, IMPORT_PATH
 from shadowq.protocol.copies import STEP_BYTES_MAX
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.joining import JOIN_PATH
+from shadowq.quoting import excerpt
 
 OPERATORS_PATH: Final = "/admin/operators"
 REMOVE_PATH: Final = "/admin/operators/remove"
@@ -64,6 +65,9 @@ OPERATOR_CONNECTIONS_MAX: Final = CONNECTIONS_MAX // 4
 """Of all operators together. Further ones are served within the bounds for strangers, so links always find room."""
 RECHECK_SECONDS: Final = 1.0
 """How often the token of a long request is checked again."""
+OPERATOR_BYTES_MAX: Final = 1_024
+AUDITED_CHARACTERS_MAX: Final = 65 * 1024
+"""Of a request's body in the log: more than any request that is carried out can grant."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _NO_ANSWER: Final = "etcd did not answer: repeat the command"
 
@@ -187,8 +191,11 @@ class Operators:
             text = "has up to 64 letters, digits and . _ @ -, and begins with a letter or digit"
             return refusal(400, f"{name!r} is no name of an operator: that {text}")
         key = operator_key(name)
+        body = await request.read()
+        if len(body) > OPERATOR_BYTES_MAX:
+            return refusal(400, f"the record of an operator has at most {OPERATOR_BYTES_MAX} bytes")
         try:
-            record = decode_json(await request.read(), OperatorRecord)
+            record = decode_json(body, OperatorRecord)
         except ProtocolError as error:
             return refusal(400, str(error))
         outcome = await self._driver.transact(
@@ -240,7 +247,7 @@ def _audit(request: web.Request, caller: Caller, body: bytes) -> None:
         granted = ""
     who = f"operator {caller.operator}" if caller.operator else "a holder of the cluster's secret"
     fields = {"operator": caller.operator, "client": request.remote}
-    audit_log.info("%s: %s%s", who, request.path_qs, granted, extra=fields)
+    audit_log.info("%s: %s%s", who, request.path_qs, excerpt(granted, AUDITED_CHARACTERS_MAX), extra=fields)
 
 
 def _shown(name: str, record: OperatorRecord) -> dict[str, Any]:

@@ -4,6 +4,11 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from shadowq.quoting import abridged
+
+ERROR_CHARACTERS_MAX = 1_000
+"""Errors quote parameters and bodies, which may be long."""
+
 
 def refusal(status: int, error: str) -> web.Response:
-    return web.json_response({"error": error}, status=status)
+    return web.json_response({"error": abridged(error, ERROR_CHARACTERS_MAX)}, status=status)

@@ -13,11 +13,12 @@ import pytest
 
 from distribution_manager.access import policy
 from distribution_manager.access.access_control import AccessControl, AccessDeniedError
+from distribution_manager.access.keys import KeyRing
 from distribution_manager.access.patterns import matcher
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.access.tokens import TokenChecker, UnauthenticatedError, key_id_in
-from distribution_manager.core.cluster.records import Grant, QueueMetadata
+from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, QueueMetadata
 from shadowq.protocol.limits import MIB
 from tests.counting import lines_run
 
@@ -51,6 +52,13 @@ def test_denied_names_are_neither_kept_nor_quoted_whole() -> None:
             control.check(nobody, "SendMessage", f"{number}{'x' * MIB}", None, {})
 
     assert kept_bytes(deny, 10) < 2 * MIB
+
+
+def test_a_key_may_have_any_rate() -> None:
+    record = AccessKeyRecord(access_key_id="KEY", user="u", secret=SECRET, requests_per_second=10**400)
+    key = KeyRing({"KEY": record}.get, ACCOUNT, now_s=lambda: 0.0).find("KEY")
+    assert key is not None
+    assert key.requests.take(1.0)
 
 
 def test_long_scopes_are_not_kept() -> None:

@@ -133,6 +133,31 @@ async def test_a_bridge_needs_the_role_operate_and_floods_no_log(wire: Wire, cap
     assert caplog.messages.count("operator operate: /admin/bridge/export?queue=orders") in {1, 2}  # a minute may end
 
 
+async def test_records_of_keys_and_operators_have_a_size(wire: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(link_listener, "STRANGER_BYTES_MAX", 1 << 20)  # the body comes with the first head
+    key = {"access_key_id": "AKIA1", "user": "eve", "secret": SECRET, "grants": [{"queues": ["q"] * 14_000}]}
+    assert await wire.status(SECRET, "POST /admin/keys", json.dumps(key).encode()) == 400
+    operator = json.dumps({"role": "look", "token_sha256": "0" * 2_000}).encode()
+    assert await wire.status(SECRET, "POST /admin/operators?name=eve", operator) == 400
+
+
+async def test_a_time_that_no_calendar_has_breaks_no_list(wire: Wire) -> None:
+    key = {"access_key_id": "AKIA1", "user": "eve", "secret": SECRET, "created_ms": 10**18}
+    assert await wire.status(SECRET, "POST /admin/keys", json.dumps(key).encode()) == 200
+    assert await wire.status(SECRET, "GET /admin/keys") == 200
+
+
+async def test_a_message_that_is_not_utf_8_is_refused(wire: Wire) -> None:
+    assert await wire.status(SECRET, "POST /admin/messages/send?queue=orders&job=j", b'{"body":"\xff"}') == 400
+
+
+async def test_a_refusal_quotes_little(wire: Wire) -> None:
+    reader, _ = await wire.begin(SECRET, f"POST /admin/operators/remove?name={'x' * 8_000}")
+    answer = await reader.readuntil(b"}")
+    assert b"see shadowq operators list" in answer
+    assert len(answer) < 1_500
+
+
 async def test_what_no_bridge_would_send_is_refused(wire: Wire) -> None:
     line = "POST /admin/bridge/import?queue=orders"
     wrong = [
