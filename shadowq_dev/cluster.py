@@ -41,7 +41,7 @@ from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import ToManager
 from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
-from shadowq_dev.declared_queues import create_declared
+from shadowq_dev.declared_queues import create_declared, joined
 from shadowq_dev.local_links import LocalLinks
 from shadowq_dev.queues import Browser, Queues
 from shadowq_dev.settings import Settings
@@ -55,7 +55,7 @@ LOG_RETAINED_BYTES = 1 * MIB
 
 
 class Cluster:
-    """``sqs``: its endpoint. ``browser``: one whose ReceiveMessage only looks. Needs a running event loop."""
+    """``sqs``: its endpoint. ``browser``: one whose ReceiveMessage only looks, by ``looker``. Needs a running loop."""
 
     def __init__(self, settings: Settings, clock: Clock, on_fatal: Callable[[BaseException], None]) -> None:
         """``on_fatal``: called once the cluster cannot go on. Raises ConfigError if ``data`` cannot be used."""
@@ -73,11 +73,16 @@ class Cluster:
         self.manager.on_event = self._log
         access = AccessControl(region, settings.account_id, enforced=False)
         self.queues = Queues(
-            self.manager, self._coordination, access, settings.home if settings.separate_regions else None
+            self.manager,
+            self._coordination,
+            access,
+            settings.home if settings.separate_regions else None,
+            joined(settings.queues).template,
         )
         sqs = SqsConfig(region=region, account=settings.account_id, purge_interval_seconds=0)
         self.sqs = SqsEndpoint(self.queues, sqs)
-        self.browser = SqsEndpoint(Browser(self.manager, self._coordination, access, core), sqs)
+        self.looker = Browser(self.manager, self._coordination, access, core)
+        self.browser = SqsEndpoint(self.looker, sqs)
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:

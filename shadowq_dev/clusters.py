@@ -14,6 +14,7 @@ from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq_dev.clock import MovableClock
 from shadowq_dev.cluster import Cluster
+from shadowq_dev.declared_queues import DeclaredQueues, joined
 from shadowq_dev.home import Home
 from shadowq_dev.settings import Settings
 from shadowq_dev.storage import directory_of, stored_homes
@@ -69,7 +70,8 @@ class Clusters:
                 "use fewer, or start shadowq dev again"
             )
         settings = self._settings
-        queues = tuple(queue for queue in settings.queues if (queue.home or settings.home) == home)
+        here = (queue for queue in settings.queues if (queue.home or settings.home) == home)
+        queues = DeclaredQueues(here, template=joined(settings.queues).template)
         data = settings.data
         if data is not None and settings.separate_regions:
             data = directory_of(home, data)

@@ -1,84 +1,177 @@
-"""ElasticMQ's configuration file, of which only the queues matter here.
+"""ElasticMQ's configuration file: its queues, their account and region, and queues that are made on demand.
 
 Model: what ElasticMQ 1 calls ``defaultVisibilityTimeout`` is ``default-visibility-timeout`` in ElasticMQ 2. Both names
-are read. A setting that ShadowQ does not have is refused: tests that need it would fail, and not say why.
+are read.
+Invariant: a file with which ElasticMQ starts is not refused. A warning names each part of it that has no effect here.
 Source: https://github.com/softwaremill/elasticmq#automatically-creating-queues-on-startup
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Final, TypeVar
 
-from shadowq_dev.declared_queues import DeclaredQueue
-from shadowq_dev.hocon import Object, read_hocon
+from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS
+from distribution_manager.queues.texts import is_queue_name
+from shadowq.quoting import excerpt
+from shadowq.text_files import nearest
+from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, log
+from shadowq_dev.hocon import Object, Value, Warn, as_boolean, as_bytes, as_seconds, read_hocon
+from shadowq_dev.home import ACCOUNT, REGION
 
-TIMES: Final = {
-    "default-visibility-timeout": "VisibilityTimeout",
-    "delay": "DelaySeconds",
-    "message-retention-period": "MessageRetentionPeriod",
-    "receive-message-wait": "ReceiveMessageWaitTimeSeconds",
+T = TypeVar("T")
+
+NUMBERS: Final = {
+    "defaultVisibilityTimeout": ("VisibilityTimeout", as_seconds),
+    "delay": ("DelaySeconds", as_seconds),
+    "messageRetentionPeriod": ("MessageRetentionPeriod", as_seconds),
+    "receiveMessageWait": ("ReceiveMessageWaitTimeSeconds", as_seconds),
+    "maximumMessageSize": ("MaximumMessageSize", as_bytes),
 }
-"""SQS's name for each setting that is a time."""
-UNITS_MS: Final = {
-    **dict.fromkeys(("", "ms", "milli", "millis", "millisecond", "milliseconds"), 1),
-    **dict.fromkeys(("s", "second", "seconds"), 1000),
-    **dict.fromkeys(("m", "minute", "minutes"), 60_000),
-    **dict.fromkeys(("h", "hour", "hours"), 3_600_000),
-    **dict.fromkeys(("d", "day", "days"), 86_400_000),
+"""SQS's name for each of these settings, and how it is read."""
+QUEUE_SETTINGS: Final = (
+    *NUMBERS,
+    *("fifo", "contentBasedDeduplication", "deadLettersQueue", "copyTo", "moveTo", "tags", "created", "lastModified"),
+)
+SERVER: Final = {
+    ("node-address", "protocol"): ("http", "shadowq dev has no TLS"),
+    ("node-address", "context-path"): ("", "queue URLs have no such path"),
+    ("rest-sqs", "bind-port"): ("9324", "give --listen"),
+    ("rest-sqs", "sqs-limits"): ("strict", "the limits are those of SQS"),
+    ("rest-stats", "enabled"): ("false", "there is no page of statistics"),
+    ("queues-storage", "enabled"): ("false", "give --data"),
+    ("messages-storage", "enabled"): ("false", "give --data"),
 }
-"""HOCON's units of time."""
+"""Settings of ElasticMQ's server: the value that describes ``shadowq dev``, too, and what is said about another."""
+SECTIONS: Final = (
+    *("queues", "aws", "auto-create-queues", "generate-node-address", "storage", "akka", "pekko"),
+    *(section for section, _ in SERVER),
+)
+DEFAULTS: Final = {
+    "node-address.protocol": "http",
+    "node-address.host": "localhost",
+    "node-address.port": "9324",
+    "rest-sqs.bind-hostname": "0.0.0.0",
+    "rest-sqs.bind-port": "9324",
+}
+"""Those of ElasticMQ's defaults that files refer to."""
 
 
-def read_elasticmq(text: str) -> list[DeclaredQueue]:
-    """Raises ValueError."""
-    queues = read_hocon(text).get("queues", {})
-    if isinstance(queues, str):
-        raise ValueError("queues needs braces: queues { ... }")
-    return [_declared(name, settings) for name, settings in queues.items()]
+def read_elasticmq(text: str, folder: Path = Path(), warn: Warn = log.warning) -> DeclaredQueues:
+    """``folder``: of the file, for its includes. Raises ValueError."""
+    file = read_hocon(text, folder, warn, defaults=DEFAULTS, needed="queues")
+    _warn_of_server_settings(file, text, warn)
+    queues = []
+    for name, value in _object("queues", file.get("queues", {})).items():
+        queue = _declared(name, _Section(excerpt(name), value, QUEUE_SETTINGS, warn))
+        if is_queue_name(queue.name):
+            queues.append(queue)
+        else:
+            warn(f"{excerpt(name)!r} has no effect: a queue's name has up to 80 letters, digits, - and _")
+    aws = _Section("aws", file.get("aws", {}), ("region", "accountId"), warn)
+    on_demand = _Section("auto-create-queues", file.get("auto-create-queues", {}), ("enabled", "template"), warn)
+    enabled = on_demand.read("enabled", as_boolean)
+    return DeclaredQueues(
+        queues,
+        region=aws.matching("region", REGION, "a region such as eu-west-1"),
+        account=aws.matching("accountId", ACCOUNT, "12 digits"),
+        template=_declared("", on_demand.section("template", QUEUE_SETTINGS)) if enabled else None,
+    )
 
 
-def _declared(name: str, settings: str | Object) -> DeclaredQueue:
-    attributes: dict[str, str] = {}
-    tags: dict[str, str] = {}
-    dead_letters: dict[str, str] = {}
-    fifo = name.endswith(".fifo")
-    for path, value in _values(settings):
-        match [re.sub("([A-Z])", r"-\1", name).lower() for name in path]:
-            case ["tags", _]:
-                tags[path[1]] = value
-            case ["dead-letters-queue", "name" | "max-receive-count" as part]:
-                dead_letters[part] = value
-            case ["fifo"]:
-                fifo = fifo or value == "true"
-            case ["content-based-deduplication"]:
-                if value != "false":  # the default, which SQS refuses for standard queues
-                    attributes["ContentBasedDeduplication"] = value
-            case ["maximum-message-size"]:
-                attributes["MaximumMessageSize"] = value
-            case [setting] if setting in TIMES:
-                attributes[TIMES[setting]] = _seconds(f"{name}.{path[0]}", value)
-            case _:
-                raise ValueError(f"{'.'.join((name, *path))}: ShadowQ has no such setting")
-    if len(dead_letters) == 1:
-        raise ValueError(f"{name}.deadLettersQueue needs a name and a maxReceiveCount")
-    redrive = (dead_letters["name"], dead_letters["max-receive-count"]) if dead_letters else None
-    suffix = ".fifo" if fifo and not name.endswith(".fifo") else ""
-    return DeclaredQueue(name + suffix, attributes, tags, redrive)
+class _Section:
+    """An object with ``known`` settings. It warns of others, which ElasticMQ ignores. Its methods raise ValueError."""
+
+    def __init__(self, place: str, value: Value, known: Collection[str], warn: Warn) -> None:
+        self.place, self.values, self._warn = place, dict[str, Value](), warn
+        for written, inner in _object(place, value).items():
+            name = re.sub("-([a-z])", lambda found: found[1].upper(), written)
+            if name not in known:
+                warn(_unknown(f"{place}.{excerpt(written)}", name, known))
+            elif name != written or name not in self.values:  # ElasticMQ 2's name wins
+                self.values[name] = inner
+
+    def read(self, name: str, parse: Callable[[str], T]) -> T | None:
+        value = self.values.get(name)
+        try:
+            return None if value is None else parse(_text(value))
+        except ValueError as error:
+            raise ValueError(f"{self.place}.{name}: {error}") from None
+
+    def matching(self, name: str, pattern: str, what: str) -> str:
+        text = self.read(name, str) or ""
+        if text and not re.fullmatch(pattern, text):
+            self._warn(f"{self.place}.{name} has no effect: {excerpt(text)!r} is not {what}")
+            return ""
+        return text
+
+    def section(self, name: str, known: Collection[str]) -> _Section:
+        return _Section(f"{self.place}.{name}", self.values.get(name, {}), known, self._warn)
 
 
-def _values(settings: str | Object, *path: str) -> Iterator[tuple[tuple[str, ...], str]]:
-    """All texts in an object and in those within it, and where they are."""
-    if isinstance(settings, str):
-        yield path, settings
-    else:
-        for name, inner in settings.items():
-            yield from _values(inner, *path, name)
+def _declared(name: str, settings: _Section) -> DeclaredQueue:
+    if isinstance(settings.values.get("fifo"), dict):
+        raise ValueError(f'{settings.place}.fifo needs quotes: "{settings.place}.fifo"')
+    attributes = {}
+    for setting, (attribute, parse) in NUMBERS.items():
+        if (number := settings.read(setting, parse)) is not None:
+            attributes[attribute] = str(number)
+    if settings.read("contentBasedDeduplication", as_boolean):
+        attributes["ContentBasedDeduplication"] = "true"
+    copy_to, move_to = settings.read("copyTo", str), settings.read("moveTo", str)
+    if copy_to or move_to:
+        attributes[COPY_TO] = ",".join(dict.fromkeys(filter(None, (copy_to, move_to))))
+    if move_to:
+        attributes[KEEP_ORIGINALS] = "false"
+    if settings.read("fifo", as_boolean) and not name.endswith(".fifo"):
+        name += ".fifo"
+    tags = _tags(f"{settings.place}.tags", settings.values.get("tags", {}))
+    return DeclaredQueue(name, attributes, tags, _redrive(settings), lenient=True)
 
 
-def _seconds(where: str, text: str) -> str:
-    found = re.fullmatch(r"(\d+) ?([a-z]*)", text, re.ASCII)
-    if found is None or found[2] not in UNITS_MS:
-        raise ValueError(f"{where}: {text!r} is not a time such as 10 seconds")
-    return str(int(found[1]) * UNITS_MS[found[2]] // 1000)
+def _redrive(settings: _Section) -> tuple[str, str] | None:
+    if "deadLettersQueue" not in settings.values:
+        return None
+    policy = settings.section("deadLettersQueue", ("name", "maxReceiveCount"))
+    name, count = policy.read("name", str), policy.read("maxReceiveCount", str)
+    if name is None or count is None:
+        raise ValueError(f"{policy.place} needs a name and a maxReceiveCount")
+    return name, count
+
+
+def _tags(place: str, value: Value) -> dict[str, str]:
+    tags = _object(place, value)
+    if nested := [name for name, text in tags.items() if not isinstance(text, str)]:
+        raise ValueError(f"{place}.{excerpt(nested[0])} is no text: a name with a dot needs quotes")
+    return {name: _text(text) for name, text in tags.items()}
+
+
+def _warn_of_server_settings(file: Object, text: str, warn: Warn) -> None:
+    substituted = set(re.findall(r'\$\{\??\s*"?([\w-]+)', text))
+    for name in file:
+        if name not in SECTIONS and name not in substituted:
+            warn(_unknown(excerpt(name), name, SECTIONS))
+    for (section, name), (usual, advice) in SERVER.items():
+        settings = file.get(section)
+        value = settings.get(name, usual) if isinstance(settings, dict) else usual
+        if str(value).lower().strip("/") not in ((usual, "no", "off") if usual == "false" else (usual,)):
+            warn(f"{section}.{name} has no effect: {advice}")
+
+
+def _unknown(place: str, name: str, known: Collection[str]) -> str:
+    close = nearest(name, known)
+    return f"{place} has no effect: there is no such setting" + (f". Did you mean {close}?" if close else "")
+
+
+def _object(place: str, value: Value) -> Object:
+    if not isinstance(value, dict):
+        raise ValueError(f"{place} needs braces: {place} {{ ... }}")
+    return value
+
+
+def _text(value: Value) -> str:
+    if not isinstance(value, str):
+        raise ValueError("it needs one value, without braces or brackets")
+    return value

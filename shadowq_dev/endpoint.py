@@ -3,7 +3,7 @@
 - ``GET /health`` answers as soon as clients can be served.
 - ``GET /_aws/sqs/messages?QueueUrl=...`` has all messages of a queue, as ReceiveMessage gives them, and receives none.
   So has ``/_aws/sqs/messages/REGION/ACCOUNT/NAME``. LocalStack has both pages, too. An SQS client with the first one as
-  its endpoint only looks when it receives.
+  its endpoint only looks when it receives. See messages_page.py.
 - ``POST /_shadowq/advance?seconds=...`` makes time pass at once.
 - ``POST /_shadowq/reset`` deletes all queues, and makes the declared ones again.
 - Tests also use LocalStack's ``/_localstack/health`` and ``/_localstack/state/reset``, and moto's ``/moto-api/reset``.
@@ -25,11 +25,10 @@ from distribution_manager.frontends.sqs.config import SqsConfig
 from shadowq.protocol.errors import ConfigError
 from shadowq_dev.clusters import Clusters
 from shadowq_dev.home import Home, caller_home, home_in_url, queue_home
+from shadowq_dev.messages_page import MESSAGES, as_page, question_of, queue_name_of
 from shadowq_dev.settings import Settings
 from shadowq_dev.sts import answer_sts, is_for_sts
 
-MESSAGES: Final = "/_aws/sqs/messages"
-EVERYTHING: Final = "&Action=ReceiveMessage&AttributeName.1=All&MessageAttributeName.1=All"
 SECONDS_MAX: Final = 366 * 24 * 3600
 """More than the longest retention."""
 
@@ -62,19 +61,15 @@ class Endpoint:
     async def handle(self, request: HttpRequest) -> HttpResponse:
         if is_for_sts(request):
             return answer_sts(request, self._caller(request).account)
-        page = self._pages.get((request.method, request.path))
+        method = "GET" if request.method == "HEAD" else request.method
+        page = self._pages.get((method, request.path.rstrip("/")))
         if page is not None:
-            if request.is_from_web_page:
-                return _text(403, "web pages may not call this")
-            try:
-                return _text(200, await page(request))
-            except ValueError as error:
-                return _text(400, str(error))
+            return await _answer_of(page, request)
         looks = request.path.startswith(MESSAGES)
         if not looks:
             await self._clusters.clock_rests.wait()
-        elif request.method == "GET":
-            request = _look_at(request)
+        elif method == "GET":
+            request = question_of(request)
         home = self._caller(request)
         if self._separate:
             home = queue_home(request, home, self.body_bytes_max)
@@ -82,7 +77,10 @@ class Endpoint:
             cluster = await self._clusters.at(home)
         except ConfigError as error:
             return self.problem_response(request, Problem(400, str(error)), request.remote)
-        return await (cluster.browser if looks else cluster.sqs).handle(request)
+        answer = await (cluster.browser if looks else cluster.sqs).handle(request)
+        if looks and method == "GET" and answer.status == HTTPStatus.OK:
+            return as_page(request, answer, await cluster.looker.phases(queue_name_of(request)))
+        return answer
 
     def _caller(self, request: HttpRequest) -> Home:
         return caller_home(request, self._home) if self._separate else self._home
@@ -132,14 +130,15 @@ class Endpoint:
         return "only declared queues are left"
 
 
-def _look_at(request: HttpRequest) -> HttpRequest:
-    """The question of a page for messages, in the Query protocol."""
-    query = request.query
-    if place := request.path.removeprefix(MESSAGES).strip("/"):
-        region, _, rest = place.partition("/")
-        query = f"QueueUrl=http://sqs.{region}.localhost/{rest}"
-    return HttpRequest("GET", f"/?{query}{EVERYTHING}", request.headers)
+async def _answer_of(page: Page, request: HttpRequest) -> HttpResponse:
+    if request.is_from_web_page:
+        return _text(403, "web pages may not call this")
+    try:
+        return _text(200, await page(request))
+    except ValueError as error:
+        return _text(400, str(error))
 
 
 def _text(status: int, line: str) -> HttpResponse:
-    return HttpResponse(f"{line}\n".encode(), {"Content-Type": "text/plain; charset=utf-8"}, status)
+    kind = "application/json" if line.startswith("{") else "text/plain; charset=utf-8"
+    return HttpResponse(f"{line}\n".encode(), {"Content-Type": kind}, status)

@@ -1,103 +1,118 @@
-"""Reads HOCON, as far as files of ElasticMQ use it.
+"""Reads HOCON, with the package ``zig-hocon``: it merges objects and substitutions as Java's library does.
 
-Model: an object has fields, ``name = text`` or ``name { ... }``. A new line or a comma divides them. A dot leads into
-an object: ``a.b = text`` is ``a { b = text }``. An object that comes twice is one. All values are texts. Lists, texts
-of several lines and other included files are refused.
+Model: values are texts as they were written, so 000000000000 keeps its zeros. A field that is null is not there.
 Source: https://github.com/lightbend/config/blob/main/HOCON.md
 """
 
 from __future__ import annotations
 
 import json
+import os
 import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final, TypeAlias
 
-Object: TypeAlias = "dict[str, str | Object]"
-
-DEFAULTS: Final = re.compile(r'include\s+classpath\(\s*"application(\.conf)?"\s*\)')
-"""Most files begin with this line. It stands for ElasticMQ's own defaults."""
-TOKEN: Final = re.compile(
-    r"""
-    \s+ | (?: \# | // ) .*
-  | (?P<word> "(?: [^"\\] | \\. )*" | (?: \$\{ [^}]* \} | (?! // ) [^\s\#"{}\[\],:=$] )+ )
-  | (?P<mark> [{},:=] )
-    """,
-    re.VERBOSE,
+from zig_hocon import (
+    ConfigException,
+    ConfigFactory,
+    ConfigSubstitutionException,
+    ConfigTree,
+    parse_bytes,
+    parse_duration,
 )
 
+from shadowq.quoting import excerpt
+from shadowq.text_files import look_alike
+from shadowq_dev.hocon_includes import Includes
 
-def read_hocon(text: str) -> Object:
-    """Raises ValueError, with the number of the line."""
-    open_objects: list[Object] = [{}]
-    lines = text.splitlines()
-    for number, line in enumerate(lines, 1):
+Value: TypeAlias = "str | list[object] | Object"
+Object: TypeAlias = "dict[str, Value]"
+Warn: TypeAlias = Callable[[str], None]
+
+BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+_NO_VALUE: Final = "<a substitution without a value>"
+
+
+def read_hocon(
+    text: str,
+    folder: Path = Path(),
+    warn: Warn = lambda _: None,
+    *,
+    defaults: Mapping[str, str] | None = None,
+    needed: str = "",
+) -> Object:
+    """``folder``: of the file. ``defaults``: by path, for substitutions. Raises ValueError.
+
+    A field at the top in which a substitution has no value is left out, with a warning, unless it is ``needed``.
+    """
+    with TemporaryDirectory() as scratch:
+        includes = Includes(Path(scratch), warn)
+        local, variables = includes.local(text, folder), {**(defaults or {}), **os.environ}
         try:
-            _read_line(DEFAULTS.sub("", line), open_objects)
-        except ValueError as error:
-            raise ValueError(f"line {number}: {error}") from error
-    if len(open_objects) > 1:
-        raise ValueError(f"line {len(lines)}: a }} is missing")
-    return open_objects[0]
+            try:
+                return _parsed(local, scratch, variables)
+            except ConfigSubstitutionException:
+                unset = dict.fromkeys(re.findall(r"\$\{([\w.-]+)\}", local), _NO_VALUE)
+                fields = _parsed(local, scratch, unset | variables)
+                if _NO_VALUE in str(fields.get(needed)):
+                    raise
+        except ConfigException as error:
+            raise ValueError(_explained(error, text, includes)) from None
+    for name in [name for name, value in fields.items() if _NO_VALUE in str(value)]:
+        warn(f"{excerpt(name)} has no effect: a substitution in it has no value")
+        del fields[name]
+    return fields
 
 
-def _read_line(line: str, open_objects: list[Object]) -> None:
-    """``open_objects``: from the outermost to the innermost, to which the line belongs."""
-    path: list[str] = []
-    words: list[str] = []
-    for token in [*_tokens(line), ","]:
-        if token in "=:" and words and not path:
-            path, words = _path(words), []
-        elif token == "{" and bool(path) != bool(words):
-            open_objects.append(_object_at(open_objects[-1], path or _path(words)))
-            path, words = [], []
-        elif token in ",}":
-            if path and words:
-                *parents, name = path
-                _object_at(open_objects[-1], parents)[name] = " ".join(map(_text, words))
-            elif path or words:
-                raise ValueError(f"{' '.join(path or words)} has no value on this line")
-            path, words = [], []
-            if token == "}":
-                open_objects.pop()
-            if not open_objects:
-                raise ValueError("there is a } too many")
-        elif token in "=:{":
-            raise ValueError(f"{token} is not expected here")
-        else:
-            words.append(token)
+def _parsed(text: str, folder: str, variables: Mapping[str, str]) -> Object:
+    tree = ConfigFactory.parse_string(text, basedir=folder, env=variables)
+    return _as_written(tree, tree.as_dict())
 
 
-def _tokens(line: str) -> list[str]:
-    """Words, still in quotes if they have them, and marks."""
-    tokens: list[str] = []
-    position = 0
-    while position < len(line):
-        match = TOKEN.match(line, position)
-        if match is None:
-            raise ValueError(f"{line[position:]} cannot be read here")
-        if match.lastgroup is not None:
-            tokens.append(match[0])
-        position = match.end()
-    return tokens
+def _as_written(tree: ConfigTree, fields: object, *path: str) -> Object:
+    if not isinstance(fields, dict):
+        raise ValueError("it is a list, and must have fields such as queues { ... }")
+    found: Object = {}
+    for name, value in fields.items():
+        inner = (*path, json.dumps(name, ensure_ascii=False))
+        if isinstance(value, dict):
+            found[name] = _as_written(tree, value, *inner)
+        elif value is not None:
+            found[name] = value if isinstance(value, list | str) else tree.get_string(".".join(inner))
+    return found
 
 
-def _text(word: str) -> str:
-    return str(json.loads(word)) if word.startswith('"') else word
+def _explained(error: ConfigException, text: str, includes: Includes) -> str:
+    """The parser's names for errors are words that are run together."""
+    what = re.sub("(?<=[a-z])(?=[A-Z])", " ", error.name or "NotHocon").lower()
+    if not error.line:
+        return what
+    file, text = includes.originals.get(Path(error.file or "").name, (None, text))
+    line = "".join(text.split("\n")[error.line - 1 : error.line]).strip()
+    where = f"line {error.line}" + (f" of {file}" if file else "")
+    return f"{where}: {what}" + (f": {excerpt(line, 80)}" if line else "") + look_alike(text, error.line)
 
 
-def _path(words: list[str]) -> list[str]:
-    """Dots divide names, but not in quotes."""
-    parts = [[_text(word)] if word.startswith('"') else word.split(".") for word in words]
-    path = [name for part in parts for name in part if name]
-    if not path:
-        raise ValueError(f"{' '.join(words)} is not a name")
-    return path
+def as_boolean(text: str) -> bool:
+    """Raises ValueError."""
+    if text.lower() not in BOOLEANS:
+        raise ValueError(f"{excerpt(text)!r} is neither true nor false")
+    return BOOLEANS[text.lower()]
 
 
-def _object_at(outer: Object, path: list[str]) -> Object:
-    for name in path:
-        inner = outer.setdefault(name, {})
-        if isinstance(inner, str):
-            raise ValueError(f"{name} has a value already")
-        outer = inner
-    return outer
+def as_seconds(text: str) -> int:
+    """Rounded down. A number without a unit is milliseconds. Raises ValueError."""
+    try:
+        return int(parse_duration(text).total_seconds())
+    except (ConfigException, ValueError):
+        raise ValueError(f"{excerpt(text)!r} is not a time such as 10 seconds") from None
+
+
+def as_bytes(text: str) -> int:
+    """Raises ValueError."""
+    try:
+        return parse_bytes(text)
+    except (ConfigException, ValueError):
+        raise ValueError(f"{excerpt(text)!r} is not a size such as 256 KiB") from None

@@ -26,11 +26,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.fixture
 def shadowq(monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> Iterator[ShadowQ]:
     """An SQS endpoint for this test alone. Clients that the test creates use it without further settings."""
+    from shadowq_dev.declared_queues import joined  # noqa: PLC0415
     from shadowq_dev.queue_file import read_queue_file  # noqa: PLC0415
     from shadowq_dev.settings import ANY_PORT, Settings  # noqa: PLC0415
     from shadowq_dev.testing import ShadowQ  # noqa: PLC0415
 
-    queues = tuple(queue for file in pytestconfig.getini(QUEUES) for queue in read_queue_file(file))
+    queues = joined(*map(read_queue_file, pytestconfig.getini(QUEUES)))
     separate = pytestconfig.getini(SEPARATE_REGIONS)
     with ShadowQ(Settings(listen=ANY_PORT, queues=queues, separate_regions=separate)) as running:
         for name, value in running.environment.items():

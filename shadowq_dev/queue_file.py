@@ -1,4 +1,4 @@
-"""Reads files that declare queues: ElasticMQ's if the name ends in ``.conf``, otherwise TOML.
+"""Reads files that declare queues: ElasticMQ's if the name ends in ``.conf`` or ``.hocon``, otherwise TOML.
 
 Model: a TOML file has a table for each queue, with SQS's attributes and the queue's tags::
 
@@ -12,41 +12,38 @@ An ARN instead of the name says in which account and region the queue is.
 from __future__ import annotations
 
 import json
-import tomllib
+from datetime import date, time
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from distribution_manager.core.cluster.task_attributes import TASK_ATTRIBUTES, is_task_attribute
+from distribution_manager.queues.attribute_validation import SETTABLE
 from distribution_manager.queues.texts import is_queue_name
 from shadowq.protocol.errors import ConfigError
-from shadowq.text_files import read_text
-from shadowq_dev.declared_queues import DeclaredQueue
+from shadowq.quoting import excerpt
+from shadowq.text_files import TextFileError, parse_toml, read_text, suggestion
+from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, log
 from shadowq_dev.elasticmq_file import read_elasticmq
 from shadowq_dev.home import home_in_arn
 
-ELASTICMQ: Final = ".conf"
+ELASTICMQ: Final = (".conf", ".hocon")
+NAMES: Final = ("tags", *sorted(SETTABLE | TASK_ATTRIBUTES))
 
 
-def read_queue_file(path: Path) -> tuple[DeclaredQueue, ...]:
-    """Raises ConfigError."""
+def read_queue_file(path: Path) -> DeclaredQueues:
+    """Logs a warning for each part of the file that has no effect. Raises ConfigError."""
     try:
-        text = read_text(path)
-        queues = read_elasticmq(text) if path.suffix == ELASTICMQ else _read_toml(text)
-        for queue in queues:
-            if not is_queue_name(queue.name):
-                raise ValueError(f"{queue.name!r} is not a queue name: take letters, digits, - and _")
+        if path.suffix.lower() in ELASTICMQ:
+            warn = partial(log.warning, "queues: %s: %s", path)
+            return read_elasticmq(read_text(path, has_comments=True), path.parent, warn)
+        return DeclaredQueues(_declared(name, table) for name, table in parse_toml(read_text(path), path).items())
     except OSError as error:
         raise ConfigError(f"queues: cannot read {path}: {error.strerror}") from error
+    except TextFileError as error:
+        raise ConfigError(f"queues: {error}") from error
     except ValueError as error:
         raise ConfigError(f"queues: {path}: {error}") from error
-    return tuple(queues)
-
-
-def _read_toml(text: str) -> list[DeclaredQueue]:
-    try:
-        tables = tomllib.loads(text)
-    except ValueError as error:
-        raise ValueError(f"this is not TOML: {error}") from error
-    return [_declared(name, table) for name, table in tables.items()]
 
 
 def _declared(name: str, table: Any) -> DeclaredQueue:
@@ -56,9 +53,21 @@ def _declared(name: str, table: Any) -> DeclaredQueue:
     if not isinstance(tags, dict):
         raise ValueError(f"{name} is not a table: write [{name}], and its attributes below")
     home = home_in_arn(name)
-    return DeclaredQueue(name.rpartition(":")[2] if home else name, _texts(table), _texts(tags), home=home)
+    name = name.rpartition(":")[2] if home else name
+    if not is_queue_name(name):
+        raise ValueError(f"{excerpt(name)!r} is not a queue name: take letters, digits, - and _")
+    for attribute in table:
+        if attribute not in NAMES and not is_task_attribute(attribute):
+            raise ValueError(f"{name}: Unknown Attribute {excerpt(attribute)}: {suggestion(attribute, NAMES)}")
+    return DeclaredQueue(name, _texts(table), _texts(tags), home=home)
 
 
 def _texts(table: dict[str, Any]) -> dict[str, str]:
     """SQS has only texts, and JSON in them."""
-    return {name: value if isinstance(value, str) else json.dumps(value) for name, value in table.items()}
+    return {name: _text(value) for name, value in table.items()}
+
+
+def _text(value: object) -> str:
+    if isinstance(value, date | time):
+        return value.isoformat()
+    return value if isinstance(value, str) else json.dumps(value, default=_text)

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import dataclasses
+import sys
+from collections.abc import Mapping
 from typing import Any
 
 from msgspec.structs import replace
@@ -17,7 +21,12 @@ from distribution_manager.queues.errors import InvalidRedriveError
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.queues.results import Message
 from distribution_manager.queues.service import QueueService
+from distribution_manager.queues.texts import is_queue_name
 from shadow_nodes.core.node import NodeCore
+from shadowq.protocol.browsing import Browse, Cursor, Filter
+from shadowq.protocol.ids import message_id
+from shadowq.protocol.tasks import Phase
+from shadowq_dev.declared_queues import DeclaredQueue, create_declared
 from shadowq_dev.home import Home, home_in_arn
 
 
@@ -25,13 +34,30 @@ class Queues(QueueService):
     """Queues may ask for any regions and shadows, as their cluster in production has them. None of it happens here.
 
     ``home``: of all queues. Their dead-letter queues must have the same one, as in SQS. None: ARNs may have any.
+    ``template``: see DeclaredQueues.
     """
 
     def __init__(
-        self, driver: ManagerDriver, coordination: Coordination, access: AccessControl, home: Home | None
+        self,
+        driver: ManagerDriver,
+        coordination: Coordination,
+        access: AccessControl,
+        home: Home | None,
+        template: DeclaredQueue | None = None,
     ) -> None:
         super().__init__(driver, coordination, access)
         self._home = home
+        self._template = template
+        self._creating = asyncio.Lock()
+
+    async def open_queue(
+        self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
+    ) -> QueueMetadata:
+        if self._template is not None and is_queue_name(name):
+            async with self._creating:
+                if await self.find_queue(name) is None:
+                    await create_declared(self, (dataclasses.replace(self._template, name=name),))
+        return await super().open_queue(name, action, principal, conditions)
 
     async def _check_dead_letter_queue(self, name: str, policy: str) -> None:
         """Raises InvalidRedriveError."""
@@ -60,6 +86,20 @@ class Browser(QueueService):
     def receive(self, queue: QueueMetadata, principal: Principal, **options: Any) -> Later[list[Message]]:
         """All messages, also those that are delayed or in flight. The options have no effect."""
         return Later.of(self._browse(queue))
+
+    async def phases(self, name: str) -> dict[str, Phase]:
+        """Of the queue's messages, by message id."""
+        phases = {}
+        queue = await self.find_queue(name)
+        for shard in queue.live_shards if queue else ():
+            replica = self._node.replicas[shard]
+            cursor: Cursor | None = Cursor()
+            while cursor is not None:
+                asked = Browse(0, cursor, Filter(), sys.maxsize, contents=False)
+                page = replica.machine.page(asked, replica.shard_ms(self._driver.now()))
+                phases |= {message_id(*one.message.message_id): one.phase for one in page.found}
+                cursor = page.cursor
+        return phases
 
     async def _browse(self, queue: QueueMetadata) -> list[Message]:
         found = []

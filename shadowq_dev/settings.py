@@ -14,12 +14,13 @@ from typing import Final
 from shadowq.protocol.addresses import Address, parse_address
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import about
-from shadowq_dev.declared_queues import DeclaredQueue
+from shadowq_dev.declared_queues import DeclaredQueue, joined
 from shadowq_dev.home import ACCOUNT, REGION, Home
 from shadowq_dev.queue_file import read_queue_file
 
 HOST: Final = "127.0.0.1"
 ANY_PORT: Final = Address(HOST, 0)
+HOME: Final = Home("000000000000", "us-east-1")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,8 +49,15 @@ class Settings:
     data: Path | None = field(
         default=None, metadata=about("directory that keeps queues and messages (default: they are in memory)", Path)
     )
-    arn_region: str = field(default="us-east-1", metadata=about("the region in queue ARNs"))
-    account_id: str = field(default="000000000000", metadata=about("the 12-digit account id in queue URLs and ARNs"))
+    arn_region: str = field(
+        default="", metadata=about(f"the region in queue ARNs (default: that in ElasticMQ's file, or {HOME.region})")
+    )
+    account_id: str = field(
+        default="",
+        metadata=about(
+            f"the 12-digit account id in queue URLs and ARNs (default: that in ElasticMQ's file, or {HOME.account})"
+        ),
+    )
     separate_regions: bool = field(
         default=False,
         metadata=about(
@@ -60,6 +68,9 @@ class Settings:
 
     def __post_init__(self) -> None:
         """Raises ConfigError."""
+        file = joined(self.queues)
+        object.__setattr__(self, "arn_region", self.arn_region or file.region or HOME.region)
+        object.__setattr__(self, "account_id", self.account_id or file.account or HOME.account)
         if not re.fullmatch(REGION, self.arn_region):
             raise ConfigError(f"arn-region: {self.arn_region!r} is not a region such as eu-west-1")
         if not re.fullmatch(ACCOUNT, self.account_id):

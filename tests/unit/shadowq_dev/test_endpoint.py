@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import closing
 from http.client import HTTPConnection
+from typing import Any
 
 import boto3
 import pytest
@@ -57,6 +59,38 @@ def test_messages_as_localstack_gives_them(shadowq: ShadowQ) -> None:
     assert status == 200
     (message,) = json.loads(text)["ReceiveMessageResponse"]["ReceiveMessageResult"]["messages"]
     assert message["Body"] == "one book"
+
+
+def test_pages_answer_head(shadowq: ShadowQ) -> None:
+    for page in ("/health", "/_localstack/health", "/_localstack/health/"):
+        assert ask(shadowq, "HEAD", page) == (200, "")
+
+
+def test_the_page_shows_what_is_asked_for(shadowq: ShadowQ) -> None:
+    with closing(boto3.client("sqs")) as sqs:
+        sqs.create_queue(QueueName="jobs")
+        for body, delay in (("taken", 0), ("waits", 0), ("later", 600)):
+            sqs.send_message(QueueUrl="jobs", MessageBody=body, DelaySeconds=delay)
+        sqs.receive_message(QueueUrl="jobs")
+    for page in ("/_aws/sqs/messages?QueueUrl=jobs&", "/_aws/sqs/messages/us-east-1/000000000000/jobs?"):
+        for query, bodies in (
+            ("", ["taken", "waits", "later"]),
+            ("ShowInvisible=False&ShowDelayed=False", ["waits"]),
+            ("ShowInvisible=true", ["taken", "waits"]),
+            ("ShowDelayed=1", ["waits", "later"]),
+        ):
+            assert re.findall("<Body>(.*?)<", ask(shadowq, "GET", page + query)[1]) == bodies
+    delayed = re.findall("IsDelayed</Name><Value>(.*?)<", ask(shadowq, "GET", page + "ShowDelayed=true")[1])
+    assert delayed == ["false", "true"]
+
+    def in_json(query: str) -> Any:
+        text = ask(shadowq, "GET", page + query, Accept="application/json")[1]
+        return json.loads(text)["ReceiveMessageResponse"]["ReceiveMessageResult"]["Message"]
+
+    assert in_json("ShowDelayed=false")["Body"] == "waits"
+    taken, waits = in_json("ShowInvisible=true")
+    assert {"Name": "IsVisible", "Value": "false"} in taken["Attribute"]
+    assert {"Name": "IsVisible", "Value": "true"} in waits["Attribute"]
 
 
 def test_sts_says_who_calls(shadowq: ShadowQ) -> None:
