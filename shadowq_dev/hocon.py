@@ -113,6 +113,6 @@ def as_seconds(text: str) -> int:
 def as_bytes(text: str) -> int:
     """Raises ValueError."""
     try:
-        return parse_bytes(text)
+        return int(parse_bytes(text))
     except (ConfigException, ValueError):
         raise ValueError(f"{excerpt(text)!r} is not a size such as 256 KiB") from None

@@ -89,7 +89,7 @@ class Browser(QueueService):
 
     async def phases(self, name: str) -> dict[str, Phase]:
         """Of the queue's messages, by message id."""
-        phases = {}
+        phases: dict[str, Phase] = {}
         queue = await self.find_queue(name)
         for shard in queue.live_shards if queue else ():
             replica = self._node.replicas[shard]
