@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 
-from distribution_manager.frontends.http.messages import Headers, HttpRequest
+from distribution_manager.frontends.http.messages import HOST_CHARACTERS_MAX, Headers, HttpRequest
 
 SHAPES_MAX = 256
 """In a process. No shape is ever replaced: each takes a millisecond to make, so strangers could keep a manager busy."""
@@ -18,7 +18,11 @@ SHAPE_FIELDS_MAX = 32
 SHAPE_HEAD_BYTES_MAX = 4096
 NAMES_BYTES_MAX = 512
 _CHANGE_THE_READING = frozenset({"transfer-encoding", "upgrade", "expect", "proxy-connection"})
-_VALUES = {"content-length": "[0-9]{1,9}", "connection": "[Kk]eep-[Aa]live"}
+_VALUES = {
+    "content-length": "[0-9]{1,9}",
+    "connection": "[Kk]eep-[Aa]live",
+    "host": f"[!-~]{{1,{HOST_CHARACTERS_MAX}}}",
+}
 _ANY_VALUE = "[!-~][ -~]*+(?<! )"
 """Printable, without the spaces around it that the parser would remove."""
 

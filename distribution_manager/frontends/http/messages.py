@@ -11,6 +11,8 @@ import msgspec
 if TYPE_CHECKING:
     from distribution_manager.frontends.http.client_connection import HttpConnection
 
+HOST_CHARACTERS_MAX = 261
+"""The longest name of DNS, and a port. Each URL in a list of queues repeats it."""
 _STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n" for status in HTTPStatus}
 _BODILESS_METHOD = "HEAD"
 _USUAL_NAMES = (
@@ -102,8 +104,9 @@ class HttpRequest(msgspec.Struct, eq=False):
 
     @property
     def size(self) -> int:
-        """About how many bytes came."""
-        fields = sum(map(len, self.headers)) + sum(map(len, self.headers.values()))
+        """About how many bytes it holds. One character beyond ASCII can make each of a text take four."""
+        values = [value for name in self.headers for value in self.headers.getall(name)]
+        fields = sum(map(len, self.headers)) + sum(len(value) * (1 if value.isascii() else 4) for value in values)
         return len(self.target) + fields + len(self.body)
 
     @property

@@ -12,7 +12,7 @@ from __future__ import annotations
 import httptools
 
 from distribution_manager.frontends.http.head_shapes import HeadShape, shape_of
-from distribution_manager.frontends.http.messages import Headers, HttpRequest, Problem
+from distribution_manager.frontends.http.messages import HOST_CHARACTERS_MAX, Headers, HttpRequest, Problem
 
 HEAD_BYTES_MAX = 32 * 1024
 """The bound on a request's head, and on trailers and chunk extensions between two parts of a body. They are counted
@@ -121,6 +121,8 @@ class RequestReader:
     # --- called by the parser --------------------------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
+        if self._ended:
+            raise ValueError("the connection ends")  # ends a parser that has not seen the last head
         self._between_requests = False
 
     def on_url(self, part: bytes) -> None:
@@ -186,8 +188,8 @@ class RequestReader:
         if version not in ("1.1", "1.0"):
             return Problem(400, f"HTTP/{version} is not understood: HTTP/1.1 is.")
         hosts = len(headers.getall("host")) if "host" in headers else 0
-        if hosts > 1 or (hosts == 0 and version == "1.1"):
-            return Problem(400, "A request has one Host header.")
+        if hosts > 1 or (hosts == 0 and version == "1.1") or len(headers.get("host", "")) > HOST_CHARACTERS_MAX:
+            return Problem(400, f"A request has one Host header, of at most {HOST_CHARACTERS_MAX} characters.")
         coding = headers.get("transfer-encoding")
         if coding is not None:
             if version == "1.0":
