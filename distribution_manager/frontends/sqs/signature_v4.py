@@ -11,22 +11,31 @@ from __future__ import annotations
 
 import hmac
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
-from typing import NamedTuple, NoReturn, Protocol
+from typing import NamedTuple, NoReturn, Protocol, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from distribution_manager.access.signing_keys import TERMINATOR, SigningKeys
+from distribution_manager.frontends.http.reader import FIELDS_MAX
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError
+from shadowq.quoting import excerpt
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 SERVICE = "sqs"
 SKEW_SECONDS_MAX = 15 * 60
 EXPIRES_SECONDS_MAX = 7 * 24 * 3600
 QUERY_PAIRS_MAX = 2_000
+CREDENTIAL_CHARACTERS_MAX = 256
+"""Of the access key id, day, region and service together."""
+CACHED_TEXTS_MAX = 1_024
+CACHED_CHARACTERS_MAX = 512
+"""Strangers fill the caches. With these two, each holds 8 MiB at most."""
+
+T = TypeVar("T")
 
 _TERMS = re.compile(
     r"AWS4-HMAC-SHA256 +Credential=([^/,= ]+)/(\d{8})/([^/,= ]+)/([^/,= ]+)/aws4_request, *SignedHeaders=([^, ]+), *",
@@ -35,7 +44,7 @@ _TERMS = re.compile(
 _SIGNATURE = re.compile(r"[0-9a-f]{64}", re.ASCII)
 _TIMESTAMP = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _PLAIN_PATH = re.compile(r"(?:/[A-Za-z0-9_~-]+)+", re.ASCII)
-_PLAIN_QUERY = re.compile(r"(?:[A-Za-z0-9._~-]|%[0-9A-F]{2})*", re.ASCII)
+_PLAIN_QUERY = re.compile(r"(?:[A-Za-z0-9._~-]|%[0-9A-F]{2})*+", re.ASCII)
 _BOUND_HEADERS = ("x-amz-target", "x-amz-security-token", "x-amz-content-sha256", "x-amz-date")
 """Headers that must be signed if they are present: they decide what is done, or who does it."""
 _MISMATCH = (
@@ -86,6 +95,11 @@ class SignedRequest(NamedTuple):
     body: bytes
 
 
+def _cached_if_short(read: Callable[[str], T]) -> Callable[[str], T]:
+    cached = lru_cache(CACHED_TEXTS_MAX)(read)
+    return lambda text: cached(text) if len(text) <= CACHED_CHARACTERS_MAX and text.isascii() else read(text)
+
+
 # --- reading -------------------------------------------------------------------------------------------------------
 
 
@@ -110,7 +124,7 @@ def _from_header(headers: SignedHeaders, authorization: str) -> Claim:
     return Claim(terms, signature, timestamp, None)
 
 
-@lru_cache(maxsize=4096)
+@_cached_if_short
 def _read_terms(text: str) -> Terms | None:
     """``text``: an Authorization header without its signature. A client sends the same text all day."""
     match = _TERMS.fullmatch(text)
@@ -118,7 +132,12 @@ def _read_terms(text: str) -> Terms | None:
 
 
 def _terms(access_key_id: str, date: str, region: str, service: str, signed_headers: str) -> Terms:
-    names = tuple(signed_headers.split(";"))
+    """Raises SqsError."""
+    if len(access_key_id) + len(date) + len(region) + len(service) > CREDENTIAL_CHARACTERS_MAX:
+        raise _incomplete(f"A Credential has at most {CREDENTIAL_CHARACTERS_MAX} characters.")
+    names = tuple(signed_headers.split(";", FIELDS_MAX))
+    if len(names) > FIELDS_MAX or len(set(names)) < len(names):
+        raise _incomplete(f"SignedHeaders names at most {FIELDS_MAX} headers, and each of them once.")
     unsigned = tuple(name for name in _BOUND_HEADERS if name not in names)
     return Terms(access_key_id, date, region, service, names, unsigned, f"{date}/{region}/{service}/{TERMINATOR}")
 
@@ -202,7 +221,7 @@ def check_scope(claim: Claim, regions: frozenset[str], service: str, now_s: floa
         )
 
 
-@lru_cache(maxsize=256)
+@_cached_if_short
 def _seconds(timestamp: str) -> float | None:
     """Unix time. Cached, because all requests of one second have the same timestamp."""
     if not _TIMESTAMP.fullmatch(timestamp):
@@ -219,15 +238,14 @@ def _stamp(seconds: float) -> str:
 
 def check(claim: Claim, keys: SigningKeys, message: SignedRequest) -> None:
     """Raises SqsError unless the holder of ``keys`` signed the request."""
-    headers = message.headers
+    headers, presigned = message.headers, claim.expires_s is not None
+    _check_names(claim.terms, headers, presigned)
     digest = sha256(message.body).hexdigest()
     declared = headers.get("x-amz-content-sha256")
     if declared is not None and declared != digest:
         if declared.startswith(("UNSIGNED-PAYLOAD", "STREAMING-")):
             raise _mismatch(f"The body must be signed: {declared[:40]} is not taken.")
         raise _mismatch("The provided x-amz-content-sha256 header does not match what was computed.")
-    presigned = claim.expires_s is not None
-    _check_names(claim.terms, headers, presigned)
     expected = sign(keys.of(claim.terms.scope), claim, canonical_request(message, claim.terms.names, digest, presigned))
     if not hmac.compare_digest(expected, claim.signature.encode("utf-8", "surrogateescape")):
         raise _mismatch()
@@ -258,7 +276,7 @@ def canonical_request(message: SignedRequest, names: tuple[str, ...], digest: st
     try:
         lines = [f"{name}:{_header(getall(name))}" for name in names]
     except KeyError as missing:
-        raise _mismatch(f"The signed header {missing} is not in the request.") from None
+        raise _mismatch(f"The signed header {excerpt(missing)} is not in the request.") from None
     query = canonical_query(message.query, presigned) if message.query else ""
     return "\n".join((message.method, canonical_path(message.path), query, *lines, "", ";".join(names), digest))
 
@@ -270,7 +288,7 @@ def _header(values: list[str]) -> str:
     return ",".join(" ".join(value.split()) for value in values)
 
 
-@lru_cache(maxsize=4096)
+@_cached_if_short
 def canonical_path(path: str) -> str:
     """Removes empty and dot segments. Then encodes the path, which was sent encoded, once more."""
     if path == "/" or _PLAIN_PATH.fullmatch(path):
