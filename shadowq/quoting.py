@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 QUOTED_CHARACTERS_MAX = 200
+ERROR_CHARACTERS_MAX = 1_000
+"""Of the whole text of an error that a client gets."""
 _CUT = "..."
 
 

@@ -16,6 +16,7 @@ from distribution_manager.core.cluster.redrive_tasks import NoSuchRedriveError, 
 from distribution_manager.queues.results import REASONS, RefusalReason
 from shadowq.protocol.commands import Refusal
 from shadowq.protocol.errors import RejectedError
+from shadowq.quoting import excerpt
 
 __all__ = [
     "TRY_AGAIN",
@@ -74,14 +75,14 @@ class InvalidAttributeError(RejectedError):
 
     def __init__(self, name: str, reason: str = "") -> None:
         because = f" Reason: {reason}" if reason else ""
-        super().__init__(f"Invalid value for the parameter {name}.{because}" if name else reason)
+        super().__init__(f"Invalid value for the parameter {excerpt(name)}.{because}" if name else reason)
 
 
 class InvalidRedriveError(RejectedError):
     """A RedrivePolicy or RedriveAllowPolicy is invalid, or names a dead-letter queue that cannot be used."""
 
     def __init__(self, name: str, value: str, reason: str) -> None:
-        super().__init__(f"Value {value} for parameter {name} is invalid. Reason: {reason}")
+        super().__init__(f"Value {excerpt(value)} for parameter {name} is invalid. Reason: {reason}")
 
 
 class TooManyStatementsError(RejectedError):

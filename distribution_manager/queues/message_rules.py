@@ -26,6 +26,7 @@ from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
+from shadowq.quoting import excerpt
 from shadowq.v1 import TEXT_BYTES_MAX
 
 ATTRIBUTES_MAX = 10
@@ -42,7 +43,7 @@ Attribute = tuple[str, str, str | bytes]
 
 _is_attribute_name = re.compile(r"[\w.-]+").fullmatch
 """Letters and digits of any script. SQS takes them, though its documentation names only those of ASCII."""
-_NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,4})?", re.ASCII).fullmatch
+_NUMBER = re.compile(r"[+-]?(\d++(\.\d*+)?|\.\d++)([eE][+-]?\d{1,4})?", re.ASCII).fullmatch
 
 
 def messages_max(queue: QueueMetadata) -> int:
@@ -197,7 +198,7 @@ def _check_deduplication(queue: QueueMetadata, deduplication_id: str) -> None:
 
 
 def _invalid(value: str, parameter: str, reason: str) -> InvalidMessageError:
-    return InvalidMessageError(f"Value {value} for parameter {parameter} is invalid. Reason: {reason}")
+    return InvalidMessageError(f"Value {excerpt(value)} for parameter {parameter} is invalid. Reason: {reason}")
 
 
 # --- attributes ----------------------------------------------------------------------------------------------------
@@ -205,13 +206,18 @@ def _invalid(value: str, parameter: str, reason: str) -> InvalidMessageError:
 
 def check_attributes(attributes: list[Attribute]) -> None:
     """Raises InvalidMessageError."""
-    if len(attributes) > ATTRIBUTES_MAX:
-        raise InvalidMessageError(
-            f"Number of message attributes [{len(attributes)}] exceeds the allowed maximum [{ATTRIBUTES_MAX}]."
-        )
+    check_attribute_count(len(attributes))
     for attribute in attributes:
         _check_attribute_name(attribute[0])
         check_attribute_value(attribute, USER_ATTRIBUTE)
+
+
+def check_attribute_count(count: int) -> None:
+    """Raises InvalidMessageError."""
+    if count > ATTRIBUTES_MAX:
+        raise InvalidMessageError(
+            f"Number of message attributes [{count}] exceeds the allowed maximum [{ATTRIBUTES_MAX}]."
+        )
 
 
 def _check_attribute_name(name: str) -> None:

@@ -11,6 +11,7 @@ from distribution_manager.queues import errors
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import shortened
 from shadowq.protocol.errors import RejectedError, ShadowQError
+from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
 
 
 class Code(enum.Enum):
@@ -41,7 +42,7 @@ class CallError(ShadowQError):
     """``field``: the part of the request that is wrong. ``stored``: the ids of tasks that were stored all the same."""
 
     def __init__(self, code: Code, text: str, field: str = "") -> None:
-        super().__init__(f"{field}: {text}" if field else text)
+        super().__init__(abridged(f"{field}: {text}" if field else text, ERROR_CHARACTERS_MAX))
         self.code = code
         self.field = field
         self.stored: list[str] = []
@@ -91,7 +92,7 @@ def call_error(error: Exception) -> CallError:  # noqa: PLR0911 - a table
         case errors.OperationRefusedError():
             return refused(error.reason)
         case errors.NoSuchQueueError():
-            return CallError(Code.NOT_FOUND, f"There is no queue {error}.")
+            return CallError(Code.NOT_FOUND, f"There is no queue {excerpt(error)}.")
         case errors.AttributesDifferError():
             return CallError(Code.ALREADY_EXISTS, f"The queue exists with another value of {error}.")
         case errors.InvalidQueueNameError():

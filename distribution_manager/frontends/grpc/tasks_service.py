@@ -14,13 +14,14 @@ from typing import Any
 from urllib.parse import unquote
 
 import grpc
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import Message
 from google.rpc import error_details_pb2, status_pb2
 
 from distribution_manager.frontends.calls.callers import Caller, Gate
-from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code, check_range, invalid, refused
+from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code, check_range, refused
 from distribution_manager.frontends.calls.watching import check_name, counts_of, task_changes
 from distribution_manager.frontends.grpc.codec import status_of
+from distribution_manager.frontends.grpc.decoding import decode_request
 from distribution_manager.frontends.grpc.load_reports import TRAILER, LoadMeter
 from distribution_manager.frontends.grpc.submitting import submit
 from distribution_manager.frontends.grpc.work_stream import WorkStream
@@ -135,10 +136,7 @@ async def _read_first(context: Any, kind: type[Message]) -> Message:
 
 async def _read(context: Any, kind: type[Message]) -> Message | None:
     data = await context.read()
-    try:
-        return None if data is grpc.aio.EOF else kind.FromString(data)
-    except DecodeError:
-        raise invalid("", f"The request is no {kind.DESCRIPTOR.full_name}.") from None
+    return None if data is grpc.aio.EOF else decode_request(kind, data)
 
 
 async def _write(context: Any, response: Message) -> None:
@@ -149,7 +147,7 @@ async def _write(context: Any, response: Message) -> None:
 
 
 def _status_of(error: CallError) -> Any:
-    text = str(error).encode()[:ERROR_BYTES_MAX].decode(errors="ignore")
+    text = str(error).encode(errors="replace")[:ERROR_BYTES_MAX].decode(errors="ignore")
     details = [error_details_pb2.RequestInfo(request_id=error.request_id)]
     if error.code in RETRY_AFTER_S:
         details.append(error_details_pb2.RetryInfo())

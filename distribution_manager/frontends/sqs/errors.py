@@ -11,6 +11,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from shadowq.protocol.errors import RejectedError
+from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
 
 
 class ErrorKind(NamedTuple):
@@ -35,7 +36,7 @@ class SqsError(RejectedError):
     """Becomes the error response. ``str(error)`` is the message that the client sees."""
 
     def __init__(self, kind: ErrorKind, message: str) -> None:
-        super().__init__(message)
+        super().__init__(abridged(message, ERROR_CHARACTERS_MAX))
         self.kind = kind
 
 
@@ -103,7 +104,7 @@ def invalid_parameter(message: str) -> SqsError:
 
 def invalid_value(value: object, parameter: str, reason: str) -> SqsError:
     """SQS's usual sentence about a parameter."""
-    return SqsError(INVALID_PARAMETER_VALUE, f"Value {value} for parameter {parameter} is invalid. Reason: {reason}")
+    return invalid_parameter(f"Value {excerpt(value)} for parameter {parameter} is invalid. Reason: {reason}")
 
 
 def queue_does_not_exist(*, query: bool = False) -> SqsError:

@@ -28,7 +28,7 @@ from distribution_manager.frontends.sqs.authenticator import SignatureAuthentica
 from distribution_manager.frontends.sqs.bundles import Bundles, Outcome
 from distribution_manager.frontends.sqs.call import Call, Shared, sqs_error
 from distribution_manager.frontends.sqs.config import SqsConfig
-from distribution_manager.frontends.sqs.decompression import decompressed
+from distribution_manager.frontends.sqs.decompression import Inflater
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.later import Later
@@ -38,6 +38,7 @@ from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, Reque
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.logs import printable
+from shadowq.protocol.limits import KIB
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.sqs.traced_calls import Sampled, TracedCalls
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
 Observe = Callable[[str, str, Sequence[float], str], None]
 """Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
 
+RECEIVE_BYTES_MAX = 64 * KIB
+"""Of the body of a receive. Each of thousands of long polls holds its request for 20 seconds."""
 _PROBLEMS = {
     400: errors.INVALID_HTTP_REQUEST,
     408: errors.REQUEST_TIMEOUT,
@@ -96,6 +99,7 @@ class SqsEndpoint:
         self._traced = traced
         self._meter = meter
         self._request_prefix = str(uuid.uuid4())[:24]
+        self._inflater = Inflater(config.body_bytes_max)
         self._requests = itertools.count(1)
         self._bundles = Bundles(queues.driver, self, self._request_prefix)
 
@@ -108,7 +112,7 @@ class SqsEndpoint:
         return response
 
     def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
-        began_s, number, query = time.perf_counter(), next(self._requests), not _is_json(request)
+        began_s, number, query = time.perf_counter(), next(self._requests), not json_codec.is_json(request)
         record = self._new_record(number, request, request.remote)
         try:
             if request.method not in ("GET", "POST"):
@@ -235,14 +239,16 @@ class SqsEndpoint:
         self, request: HttpRequest, record: RequestRecord, *, query: bool
     ) -> tuple[ApiOperation, models.ApiRequest]:
         """The record gets the operation's name even if the parameters cannot be read."""
-        body = decompressed(request, self.body_bytes_max)
+        body = self._inflater.body_of(request)
         if query:
             form, path = query_codec.parse_form(request.query, body), unquote(request.path)
             operation = query_codec.decode_operation(form, path)
             record.operation = operation.name
+            _check_size(operation, body)
             return operation, query_codec.decode_request(operation, form, path)
         operation = json_codec.decode_operation(request.headers.get("x-amz-target", ""))
         record.operation = operation.name
+        _check_size(operation, body)
         return operation, json_codec.decode_request(operation, body)
 
     def _new_record(self, number: int, request: HttpRequest | None, client: str) -> RequestRecord:
@@ -259,6 +265,11 @@ class SqsEndpoint:
             self._request_log.add(record)
 
 
+def _check_size(operation: ApiOperation, body: bytes) -> None:
+    if len(body) > RECEIVE_BYTES_MAX and operation.request is models.ReceiveMessageRequest:
+        raise errors.invalid_parameter(f"A ReceiveMessage request has at most {RECEIVE_BYTES_MAX} bytes.")
+
+
 def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
     request_id = call.record.request_id
     if call.query:
@@ -271,7 +282,7 @@ def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
 
 def _failure(request: HttpRequest | None, error: Exception, record: RequestRecord) -> HttpResponse:
     """Writes the error into the record. The answer is plain text if the client's protocol is not known."""
-    query, request_id = request is not None and not _is_json(request), record.request_id
+    query, request_id = request is not None and not json_codec.is_json(request), record.request_id
     refusal = sqs_error(error, query=query)
     record.status = refusal.kind.http_status
     record.fail(refusal.kind.query_code, str(refusal), sender=refusal.kind.sender)
@@ -284,13 +295,6 @@ def _failure(request: HttpRequest | None, error: Exception, record: RequestRecor
         headers = {"Content-Type": _PLAIN_TEXT, "x-amzn-RequestId": request_id}
         return HttpResponse(f"{refusal}\n".encode(), headers, record.status)
     return _query_error(request, refusal, request_id) if query else _json_error(refusal, request_id)
-
-
-def _is_json(request: HttpRequest) -> bool:
-    headers = request.headers
-    return request.method == "POST" and (
-        "x-amz-target" in headers or headers.get("content-type", "").startswith("application/x-amz-json")
-    )
 
 
 def _json_error(refusal: SqsError, request_id: str) -> HttpResponse:

@@ -13,9 +13,11 @@ from typing import Any
 
 import msgspec
 
+from distribution_manager.frontends.http.messages import HttpRequest
 from distribution_manager.frontends.sqs import errors, models
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
+from shadowq.json_bounds import VALUES_MAX, check_json_bounds
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 CONTENT_TYPE = "application/x-amz-json-1.0"
@@ -26,6 +28,22 @@ encode = msgspec.json.Encoder().encode
 NO_CHARACTER = "\uffff"
 """SQS refuses it in messages, as it does half a character."""
 _find_half = re.compile("[\ud800-\udfff]").search
+
+
+def is_json(request: HttpRequest) -> bool:
+    """Whether the request is of this protocol, and not a Query request.
+
+    Some clients send X-Amz-Target with a form, and curl calls every body a form. So a form must also look like one.
+    Then nobody can make a signed JSON request mean something else by changing a Content-Type that is not signed.
+    """
+    if request.method != "POST":
+        return False
+    content_type, target = request.headers.get("content-type", "").lower(), request.headers.get("x-amz-target")
+    if content_type.startswith("application/x-amz-json"):
+        return True
+    if content_type.startswith("application/x-www-form-urlencoded"):
+        return target in TARGETS and not (request.body[:1].isalpha() or "Action=" in request.query)
+    return target is not None
 
 
 def decode_operation(target: str) -> ApiOperation:
@@ -39,8 +57,13 @@ def decode_operation(target: str) -> ApiOperation:
 def decode_request(operation: ApiOperation, body: bytes) -> models.ApiRequest:
     """Raises SqsError. An empty body counts as an empty object."""
     try:
+        if len(body) > VALUES_MAX and body.count(b",") >= VALUES_MAX:  # without commas, a struct gets few values
+            check_json_bounds(body)
         try:
             return operation.decode(body or b"{}")
+        except RecursionError:
+            check_json_bounds(body)
+            raise
         except msgspec.ValidationError:
             return msgspec.convert(_with_whole_numbers(body), operation.request)
         except msgspec.DecodeError:
@@ -54,7 +77,9 @@ def _without_halves(body: bytes) -> bytes:
 
     A client that cuts a text within an emoji sends such a half. Elsewhere than in messages it is an error: ValueError.
     """
-    request = json.loads(body)
+    source = body.decode(json.detect_encoding(body), "surrogatepass")
+    check_json_bounds(source)
+    request = json.loads(source)
     for members in _structs(request):
         text = members.get("MessageBody")
         if isinstance(text, str) and _find_half(text):
@@ -64,6 +89,7 @@ def _without_halves(body: bytes) -> bytes:
 
 def _with_whole_numbers(body: bytes) -> Any:
     """The request, with integers in place of numbers like ``5.0``, which SQS accepts. Few clients send them."""
+    check_json_bounds(body)
     request = msgspec.json.decode(body)
     for members in _structs(request):
         for name in models.NUMBERS & members.keys():

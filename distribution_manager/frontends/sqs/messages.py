@@ -154,7 +154,9 @@ def send_message_batch(
 
 
 def failed_entry(entry_id: str, error: SqsError) -> FailedEntry:
-    return FailedEntry(entry_id, error.kind.sender, error.kind.query_code, str(error))
+    """SQS words the error of an entry that is too long in a way of its own."""
+    text = str(error).replace("One or more parameters are invalid.", "One or more parameters cannot be validated.", 1)
+    return FailedEntry(entry_id, error.kind.sender, error.kind.query_code, text)
 
 
 def _check_whole_batch(queue: QueueMetadata, entries: list[SendEntry]) -> None:

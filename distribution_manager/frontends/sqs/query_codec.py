@@ -13,14 +13,15 @@ from __future__ import annotations
 import base64
 import re
 from typing import Any, TypeAlias
-from urllib.parse import parse_qsl
 
 import msgspec
 
 from distribution_manager.frontends.sqs import errors, models
-from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter
+from distribution_manager.frontends.sqs.errors import SqsError, invalid_value
+from distribution_manager.frontends.sqs.forms import form_fields
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, WITHOUT_RESULT, ApiOperation
 from distribution_manager.queues.texts import find_invalid_character, is_xml_text
+from shadowq.quoting import excerpt
 
 CONTENT_TYPE = "text/xml"
 VERSION = "2012-11-05"
@@ -65,9 +66,8 @@ Tree: TypeAlias = dict[str, "str | Tree"]
 def parse_form(query: str, body: bytes) -> dict[str, str]:
     """The parameters of the URL and of the body. If both have one, the body's counts. Raises SqsError."""
     try:
-        pairs = parse_qsl(query, keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX) if query else []
-        if body:
-            pairs += parse_qsl(body.decode(), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
+        pairs = form_fields(query.encode(), FIELDS_MAX) if query else []
+        pairs += form_fields(body, FIELDS_MAX)
     except ValueError as error:
         raise SqsError(errors.MALFORMED_QUERY, f"The form cannot be read: {error}") from error
     return dict(pairs)
@@ -81,11 +81,11 @@ def decode_operation(form: dict[str, str], path: str) -> ApiOperation:
         raise SqsError(kind, "The request must contain the parameter Action.")
     operation = OPERATIONS.get(action)
     if operation is None or (on_queue and action in _NOT_ON_QUEUES):
-        raise SqsError(errors.INVALID_ACTION, f"The action {action} is not valid for this endpoint.")
+        raise SqsError(errors.INVALID_ACTION, f"The action {excerpt(action)} is not valid for this endpoint.")
     version = form.get("Version", VERSION)
     if version != VERSION:  # older versions have other names for parameters, which would be ignored
         raise SqsError(
-            errors.NO_SUCH_VERSION, f"The requested version ({version}) of SQS is not supported: {VERSION} is."
+            errors.NO_SUCH_VERSION, f"The requested version ({excerpt(version)}) of SQS is not supported: {VERSION} is."
         )
     return operation
 
@@ -109,10 +109,10 @@ def _tree(form: dict[str, str]) -> Tree:
         for parent in parents:
             child = node.setdefault(parent, {})
             if isinstance(child, str):
-                raise SqsError(errors.MALFORMED_QUERY, f"The parameter {name} contradicts another.")
+                raise SqsError(errors.MALFORMED_QUERY, f"The parameter {excerpt(name)} contradicts another.")
             node = child
         if isinstance(node.get(last), dict):
-            raise SqsError(errors.MALFORMED_QUERY, f"The parameter {name} contradicts another.")
+            raise SqsError(errors.MALFORMED_QUERY, f"The parameter {excerpt(name)} contradicts another.")
         node[last] = value
     return root
 
@@ -171,7 +171,7 @@ def _number(name: str, node: str | Tree) -> int | None:
     text = _scalar(name, node)
     digits = text.removeprefix("-")
     if not (digits.isascii() and digits.isdigit() and len(digits) < 19):
-        raise invalid_parameter(f"Value {text} for parameter {name} is invalid. Reason: Must be an integer.")
+        raise invalid_value(text, name, "Must be an integer.")
     return int(text)
 
 
@@ -191,10 +191,10 @@ def encode_result(operation: ApiOperation, result: models.ApiResult | None, requ
     name = operation.name
     parts = [f'<?xml version="1.0"?><{name}Response xmlns="{NAMESPACE}">']
     if name not in WITHOUT_RESULT:
-        parts.append(f"<{name}Result>")
+        members: list[str] = []
         if result is not None:
-            _append_struct(parts, result, name)
-        parts.append(f"</{name}Result>")
+            _append_struct(members, result, name)
+        parts += [f"<{name}Result>", *members, f"</{name}Result>"] if members else [f"<{name}Result/>"]
     parts.append(f"<ResponseMetadata><RequestId>{request_id}</RequestId></ResponseMetadata></{name}Response>")
     return "".join(parts).encode()
 

@@ -80,7 +80,7 @@ def _x_ray_header(span: SpanContext) -> str:
 
 
 def _read_w3c(headers: dict[str, str]) -> Parent | None:
-    if "traceparent" not in headers:
+    if not 0 < len(headers.get("traceparent", "")) <= trace_parents.TRACE_HEADER_CHARACTERS_MAX:
         return None
     state = headers.get("tracestate", "")
     state = state if state.isascii() and len(state) <= TRACESTATE_CHARACTERS_MAX else ""

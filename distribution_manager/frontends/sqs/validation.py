@@ -18,11 +18,13 @@ from distribution_manager.queues.message_rules import (
     VISIBILITY_MS_MAX,
     WAIT_MS_MAX,
     Attribute,
+    check_attribute_count,
     check_attribute_value,
     check_attributes,
 )
 from distribution_manager.queues.texts import is_name, utf8_length
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.quoting import excerpt
 
 DELAY_SECONDS_MAX = 900
 VISIBILITY_SECONDS_MAX = VISIBILITY_MS_MAX // 1000
@@ -46,6 +48,7 @@ def check_visibility(seconds: int) -> None:
 
 def user_attributes(given: AttributeValues) -> list[Attribute]:
     """Sorted by name."""
+    check_attribute_count(len(given))
     attributes = [_attribute(name, given[name], USER_ATTRIBUTE) for name in sorted(given)]
     check_attributes(attributes)
     return attributes
@@ -64,7 +67,7 @@ def trace_header(given: AttributeValues) -> str:
     """The value of AWSTraceHeader, the only system attribute that a sender may give. It has a bound of its own."""
     for name in given:
         if name != TRACE_HEADER:
-            raise invalid_parameter(f"Message system attribute name '{name}' is invalid.")
+            raise invalid_parameter(f"Message system attribute name '{excerpt(name)}' is invalid.")
     if TRACE_HEADER not in given:
         return ""
     kind = "message system attribute"
@@ -86,7 +89,7 @@ def _attribute(name: str, value: AttributeValue, kind: str) -> Attribute:
     """The value from the field that belongs to its type. A missing value becomes an empty one."""
     data_type = value.data_type
     if not data_type:
-        raise invalid_parameter(f"The {kind} '{name}' must contain a non-empty message attribute type.")
+        raise invalid_parameter(f"The {kind} '{excerpt(name)}' must contain a non-empty message attribute type.")
     if value.string_list_values or value.binary_list_values:
         raise SqsError(
             errors.UNSUPPORTED_OPERATION, "Message attribute list values in SendMessage operation are not supported."
@@ -95,7 +98,9 @@ def _attribute(name: str, value: AttributeValue, kind: str) -> Attribute:
     binary = base == "Binary"
     if value.string_value if binary else value.binary_value:
         field = "Binary" if binary else "String"
-        raise invalid_parameter(f"{kind.capitalize()} '{name}' with type '{base}' must use field '{field}'.")
+        raise invalid_parameter(
+            f"{kind.capitalize()} '{excerpt(name)}' with type '{excerpt(base)}' must use field '{field}'."
+        )
     return name, data_type, (value.binary_value or b"") if binary else (value.string_value or "")
 
 
