@@ -17,13 +17,14 @@ import msgspec
 from distribution_manager.frontends.http.messages import HttpRequest
 from distribution_manager.frontends.sqs.decompression import decompressed
 from distribution_manager.frontends.sqs.errors import SqsError
+from distribution_manager.frontends.sqs.json_codec import is_json
 from distribution_manager.frontends.sqs.query_codec import parse_form
 
 REGION: Final = "[A-Za-z0-9_-]{1,63}"
 """Regions are names of directories. Tests may invent some."""
 ACCOUNT: Final = "[0-9]{12}"
 _ARN: Final = re.compile(f"arn:aws[a-z-]*:sqs:({REGION}):({ACCOUNT}):")
-_CREDENTIAL: Final = re.compile(f"Credential=([^/]+)/[0-9]+/({REGION})/[a-z0-9]+/aws4_request")
+_CREDENTIAL: Final = re.compile(f"Credential=([^/=]+)/[0-9]+/({REGION})/[a-z0-9]+/aws4_request")
 _HOST_WITH_REGION: Final = re.compile(r"//(?:sqs\.)?([a-z]{2}(?:-[a-z]+)+-[0-9])\.")
 """``sqs.eu-west-1.amazonaws.com`` or ``eu-west-1.queue.amazonaws.com``; other hosts name no region."""
 _PATH_WITH_ACCOUNT: Final = re.compile(f"/({ACCOUNT})/[^/]+/?$")
@@ -75,8 +76,8 @@ def home_in_url(url: str, otherwise: Home) -> Home:
 def _names(request: HttpRequest, body_bytes_max: int) -> _Names:
     try:
         body = decompressed(request, body_bytes_max)
-        if "x-amz-target" in request.headers:
+        if is_json(request):
             return msgspec.json.decode(body, type=_Names)
         return msgspec.convert(parse_form(request.query, body), _Names)
-    except (SqsError, msgspec.MsgspecError, ValueError):  # the endpoint will say what is wrong
+    except (SqsError, msgspec.MsgspecError, ValueError, RecursionError):  # the endpoint will say what is wrong
         return _Names()

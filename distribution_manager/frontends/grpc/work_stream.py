@@ -30,6 +30,8 @@ from shadowq.v1 import tasks_pb2 as pb
 
 UNSENT_BYTES_MAX = v1.MESSAGE_BYTES_MAX // 2
 """With so much waiting for the worker, no receive begins. A response ends with the item that passes this size."""
+REPORTING_BYTES_MAX = v1.MESSAGE_BYTES_MAX
+"""With more in requests whose reports are under way, no further request is read."""
 DROP_INTERVAL_S = 5.0
 RECEIPT_CHARACTERS_MAX = 1024
 WORKER_ACTIONS = ("ReceiveMessage", "ChangeMessageVisibility", "DeleteMessage")
@@ -59,6 +61,7 @@ class WorkStream:
         self._unsent_bytes = 0
         self._unanswered = 0
         """Reports whose answers are not written yet."""
+        self._reporting_bytes = 0
         self._owes_response = False
         self._unreachable: set[Source] = set()
         self._changed = asyncio.Event()
@@ -108,7 +111,7 @@ class WorkStream:
         try:
             while request is not None:
                 self._take(request)
-                while self._unanswered > v1.TASKS_MAX:
+                while self._unanswered > v1.TASKS_MAX or self._reporting_bytes > REPORTING_BYTES_MAX:
                     self._written.clear()
                     await self._written.wait()
                 async with asyncio.timeout(self._lease_ms / 1000):
@@ -134,13 +137,16 @@ class WorkStream:
         self._stopping |= request.stop
         self._unanswered += len(request.reports)
         self._owes_response |= not request.reports
+        report_bytes = request.ByteSize() // max(len(request.reports), 1)
+        self._reporting_bytes += report_bytes * len(request.reports)
         for batch in reports.in_batches(request.reports):
-            self._calls.create_task(self._report(batch))
+            self._calls.create_task(self._report(batch, report_bytes * len(batch)))
         self._begin_receives()
         self._changed.set()
 
-    async def _report(self, batch: list[pb.Report]) -> None:
+    async def _report(self, batch: list[pb.Report], size: int) -> None:
         self._answers.extend(await reports.carry_out(self._caller, batch, self._lease_ms))
+        self._reporting_bytes -= size
         self._changed.set()
 
     # --- from the queues -------------------------------------------------------------------------------------------
