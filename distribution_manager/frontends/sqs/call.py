@@ -46,7 +46,7 @@ from distribution_manager.usage.counts import Counts
 from shadowq.quoting import excerpt
 
 RECENT_MAX = 10_000
-"""How many names each ``Recent`` keeps. Beyond that, the oldest is dropped."""
+"""How many names each ``Recent`` keeps at most. Beyond that, the oldest is dropped before its time."""
 NAMES_MAX = 1_000
 """Entries in a request's list of attribute names, tag keys or accounts."""
 HOST_CHARACTERS_MAX = 261
@@ -65,7 +65,7 @@ class Recent:
             return
         self._when_ms[name] = now_ms
         self._when_ms.move_to_end(name)
-        if len(self._when_ms) > RECENT_MAX:
+        while len(self._when_ms) > RECENT_MAX or not self.holds(next(iter(self._when_ms)), now_ms):
             self._when_ms.popitem(last=False)
 
     def holds(self, name: str, now_ms: int) -> bool:
