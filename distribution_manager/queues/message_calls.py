@@ -182,7 +182,7 @@ class MessageCalls(QueueFinder):
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         command = Receive(max_messages, visibility_timeout_ms, attempt_id, consumer=consumer)
-        if not self.access.enforced:
+        if not self.access.enforced or principal is INTERNAL:
             return self._receive(queue, command, wait_ms, principal.access_key_id, self._driver.receive)
 
         def refusal() -> RejectedError | None:
