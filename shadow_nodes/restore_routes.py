@@ -161,6 +161,5 @@ class RestoreRoutes:
 
 def _loaded(replica: Replica) -> Loaded:
     machine = replica.machine
-    waiting = machine.outbox(0, machine.messages())
-    targets = sorted({machine.settings.dead_letter_queue, *(message.target for message in waiting)} - {""})
+    targets = sorted({machine.settings.dead_letter_queue, *machine.outbox_targets()} - {""})
     return Loaded(machine.applied, machine.now_ms, machine.unix_offset_ms, machine.queue, machine.messages(), targets)

@@ -9,6 +9,7 @@ from shadowq.protocol.limits import (
     CLOCK_SKEW_MAX_MS,
     ENTRY_BYTES_MAX,
     HEARTBEAT_INTERVAL_MS,
+    KIB,
     MIB,
     OPERATION_HOLD_MS,
     SESSION_IDLE_MS,
@@ -110,6 +111,9 @@ COMMIT_NOTICE_MS = 500
 """Replicas learn of a commit with the next append, or after this long if there is none. Only the replica that computes
 a result learns of it at once. A message to each replica would double the work for a queue that is used now and then:
 see benchmarks/README.md."""
+CONFIRMED_RESULT_BYTES_MIN = 64 * KIB
+CONFIRM_RESULTS_MS = 500
+"""Replicas keep a result until a later operation confirms it. For one of this size, a Tick does so after this long."""
 LONG_POLL_SLICE_MS = 1_000
 """A waiting receive is repeated this often, each time with a new operation id. An old id would make replicas keep the
 results of all later operations."""
@@ -182,7 +186,7 @@ MESSAGES_PER_ACCEPT_MAX = 100
 COPIES_PER_DELIVERY_MAX = 1_000
 """The same for a queue that makes copies or notices: it has to keep up with its clients."""
 OUTBOX_MESSAGES_MAX = 20_000
-"""With so many messages in its outbox, which is in memory, such a queue refuses sends."""
+"""With so many messages in its outbox, such a queue refuses sends."""
 DEPENDENCY_WEIGHT_BYTES = 1_024
 """A dependency has few bytes, but is much work for replicas. In entries, and under way, it counts as so many."""
 SCHEDULE_CHECK_MS = 10_000

@@ -23,11 +23,14 @@ from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService
 from shadowq.protocol.commands import Redrive, Redriven, ShardKey
 from shadowq.protocol.errors import RejectedError
+from shadowq.protocol.limits import CHECKPOINT_COPIED_BYTES_MAX
 
 SCAN_SECONDS = 0.25
 BATCH_MAX = 100
 OUTBOX_MAX = 1_000
 """No more messages are moved while this many wait in the outbox."""
+OUTBOX_BYTES_MAX = CHECKPOINT_COPIED_BYTES_MAX // 4
+"""The same in bytes, by the average size of the queue's messages, and for one batch. So no checkpoint copies them."""
 RECORD_SECONDS = 1.0
 """How often the count of moved messages is written to etcd."""
 PAUSE_SECONDS_MIN = 0.02
@@ -123,6 +126,7 @@ class _RedriveRun:
         self._outbox_changed_s = 0.0
         self._after: dict[ShardKey, int] = {}
         """In each shard, the key of the message after which the next ``Redrive`` goes on."""
+        self._outbox_max = OUTBOX_MAX
         self._empty_rounds = 0
         """How often in a row the whole queue had nothing to move."""
         self._clock = asyncio.get_running_loop().time
@@ -159,7 +163,9 @@ class _RedriveRun:
         elif outbox and self._clock() - self._outbox_changed_s > STUCK_SECONDS_MAX:
             await self._end(FAILED, QUEUE_MISSING)
             return True, False
-        if outbox > OUTBOX_MAX:
+        average_bytes = max((one.held_bytes // one.held for one in summaries.values() if one.held), default=0)
+        self._outbox_max = max(1, min(OUTBOX_MAX, OUTBOX_BYTES_MAX // max(1, average_bytes)))
+        if outbox > self._outbox_max:
             return False, False
         moved = await self._move([shard for shard, summary in summaries.items() if summary.held])
         if moved.count or outbox:
@@ -199,7 +205,8 @@ class _RedriveRun:
 
     def _batch(self) -> int:
         """How many messages to move at once: at most as many as the rate allows in a fifth of a second."""
-        return min(BATCH_MAX, max(1, self._task.rate // 5)) if self._task.rate else BATCH_MAX
+        batch = min(BATCH_MAX, self._outbox_max)
+        return min(batch, max(1, self._task.rate // 5)) if self._task.rate else batch
 
     def _rate_pause_s(self) -> float:
         return self._batch() / self._task.rate if self._task.rate else 0.0

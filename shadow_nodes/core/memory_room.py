@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from shadow_nodes.core.machine.rows import READ_ON_DEMAND
+from shadow_nodes.core.machine.outbox import KEPT_BYTES_MAX
+from shadow_nodes.core.machine.rows import READ_ON_DEMAND, Kind
 from shadow_nodes.core.store_interface import Row
 from shadowq.protocol.limits import CONTENT_BYTES_MAX, MIB
 
@@ -40,7 +41,8 @@ PLENTY = MemoryRoom()
 
 def needed_bytes(rows: Iterable[Row]) -> int:
     """What these rows of a checkpoint take in memory, about. Contents and the tail stay in the store."""
-    return sum(ROW_MEMORY_BYTES + len(value) for kind, _, value in rows if kind not in READ_ON_DEMAND)
+    loaded = ((kind, len(value)) for kind, _, value in rows if kind not in READ_ON_DEMAND)
+    return sum(ROW_MEMORY_BYTES + (min(size, KEPT_BYTES_MAX) if kind == Kind.OUTBOX else size) for kind, size in loaded)
 
 
 def even_share(sizes: Collection[int], total_max: int) -> int:

@@ -19,17 +19,20 @@ from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
-from shadow_nodes.core.pending import LinkId, Outgoing, Pending
+from shadow_nodes.core.pending import TURN_RESULTS_BYTES_MAX, LinkId, Outgoing, Pending
 from shadow_nodes.core.replica import EntryResults, Replica
+from shadow_nodes.core.response_size import result_bytes
 from shadow_nodes.core.room_keeper import RoomKeeper
 from shadow_nodes.core.store_aging import StoreAging
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
 from shadowq.now import Now
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.limits import RESULTS_BYTES_MAX
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import (
     NO_TOKEN,
+    Answered,
     Append,
     Appended,
     Ask,
@@ -187,7 +190,8 @@ class NodeCore:
         if self.out_of_room:
             self._refuse(link, message)
             return
-        results = EntryResults() if message.want_results else None
+        room_bytes = self._results_room_bytes()
+        results = EntryResults(room_bytes=room_bytes) if message.want_results else None
         before = replica.committed.seq
         answer = replica.append(message, now, results)
         self._pending.changed(replica)
@@ -199,8 +203,13 @@ class NodeCore:
                 at_once = results.awaited or not message.entries
                 sends = self._pending.sends if at_once else self._pending.after_write
                 sends.append((link, replica.applied(before, results, now)))
+                if results.room_bytes >= 0:
+                    self._pending.results_room_bytes -= room_bytes - results.room_bytes
         else:
             self._pending.after_write.append((link, answer))
+
+    def _results_room_bytes(self) -> int:
+        return max(0, min(RESULTS_BYTES_MAX, self._pending.results_room_bytes))
 
     def _refuse(self, link: LinkId, message: Append | Fence | Learn) -> None:
         """The disk is full, or there is no memory for another replica."""
@@ -233,7 +242,12 @@ class NodeCore:
 
     def _ask(self, link: LinkId, message: Ask, now: Now) -> None:
         replica = self.replicas.get(message.shard)
-        answer = Stale(message.shard, message.token, NO_TOKEN) if replica is None else replica.answer(message, now)
+        if replica is None:
+            self._pending.sends.append((link, Stale(message.shard, message.token, NO_TOKEN)))
+            return
+        answer = replica.answer(message, now, self._results_room_bytes())
+        if isinstance(answer, Answered):
+            self._pending.results_room_bytes -= sum(result_bytes(result) for *_, result in answer.answers)
         self._pending.sends.append((link, answer))
 
     def _confirm(self, link: LinkId, message: Confirm, now: Now) -> None:
@@ -394,6 +408,7 @@ class NodeCore:
     def take_sends(self) -> list[Outgoing]:
         """Messages that may be sent at once."""
         sends, self._pending.sends = self._pending.sends, []
+        self._pending.results_room_bytes = TURN_RESULTS_BYTES_MAX
         return sends
 
     def take_batch(self) -> NodeBatch:

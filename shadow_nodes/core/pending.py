@@ -7,18 +7,24 @@ from __future__ import annotations
 
 from shadow_nodes.core.replica import Replica
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import RESULTS_BYTES_MAX
 from shadowq.protocol.node_messages import Appended, ToManager
+
+TURN_RESULTS_BYTES_MAX = 2 * RESULTS_BYTES_MAX
+"""Results of all shards together."""
 
 LinkId = int
 Outgoing = tuple[LinkId, ToManager]
 
 
 class Pending:
-    __slots__ = ("after_write", "appended", "dirty", "erased", "needs_write", "sends", "touched")
+    __slots__ = ("after_write", "appended", "dirty", "erased", "needs_write", "results_room_bytes", "sends", "touched")
 
     def __init__(self) -> None:
         self.sends: list[Outgoing] = []
         """Messages that may be sent at once."""
+        self.results_room_bytes = TURN_RESULTS_BYTES_MAX
+        """For further results in this turn's messages. Owners ask again for those that found none."""
         self.after_write: list[Outgoing] = []
         self.appended: dict[tuple[LinkId, ShardKey], Appended] = {}
         """The last one of each link and shard is enough."""

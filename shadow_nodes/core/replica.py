@@ -33,6 +33,7 @@ from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Result, decode_
 from shadowq.protocol.errors import CorruptError, ProtocolError, UnreadableError
 from shadowq.protocol.limits import (
     APPEND_BYTES_MAX,
+    CHECKPOINT_COPIED_BYTES_MAX,
     CHECKPOINT_LOG_BYTES_MAX,
     CHECKPOINT_ROWS_MAX,
     CLOCK_SKEW_MAX_MS,
@@ -68,6 +69,13 @@ COPY_BYTES_MAX = 256 * KIB
 SHORT_LOG_BYTES_MAX = 64 * KIB
 """Log bytes that a shard may keep after a checkpoint while the disk is nearly full. A node may have many shards."""
 
+DELIVERED_FIRST_BYTES = 4 * CHECKPOINT_COPIED_BYTES_MAX
+"""If a checkpoint would copy so much from other rows into the outbox's, it waits while the log is short. All shards
+would wait for its write, and most of those messages are delivered meanwhile."""
+
+LOG_PER_COPIED_BYTE = 32
+"""See ``Replica.waits_for_sessions``."""
+
 
 class EntryResults(msgspec.Struct):
     """What the owner wants to know about entries that were applied: see Applied."""
@@ -76,6 +84,16 @@ class EntryResults(msgspec.Struct):
     dead_letters: list[tuple[int, int, int]] = msgspec.field(default_factory=list)
     awaited: bool = False
     """Whether a client may wait for them. The commit itself answers a standard queue's sends and deletes."""
+    room_bytes: int = RESULTS_BYTES_MAX
+    """For further results. Negative: they do not fit, and none is kept."""
+
+    def add(self, seq: int, results: list[Result | None]) -> None:
+        found = [(seq, index, result) for index, result in enumerate(results) if result is not None]
+        self.room_bytes -= sum(result_bytes(result) for _, _, result in found)
+        if self.room_bytes < 0:
+            self.results.clear()
+        else:
+            self.results += found
 
 
 AppendRefusal = Stale | Gap | ClockRefused | Quarantined
@@ -356,7 +374,7 @@ class Replica:
             self._log_bytes += unapplied.size_bytes
             self._outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
             if results is not None:
-                results.results += [(number, i, outcome) for i, outcome in enumerate(outcomes) if outcome is not None]
+                results.add(number, outcomes)
                 results.dead_letters += [(number, i, last) for i, last in self.machine.dead_letters]
                 results.awaited |= self.machine.settings.fifo or not ANSWERED_BY_COMMIT.issuperset(
                     type(operation.command) for operation in unapplied.entry.operations
@@ -368,26 +386,23 @@ class Replica:
         If they do not fit into one message, it has none of them, and the owner asks for them.
         """
         summary = self.machine.summary(self.shard_ms(now))
-        if sum(result_bytes(result) for _, _, result in results.results) > RESULTS_BYTES_MAX:
+        if results.room_bytes < 0:
             return Applied(self.shard, self.promised, self.committed.seq, self.committed.seq, [], summary)
         return Applied(
             self.shard, self.promised, after_seq, self.committed.seq, results.results, summary, results.dead_letters
         )
 
-    def answer(self, message: Ask, now: Now) -> Answered | Stale:
-        """The results of operations by their ids. Results that do not fit into the message are reported as PENDING."""
+    def answer(self, message: Ask, now: Now, room_bytes: int = RESULTS_BYTES_MAX) -> Answered | Stale:
+        """The results of operations by their ids, up to the one that fills ``room_bytes``. The others are PENDING."""
         if message.token != self.promised:
             return Stale(self.shard, message.token, self.promised)
         answers: list[tuple[int, int, AnswerState, Result | None]] = []
-        size_bytes = 0
+        may_read = not self.installing  # the rows that have its contents are being replaced
         for session, counter in message.operations:
-            known, result = self.machine.answer(session, counter)
-            size_bytes += result_bytes(result)
-            if known and (size_bytes <= RESULTS_BYTES_MAX or not answers):
-                answers.append((session, counter, AnswerState.DONE, result))
-            else:
-                answers.append((session, counter, AnswerState.PENDING, None))
-        waiting = first_that_fit(self.machine.outbox(0, message.outbox_max)) if message.outbox_max else []
+            known, result = self.machine.answer(session, counter) if may_read and room_bytes > 0 else (False, None)
+            room_bytes -= result_bytes(result)
+            answers.append((session, counter, AnswerState.DONE if known else AnswerState.PENDING, result))
+        waiting = first_that_fit(self.machine.read_outbox(0, message.outbox_max)) if may_read else []
         return Answered(self.shard, message.token, answers, self.machine.summary(self.shard_ms(now)), waiting)
 
     # --- copying ---------------------------------------------------------------------------------------------------
@@ -524,12 +539,27 @@ class Replica:
 
         Or the rules have changed: a restart replays from the checkpoint, so a later release need not know the old ones.
         """
-        return self._may_checkpoint and (
-            self.machine.upgraded
-            or self.machine.changed_rows() >= CHECKPOINT_ROWS_MAX * self._checkpoint_share
+        machine = self.machine
+        from_memory, from_rows = machine.unwritten_outbox_bytes()
+        is_due = (
+            machine.upgraded
             or self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
             or self._outcomes.size_bytes >= OUTCOME_BYTES_MAX
+            or from_memory >= CHECKPOINT_COPIED_BYTES_MAX
         )
+        if not is_due and from_rows < DELIVERED_FIRST_BYTES:
+            many_rows = machine.changed_rows() >= CHECKPOINT_ROWS_MAX * self._checkpoint_share
+            is_due = many_rows or from_rows >= CHECKPOINT_COPIED_BYTES_MAX
+        return is_due and self._may_checkpoint and not self.waits_for_sessions
+
+    @property
+    def waits_for_sessions(self) -> bool:
+        """Whether a checkpoint would put too many contents into the row of a session, which is encoded as a whole.
+
+        That ends when the managers confirm those results, or their sessions end. The longer the log gets meanwhile,
+        the more is allowed. So consumers cannot keep checkpoints away for ever.
+        """
+        return self.machine.kept_results_bytes() > CHECKPOINT_COPIED_BYTES_MAX + self._log_bytes // LOG_PER_COPIED_BYTE
 
     @property
     def has_log_to_trim(self) -> bool:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+from shadow_nodes.core.machine.kept_results import contents_bytes
 from shadowq.protocol.commands import Batch, Exported, OutboxMessage, Result, Statuses, weight_bytes
 from shadowq.protocol.limits import ENTRY_BYTES_MAX, MESSAGE_WEIGHT_BYTES
 from shadowq.protocol.tasks import Status
@@ -10,9 +13,9 @@ from shadowq.protocol.tasks import Status
 def result_bytes(result: Result | None) -> int:
     """What a result counts against the bound: mostly the texts of clients."""
     if isinstance(result, Batch):
-        return weight_bytes([one.content for one in result.messages]) + sum(
-            len(one.progress) for one in result.messages
-        )
+        messages = result.messages
+        size_bytes = max(contents_bytes(result), MESSAGE_WEIGHT_BYTES * len(messages))
+        return size_bytes + sum(len(one.progress) for one in messages)
     if isinstance(result, Statuses):
         return sum(_status_bytes(one) for one in result.found if one is not None)
     if isinstance(result, Exported):
@@ -24,11 +27,12 @@ def _status_bytes(status: Status) -> int:
     return MESSAGE_WEIGHT_BYTES + sum(map(len, (status.reason, status.progress, status.result, *status.waits_for)))
 
 
-def first_that_fit(messages: list[OutboxMessage]) -> list[OutboxMessage]:
+def first_that_fit(messages: Iterable[OutboxMessage]) -> list[OutboxMessage]:
     """The first messages, at least one, that fit into one operation."""
-    size_bytes = 0
-    for index, message in enumerate(messages):
+    fitting, size_bytes = list[OutboxMessage](), 0
+    for message in messages:
         size_bytes += weight_bytes([message.content])
-        if index and size_bytes > ENTRY_BYTES_MAX:
-            return messages[:index]
-    return messages
+        if fitting and size_bytes > ENTRY_BYTES_MAX:
+            break
+        fitting.append(message)
+    return fitting

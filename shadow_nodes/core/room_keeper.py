@@ -173,6 +173,6 @@ def _pop_first(waiting: dict[ShardKey, Replica], wanted: Callable[[Replica], boo
     """Removes and returns the first replica that is still ``wanted``. The ones before it are removed too."""
     while waiting:
         replica = waiting.pop(next(iter(waiting)))
-        if wanted(replica):
+        if wanted(replica) and not replica.waits_for_sessions:
             return replica
     return None

@@ -11,7 +11,7 @@ node opens its own in ``shadow_nodes/store_choice.py``. Every store has to pass
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import repeat
 from typing import Protocol
 
@@ -67,20 +67,41 @@ class RowsInLog(msgspec.Struct, frozen=True):
     values: list[bytes]
 
 
+class LateRow(msgspec.Struct, frozen=True):
+    """A row whose value the store makes while it writes it: together, such values may not fit into the memory.
+
+    ``make`` may read rows of the store, and has to find them as they were before this write. It may be called again.
+    """
+
+    kind: int
+    key: int
+    make: Callable[[], bytes]
+
+    def made(self) -> Row:
+        return self.kind, self.key, self.make()
+
+
 class RowChanges(msgspec.Struct, frozen=True):
     """``drop``: (kind, key) each. All rows of that kind with a smaller key are deleted, before the other changes.
 
     The store may delete them later, a few at a time. So the code that loads rows must ignore those that should be gone.
-    ``in_log``: further rows to put.
+    ``in_log``, ``late``: further rows to put.
     """
 
     puts: list[Row] = []
     deletes: list[RowKey] = []
     drop: list[RowKey] = []
     in_log: list[RowsInLog] = []
+    late: list[LateRow] = []
 
     @property
     def all_puts(self) -> list[Row]:
+        """For a store that has everything in memory. Call it before any row changes."""
+        return [*self.ready_puts, *map(LateRow.made, self.late)]
+
+    @property
+    def ready_puts(self) -> list[Row]:
+        """All but the late ones."""
         rows = list(self.puts)
         for some in self.in_log:
             rows += zip(repeat(some.kind), some.keys, some.values)
@@ -116,6 +137,10 @@ class ShardWrite(msgspec.Struct):
     """Delete log entries up to this one, which becomes ``log_start``. It may not be after the checkpoint."""
     retired: bool = False
     """Record that the replica has left its replica set; kept until the shard is erased."""
+
+    @property
+    def has_late_rows(self) -> bool:
+        return self.checkpoint is not None and bool(self.checkpoint.changes.late)
 
 
 class Store(Protocol):

@@ -7,7 +7,10 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
 
-from shadow_nodes.core.store_interface import Row, RowKey
+from shadow_nodes.core.store_interface import LateRow, Row, RowKey
+from shadowq.protocol.limits import MIB
+
+LATE_CHUNK_BYTES = 1 * MIB
 
 RowsByKind = dict[int, dict[int, bytes]]
 """Values by kind and key."""
@@ -26,6 +29,11 @@ def in_chunks(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
             chunk, size_bytes = [], 0
     if chunk:
         yield chunk
+
+
+def made_in_chunks(rows: list[LateRow]) -> Iterator[list[Row]]:
+    """Makes each chunk only when it is asked for."""
+    return in_chunks(map(LateRow.made, rows), LATE_CHUNK_BYTES)
 
 
 def by_kind(rows: Iterable[Row]) -> RowsByKind:

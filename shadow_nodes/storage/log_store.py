@@ -14,6 +14,7 @@ began before. A mostly dead one is emptied: its entries are written to the newes
 database, and then it goes. Each step is durable before the next one.
 - Erased shards and installed snapshots are folded at once. If the database has no room for that, the commit is taken
 back. After a crash, a commit that has one and was not folded did not return. It is dropped as a whole.
+- A checkpoint with late rows is folded at once, too, or taken back. Its commit may survive a crash without it.
 """
 
 from __future__ import annotations
@@ -223,12 +224,13 @@ class LogStore:
             self.start_writing()
             after = self._after(writes)
             begins_anew = any(write.erase or write.install is not None for write in writes)
-            if begins_anew or self.next_write_is_long:
+            folds_at_once = begins_anew or any(write.has_late_rows for write in writes)
+            if folds_at_once or self.next_write_is_long:
                 self._fold()
             entries = [entry for write in writes for entry in write.entries]
             head = _encode(_CommitHead(self._heads(writes, after), identity))
             place = self._append(head, [entry.data for entry in entries])
-            before = self._before(writes) if begins_anew else None
+            before = self._before(writes) if folds_at_once else None
             self._identity = identity or self._identity
             for write in writes:
                 place = self._adopt(write, after[write.shard], place)

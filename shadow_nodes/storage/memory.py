@@ -119,10 +119,10 @@ class _Shard:
             self.epochs[0] = Position(self.epochs[0].epoch, log_start.seq + 1, self.epochs[0].attempt)
 
     def change_rows(self, changes: RowChanges) -> None:
+        written = {(kind, number): value for kind, number, value in changes.all_puts}
         for kind, below in changes.drop:
             for key in [key for key in self.rows if key[0] == kind and key[1] < below]:
                 del self.rows[key]
-        written = {(kind, number): value for kind, number, value in changes.all_puts}
         self.rows |= written
         for row_key in changes.deletes:
             self.rows.pop(row_key, None)

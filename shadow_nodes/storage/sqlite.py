@@ -104,6 +104,7 @@ class SqliteStore:
         self.path_dir = Path(path_dir)
         make_data_directory(self.path_dir)
         self.directory_lock = DirectoryLock(self.path_dir) if lock is None else lock
+        self._spills = False
         self._write_lock = threading.RLock()
         self._read_lock = threading.Lock()
         """Only one query at a time: while a cursor is open, later queries would see an older state."""
@@ -175,7 +176,8 @@ class SqliteStore:
             self._write_with_reserve(lambda: self._write(writes, identity))
 
     def _write(self, writes: list[ShardWrite], identity: StoreIdentity | None) -> None:
-        with self._transaction() as transaction:
+        spills = any(write.has_late_rows for write in writes)
+        with self._transaction(spills=spills) as transaction:
             if identity is not None:
                 transaction.identify(identity)
             for write in writes:
@@ -189,7 +191,7 @@ class SqliteStore:
     def _project(
         self, changes: list[Projection], identity: StoreIdentity, commit: int, log_segments: list[int]
     ) -> None:
-        with self._transaction() as transaction:
+        with self._transaction(spills=any(change.late for change in changes)) as transaction:
             transaction.identify(identity)
             transaction.meta = msgspec.structs.replace(transaction.meta, commit=commit, log_segments=log_segments)
             began = time.monotonic()
@@ -293,15 +295,19 @@ class SqliteStore:
             self._contents.abandon(shard, number)
 
     @contextmanager
-    def _transaction(self) -> Iterator[StoreTransaction]:
+    def _transaction(self, *, spills: bool = False) -> Iterator[StoreTransaction]:
         """Commits the transaction, then makes its result visible to readers.
 
+        ``spills``: its pages need not wait in memory for the commit.
         After any exception except NoRoomError, the store cannot be used any more.
         """
         with self._write_lock:
             self.start_writing()
             writer = self._writer
             with self.guarding("writing"):
+                if spills != self._spills:
+                    writer.execute(f"PRAGMA cache_spill = {'ON' if spills else 'OFF'}")
+                    self._spills = spills
                 writer.execute("BEGIN IMMEDIATE")
                 try:
                     transaction = StoreTransaction(writer, self._contents)

@@ -25,6 +25,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shadow_nodes.core.store_interface import (
+    LateRow,
     LogEntry,
     ReplicaRecord,
     Row,
@@ -32,7 +33,7 @@ from shadow_nodes.core.store_interface import (
     ShardWrite,
     StoreIdentity,
 )
-from shadow_nodes.storage.chunks import KeysByKind, RowsByKind, by_kind, keys_by_kind
+from shadow_nodes.storage.chunks import KeysByKind, RowsByKind, by_kind, keys_by_kind, made_in_chunks
 from shadow_nodes.storage.log_part import LogPart, runs_of
 from shadow_nodes.storage.packs import OpenPack, Pack, packed
 from shadow_nodes.storage.pieces import WASTEFUL_BYTES, cut
@@ -192,6 +193,7 @@ class Projection(msgspec.Struct):
     deletes: KeysByKind = {}
     drop: list[RowKey] = []
     outcomes: list[tuple[int, bytes]] = []
+    late: list[LateRow] = []
 
 
 class StoreTransaction:
@@ -234,7 +236,8 @@ class StoreTransaction:
             spans, tail = self._append(state, write.entries)
         if write.checkpoint is not None:
             changes = write.checkpoint.changes
-            state = self._change_rows(state, by_kind(changes.all_puts), keys_by_kind(changes.deletes), changes.drop)
+            state = self._change_rows(state, by_kind(changes.ready_puts), keys_by_kind(changes.deletes), changes.drop)
+            state = self._put_late(state, changes.late)
             self._insert_outcomes(state.space, write.checkpoint.outcomes)
         if write.trim is not None:
             spans, tail = self._trim(state.space, record.log_start.seq, spans, tail)
@@ -253,6 +256,7 @@ class StoreTransaction:
         if change.install is not None and copy is not None:
             state = self._install(state, copy)
         state = self._change_rows(state, change.puts, change.deletes, change.drop)
+        state = self._put_late(state, change.late)
         self._insert_outcomes(state.space, change.outcomes)
         log_start = change.record.log_start.seq
         if log_start > state.record.log_start.seq:
@@ -375,6 +379,11 @@ class StoreTransaction:
             state = self._drop_rows(state, kind, below)
         for kind in sorted(puts.keys() | deletes.keys()):
             state = self._change_kind(state, kind, puts.get(kind, {}), deletes.get(kind, []))
+        return state
+
+    def _put_late(self, state: ShardState, rows: list[LateRow]) -> ShardState:
+        for chunk in made_in_chunks(rows):
+            state = self._change_rows(state, by_kind(chunk), {}, [])
         return state
 
     def _drop_rows(self, state: ShardState, kind: int, below: int) -> ShardState:

@@ -11,7 +11,8 @@ another transaction began, so the broken one had been synced. If the broken tran
 (see ``wal_mark``) knows whether it had been acknowledged.
 Preconditions: no frames of an abandoned transaction remain after the log's end. For that, whoever uses the database
 - empties the log before the first write (wal_checkpoint(TRUNCATE)),
-- never rolls back frames that are written (cache_spill off),
+- writes frames before a commit (cache_spill) only in transactions that are too large for the memory,
+- goes on after a rollback only if the disk was full,
 - clears the frames of a transaction that found no room on the disk.
 """
 

@@ -65,6 +65,8 @@ STANDARD_WINDOW_MESSAGES = 10_000
 """Visible messages of a standard queue that nodes keep in memory."""
 EXPIRE_PER_ENTRY_MAX = 1_000
 """How many messages one entry may expire or move to the outbox. The owner sends another Tick for the rest."""
+MOVED_PER_ENTRY_BYTES_MAX = 16 * MIB
+"""Since version 3: after moving so much to the outbox, an entry leaves dead letters and redrives to the next."""
 
 # --- replicas ------------------------------------------------------------------------------------------------------
 
@@ -74,6 +76,8 @@ CHECKPOINT_ROWS_MAX = 2_000
 """A shard with this many changed rows is checkpointed, which keeps checkpoints small."""
 CHECKPOINT_LOG_BYTES_MAX = 16 * MIB
 """A shard with this many log bytes since its checkpoint is checkpointed. A restart replays no more than that."""
+CHECKPOINT_COPIED_BYTES_MAX = 16 * MIB
+"""Contents that a checkpoint should copy into the rows of the outbox, or into those of sessions."""
 CONTENT_BYTES_MAX = 256 * MIB
 """Per shard: message contents that a node keeps in memory. It reads others from its store when they are received."""
 SNAPSHOT_CHUNK_BYTES = 256 * KIB

@@ -16,9 +16,15 @@ from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Forwar
 from distribution_manager.core.cluster.records import ManagerProcess
 from distribution_manager.core.cluster.shard_layout import further_shards
 from distribution_manager.core.environment import ConnectionId, Environment
-from distribution_manager.core.limits import FORWARD_HOPS_MAX, REROUTE_INTERVAL_MS, UNREACHED_MS
+from distribution_manager.core.limits import (
+    CONFIRM_RESULTS_MS,
+    CONFIRMED_RESULT_BYTES_MIN,
+    FORWARD_HOPS_MAX,
+    REROUTE_INTERVAL_MS,
+    UNREACHED_MS,
+)
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary, Watch
+from shadowq.protocol.commands import Batch, Command, Receive, Result, ShardKey, Summary, Tick, Watch, weight_bytes
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
@@ -40,6 +46,11 @@ class _ClientRequest(Request, kw_only=True):
             return
         self.finished = True
         self.router.ended(self)
+        if (
+            type(result) is Batch
+            and weight_bytes([one.content for one in result.messages]) >= CONFIRMED_RESULT_BYTES_MIN
+        ):
+            self.router.confirm_soon(self)
         if summary is not None and summary.states:
             self.router.hear_shards(self, summary)
         self.answered(self, verdict, result, summary)
@@ -83,6 +94,8 @@ class Router:
         """Requests whose shard has no owner that can be reached."""
         self._passing: dict[tuple[ConnectionId, int], _ForwardedRequest] = {}
         """Requests of other managers that are not finished, by connection and number."""
+        self._unconfirmed: dict[ShardKey, int] = {}
+        """The greatest counter of a large result that replicas may still keep."""
         self._looking = False
         self._relayed = 0
         """How often a relay was looked for. Each time another manager is chosen, since one may not reach the owner."""
@@ -133,6 +146,20 @@ class Router:
         del mine[request.counter]
         if not mine:
             del self._mine[request.shard]
+
+    def confirm_soon(self, request: _ClientRequest) -> None:
+        """Lets replicas forget a large result. This manager may send nothing more: others may get the deletes."""
+        shard = request.shard
+        if shard not in self._unconfirmed:
+            self._env.later(CONFIRM_RESULTS_MS, lambda: self._confirm(shard))
+        self._unconfirmed[shard] = max(request.counter, self._unconfirmed.get(shard, 0))
+
+    def _confirm(self, shard: ShardKey) -> None:
+        """Every operation says below which counter its session has all answers."""
+        if self.send(shard, Tick(), lambda *_: None).answered_below > self._unconfirmed[shard]:
+            del self._unconfirmed[shard]
+        else:
+            self._env.later(CONFIRM_RESULTS_MS, lambda: self._confirm(shard))
 
     def hear_shards(self, request: Request, home: Summary) -> None:
         """The home shard has named its queue's shards. No quorum confirms a Watch, so its answer may be of any age."""

@@ -114,10 +114,12 @@ class Results:
         }
         self._asking = False
         left: deque[Awaited] = deque()
+        progressed = False
         for item in self._awaited:
             kept = []
             for index, request in item.requests:
                 if (request.session, request.counter) in done:
+                    progressed = True
                     self._finish(request, done[request.session, request.counter], message.summary)
                 elif not request.finished:
                     kept.append((index, request))
@@ -125,7 +127,7 @@ class Results:
                 item.requests = kept
                 left.append(item)
         self._awaited = left
-        if left and done:
+        if left and progressed:  # a second answer to the same question must not double all further, large ones
             self.ask()
         counted = [request for seq, request in self._count_requests if seq <= message.summary.seq]
         del self._count_requests[: len(counted)]
@@ -177,6 +179,7 @@ class Results:
             for item in self._awaited
             if item.seq <= replication.commit_seq
             for _, request in item.requests
+            if not request.finished
         ]
         self._asked_ms = self._env.now.monotonic_ms
         self._asking = True
@@ -193,8 +196,9 @@ class Results:
             return
         if now_ms - since_ms >= self._env.timeout_ms(self._replication.acting, RESULT_BOUND_MS):
             self._asked_ms = now_ms
-            self.choose()
-            if self._replication.acting:
+            before = self._replication.acting
+            self.choose()  # it asks the new one
+            if self._replication.acting == before != "":
                 self.ask()
 
     # --- the primary -----------------------------------------------------------------------------------------------

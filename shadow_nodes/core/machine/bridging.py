@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from shadow_nodes.core.machine import maintenance, receipt_handles, receiving, sending
 from shadow_nodes.core.machine.message import content_bytes
 from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.stored_content import whole
 from shadowq.protocol.commands import (
     OUTSIDE,
     Accept,
@@ -61,7 +62,7 @@ def export(state: State, command: Export) -> Exported:
         if state.settings.fifo:
             for group_id in dict.fromkeys(one.content.group_id for one in consumed):
                 maintenance.outbox_changed(state, group_id)
-    return Exported(_batch(state))
+    return Exported(list(map(whole, _batch(state))))
 
 
 def _divert(state: State, source: str, target: str) -> Exported:
@@ -70,7 +71,7 @@ def _divert(state: State, source: str, target: str) -> Exported:
     def diverted(one: OutboxMessage) -> OutboxMessage:
         return replace(one, target=target, source=source, sent_ms=state.now_ms) if one.target == OUTSIDE else one
 
-    batch = [message for message in state.outbox.messages if message.target == OUTSIDE]
+    batch = [whole(message) for message in state.outbox.messages if message.target == OUTSIDE]
     if batch:
         state.outbox.redirect(diverted)
     return Exported(batch)
@@ -86,8 +87,8 @@ def _consume(state: State, count: int) -> list[Received]:
         (one,) = result.messages
         refused = receipt_handles.delete(state, Delete([(one.key, one.delivery)]))
         assert refused is None, "the message has just been received"
-        consumed.append(one)
-        size_bytes += content_bytes(one.content)
+        consumed.append(whole(one))
+        size_bytes += content_bytes(consumed[-1].content)
     return consumed
 
 

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from shadow_nodes.core.machine import kept_results
 from shadow_nodes.core.machine.dedup_window import Attempt, Duplicate
 from shadow_nodes.core.machine.outbox import Outbox
 from shadow_nodes.core.machine.row_reader import RowReader
@@ -19,9 +20,6 @@ from shadow_nodes.core.machine.rows import (
     READ_ON_DEMAND,
     AcceptedRow,
     HeaderRow,
-    KeptBatch,
-    KeptReceived,
-    KeptResult,
     Kind,
     SessionRow,
     StampedRow,
@@ -39,7 +37,7 @@ from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tail import Tail
 from shadow_nodes.core.store_interface import Row, RowChanges, RowsInLog
-from shadowq.protocol.commands import Batch, OutboxMessage, Readiness, Received, Result
+from shadowq.protocol.commands import OutboxMessage
 from shadowq.protocol.errors import UnreadableError
 
 _decode_outbox_message = msgspec.msgpack.Decoder(OutboxMessage).decode
@@ -135,10 +133,7 @@ def _take_turns(state: State, changes: RowChanges) -> None:
 
 
 def _take_outbox(state: State, changes: RowChanges) -> None:
-    messages, first = state.outbox.checkpoint()
-    changes.puts.extend([(Kind.OUTBOX, message.number, encode(message)) for message in messages])
-    if first:
-        changes.drop.append((Kind.OUTBOX, first))
+    state.outbox.take_changes(changes)
     accepted = state.accepted
     for source in sorted(accepted.changed):
         last, stamp = accepted.last[source], accepted.stamps.get(source, 0)
@@ -172,26 +167,10 @@ def _take_sessions(state: State, changes: RowChanges) -> None:
     for session in sessions.by_id.values():
         if session.changed or session.results:
             session.changed = False
-            results = [(counter, _stored_result(state, result)) for counter, result in session.kept()]
+            results = kept_results.save(state, session)
             row = SessionRow(session.id, session.answered_below, session.last_ms, results)
             changes.puts.append((Kind.SESSION, session.number, encode(row)))
     sessions.changed = 0
-
-
-def _stored_result(state: State, result: Result | None) -> KeptResult | None:
-    assert not isinstance(result, Readiness), "only owners answer so"
-    if not isinstance(result, Batch):
-        return result
-    existing = state.table.messages
-    return KeptBatch(
-        [
-            KeptReceived(
-                one.key, one.delivery, one.first_received_ms, None if one.key in existing else one, one.sent_ms
-            )
-            for one in result.messages
-        ],
-        result.until_ms,
-    )
 
 
 # --- from rows -----------------------------------------------------------------------------------------------------
@@ -264,7 +243,7 @@ def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
     state.task_mode, state.schedules, state.skipped_runs = row.task_mode, row.schedules, row.skipped_runs
     if row.index is not None:
         state.open_index(row.index)
-    state.outbox = Outbox(row.outbox_first, row.outbox_id, row.version)
+    state.outbox = Outbox(row.outbox_first, row.outbox_id, row.version, reader)
     state.outbox.next = state.outbox.checkpoint_next = row.outbox_next
 
 
@@ -272,7 +251,7 @@ def _load_outbox(state: State, number: int, value: bytes) -> None:
     if number >= state.outbox.first:
         state.outbox.next = number
         state.outbox.put(_decode_outbox_message(value), state.settings.fifo)
-        state.outbox.checkpoint_next = state.outbox.next
+        state.outbox.loaded_last()
 
 
 def _load_turn(state: State, place: int, value: bytes) -> None:
@@ -285,26 +264,5 @@ def _load_session(state: State, number: int, row: SessionRow) -> None:
     session.answered_below = row.answered_below
     session.last_ms = row.last_ms
     for counter, result in row.results:
-        session.keep(counter, _loaded_result(state, result))
+        session.keep(counter, kept_results.load(state, result))
     state.sessions.load(session)
-
-
-def _loaded_result(state: State, result: KeptResult | None) -> Result | None:
-    if not isinstance(result, KeptBatch):
-        return result
-    return Batch([one.whole or _received(state, one) for one in result.messages], result.until_ms)
-
-
-def _received(state: State, one: KeptReceived) -> Received:
-    message = state.table.messages[one.key]
-    receives_before = message.past.receives if message.past is not None else 0
-    return Received(
-        one.key,
-        one.delivery,
-        (message.session, message.counter, message.index),
-        state.table.content(message, read_ahead=False),
-        one.sent_ms or message.sent_ms,
-        one.delivery + receives_before,
-        one.first_received_ms,
-        message.source or "",
-    )

@@ -8,15 +8,19 @@ Of a deep queue it covers only the first contents, and the front of the tail. Ot
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import chain, islice
 from typing import Any
 
 from msgspec.structs import astuple, replace
 
+from shadow_nodes.core.machine.kept_results import with_contents
 from shadow_nodes.core.machine.message import content_bytes
 from shadow_nodes.core.machine.rows import MessageRow, encode, message_row
 from shadow_nodes.core.machine.state import State
-from shadowq.protocol.commands import Batch, Content, OutboxMessage, Received, Settings
+from shadow_nodes.core.machine.stored_content import whole
+from shadowq.protocol.commands import Batch, Content, OutboxMessage, Received, Result, Settings
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 
@@ -33,10 +37,21 @@ def digest(state: State, applied: Position) -> str:
     """Slow: it reads the contents."""
     total = hashlib.sha256()
 
+    def encoded(part: object) -> bytes:
+        return encode(part if state.version > 1 else _as_in_version_1(part))
+
     def add(part: object) -> None:
-        data = encode(part if state.version > 1 else _as_in_version_1(part))
+        data = encoded(part)
         total.update(len(data).to_bytes(8, "big"))
         total.update(data)
+
+    def add_list(before: tuple[int, ...], count: int, items: Callable[[], Iterable[object]]) -> None:
+        """Adds the list, or (*before, the list), with one item in memory at a time."""
+        head = (encode((*before, None)).removesuffix(encode(None)) if before else b"") + _list_head(count)
+        total.update((len(head) + sum(len(encoded(item)) for item in items())).to_bytes(8, "big"))
+        total.update(head)
+        for item in items():
+            total.update(encoded(item))
 
     table, outbox, now_ms = state.table, state.outbox, state.now_ms
     add((applied, now_ms, state.settings, state.sealed, table.next_key, state.ticked_ms))
@@ -62,7 +77,7 @@ def digest(state: State, applied: Position) -> str:
             content = table.content(message, read_ahead=False)
             read_bytes += content_bytes(content)
             add(content)
-    add(list(outbox.messages))
+    add_list((), len(outbox.messages), partial(_outgoing, state))
     add(sorted(state.accepted.last.items()))
     for stamp in sorted(state.accepted.stamps.items()):
         add(stamp)
@@ -72,8 +87,30 @@ def digest(state: State, applied: Position) -> str:
     add(state.duplicates.current(now_ms))
     add(state.attempts.current(now_ms))
     for session in sorted(state.sessions.by_id.values(), key=lambda one: one.id):
-        add((session.id, session.answered_below, session.last_ms, session.kept()))
+        kept = session.kept()
+        add_list((session.id, session.answered_below, session.last_ms), len(kept), partial(_with_contents, kept))
     return total.hexdigest()
+
+
+def _outgoing(state: State) -> Iterator[OutboxMessage]:
+    """Since version 3 only the first ones have their contents."""
+    read_bytes = 0
+    for message in state.outbox.messages:
+        if state.version > 2 and read_bytes >= CONTENT_BYTES_READ_MAX:
+            yield replace(message, content=Content("", group_id=message.content.group_id))
+        else:
+            read = whole(message)
+            read_bytes += content_bytes(read.content)
+            yield read
+
+
+def _with_contents(kept: list[tuple[int, Result | None]]) -> Iterator[tuple[int, Result | None]]:
+    return ((counter, with_contents(result)) for counter, result in kept)
+
+
+def _list_head(count: int) -> bytes:
+    """How an encoded list of so many items begins."""
+    return encode([None] * count).removesuffix(encode(None) * count)
 
 
 def _as_in_version_1(part: Any) -> Any:

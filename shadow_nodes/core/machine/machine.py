@@ -10,7 +10,7 @@ the caller quarantines the replica.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -18,6 +18,7 @@ from shadow_nodes.core.machine import (
     bridging,
     browsing,
     checkpoint,
+    kept_results,
     maintenance,
     prerelease,
     receipt_handles,
@@ -33,6 +34,7 @@ from shadow_nodes.core.machine.restore import restore
 from shadow_nodes.core.machine.row_reader import NoRows, RowReader
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.stored_content import whole
 from shadow_nodes.core.machine.tasks import arriving, ending, repairing, reporting, status, timers
 from shadow_nodes.core.machine.tree import PAGE_MEMORY_BYTES
 from shadow_nodes.core.store_interface import Row, RowChanges
@@ -75,7 +77,7 @@ from shadowq.protocol.commands import (
     Tick,
     Upgrade,
 )
-from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
+from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, RESULTS_BYTES_MAX
 from shadowq.protocol.log_pages import OperationOutcome, Repeated, Taken
 from shadowq.protocol.node_messages import LOG_START, Consumption, Position
 from shadowq.protocol.prerelease import ATTEMPT as PRERELEASE_ATTEMPT
@@ -147,7 +149,10 @@ class Machine:
     # --- entries
 
     def apply(self, entry: Entry) -> list[Result | None]:
-        """Applies the entry and returns one result per operation, in order. None means plain success."""
+        """Applies the entry and returns one result per operation, in order. None means plain success.
+
+        If the results have more than RESULTS_BYTES_MAX together, their large contents are not read: see ``answer``.
+        """
         state, now_ms = self._state, entry.now_ms
         assert entry.seq == self.applied.seq + 1, f"entry {entry.seq} after {self.applied.seq}"
         assert entry.epoch >= self.applied.epoch, f"epoch {entry.epoch} after {self.applied.epoch}"
@@ -159,7 +164,7 @@ class Machine:
                 window.end_delays(state, were_delayed)
         if entry.unix_offset_ms != state.unix_offset_ms:
             maintenance.set_unix_time(state, entry.unix_offset_ms)
-        state.budget, state.looks = EXPIRE_PER_ENTRY_MAX, 0
+        state.budget, state.looks, state.moved_bytes = EXPIRE_PER_ENTRY_MAX, 0, 0
         if self.applied == LOG_START:
             state.outbox.id = entry.attempt
         if self.extra_outcomes:
@@ -184,6 +189,8 @@ class Machine:
         self._applied_since_checkpoint = True
         if state.table.has_garbage:
             state.table.free_garbage()
+        if state.sessions.has_large_results and sum(map(kept_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
+            return list(map(kept_results.with_contents, results))
         return results
 
     def _once(
@@ -355,11 +362,18 @@ class Machine:
         session = self._state.sessions.by_id.get(session_id)
         if session is None or counter < session.answered_below or counter not in session.results:
             return False, None
-        return True, session.results[counter]
+        return True, kept_results.with_contents(session.results[counter])
 
     def outbox(self, after: int, limit: int) -> list[OutboxMessage]:
         """The first ``limit`` outbox messages with a number greater than ``after``, in order."""
-        return self._state.outbox.after(after, limit)
+        return list(self.read_outbox(after, limit))
+
+    def read_outbox(self, after: int, limit: int) -> Iterator[OutboxMessage]:
+        """The same, but each content is read only when its message is asked for."""
+        return map(whole, self._state.outbox.after(after, limit))
+
+    def outbox_targets(self) -> set[str]:
+        return {message.target for message in self._state.outbox.messages}
 
     def page(self, asked: Browse, now_ms: int) -> Browsed:
         """Some of the messages that match. Nothing changes."""
@@ -393,6 +407,14 @@ class Machine:
         """About how many rows ``take_changes`` would change."""
         return checkpoint.changed_rows(self._state) + self._applied_since_checkpoint
 
+    def unwritten_outbox_bytes(self) -> tuple[int, int]:
+        """The contents that ``take_changes`` would copy into the outbox's rows: (from memory, from other rows)."""
+        return self._state.outbox.unwritten_bytes, self._state.outbox.unwritten_stored_bytes
+
+    def kept_results_bytes(self) -> int:
+        """The large contents that it would copy into the rows of sessions."""
+        return kept_results.copied_bytes(self._state)
+
     def take_changes(self) -> RowChanges:
         """The rows that changed since the last call. The caller writes Checkpoint(self.applied, changes)."""
         self._applied_since_checkpoint = self.upgraded = False
@@ -402,6 +424,7 @@ class Machine:
         """The store has the last ``take_changes``. Call it before the next one."""
         self._state.table.checkpoint_written()
         self._state.tail.checkpoint_written()
+        self._state.outbox.checkpoint_written()
         if self._state.has_index:
             self._state.index.pages.checkpoint_written()
 
@@ -418,7 +441,8 @@ class Machine:
     def contents_bytes(self) -> int:
         """What the contents and the index's pages in memory take, counting a character of a body as one byte."""
         state = self._state
-        return state.table.contents_bytes + (PAGE_MEMORY_BYTES * state.index.pages.kept if state.task_mode else 0)
+        pages_bytes = PAGE_MEMORY_BYTES * state.index.pages.kept if state.task_mode else 0
+        return state.table.contents_bytes + state.outbox.unwritten_bytes + pages_bytes
 
     def release_contents(self, bytes_max: int) -> int:
         """Releases contents that are in a checkpoint from memory, until at most ``bytes_max`` remain.

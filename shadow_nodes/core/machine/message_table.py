@@ -241,6 +241,10 @@ class MessageTable:
             content = message.content
         return content or decode_content(self._rows.read(Kind.CONTENT, key))
 
+    def read(self, key: int) -> Content:
+        """The content of a message that the last checkpoint has. It keeps nothing, so any thread may call it."""
+        return self._writing.get(key) or decode_content(self._rows.read(Kind.CONTENT, key))
+
     def contents(self, messages: list[Message]) -> Iterator[Content]:
         """Reads several at a time, and keeps none."""
         for start in range(0, len(messages), READ_AHEAD_KEYS):

@@ -9,20 +9,41 @@ An operator may let a queue go on from disks that were set back. Targets know nu
 take new messages for repeats. So whenever the outbox is empty, its next number is raised (``State.unused_number``).
 ``blocked`` counts the waiting messages of each group of a FIFO queue. The group stays closed until they are settled.
 Copies do not count. Since version 3 dead letters do not either: a missing dead-letter queue closes no group.
+Memory: once a checkpoint has a message, only its row has the content, unless that is tiny. Until then a large content
+stays in the row that it came from (stored_content.py), or it came with the log since the last checkpoint.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 
-from shadowq.protocol.commands import OUTSIDE, OutboxMessage
+import msgspec
+from msgspec.structs import replace
+
+from shadow_nodes.core.machine.row_reader import NoRows, RowReader
+from shadow_nodes.core.machine.rows import Kind, encode
+from shadow_nodes.core.machine.stored_content import StoredContent, size_of, stored, whole
+from shadow_nodes.core.store_interface import LateRow, RowChanges
+from shadowq.protocol.commands import OUTSIDE, Content, OutboxMessage
+from shadowq.protocol.errors import UnreadableError
+from shadowq.protocol.limits import MIB
+
+KEPT_BYTES_MAX = 512
+"""A content of up to this size stays in memory: a reference would take nearly as much."""
+ENCODED_AT_ONCE_BYTES_MAX = 4 * MIB
+"""If a checkpoint has more contents for the outbox, the store makes their rows while it writes them."""
+
+_decode_message = msgspec.msgpack.Decoder(OutboxMessage).decode
 
 
 class Outbox:
     __slots__ = (
         "_dead_letters_block",
+        "_rows",
+        "_writing",
         "blocked",
         "checkpoint_first",
         "checkpoint_next",
@@ -30,9 +51,12 @@ class Outbox:
         "id",
         "messages",
         "next",
+        "unwritten_bytes",
+        "unwritten_stored_bytes",
     )
 
-    def __init__(self, first: int = 1, id_: int = 0, version: int = 1) -> None:
+    def __init__(self, first: int = 1, id_: int = 0, version: int = 1, rows: RowReader | None = None) -> None:
+        self._rows = rows or NoRows()
         self._dead_letters_block = version < 3
         self.id = id_
         self.messages: deque[OutboxMessage] = deque()
@@ -41,15 +65,26 @@ class Outbox:
         self.checkpoint_first = first
         self.checkpoint_next = first
         """The store has the messages below this number."""
+        self._writing = range(0)
+        """The numbers in the checkpoint that is being written."""
+        self.unwritten_bytes = self.unwritten_stored_bytes = 0
+        """The contents that the next checkpoint writes: those in memory, and those in other rows."""
         self.blocked: dict[str, int] = {}
 
     def put(self, message: OutboxMessage, fifo: bool) -> None:
         assert message.number == self.next
         self.next += 1
         self.messages.append(message)
+        self._count_unwritten(message.content, 1)
         if fifo and self._blocks(message):
             group_id = message.content.group_id
             self.blocked[group_id] = self.blocked.get(group_id, 0) + 1
+
+    def _count_unwritten(self, content: Content, sign: int) -> None:
+        if type(content) is StoredContent:
+            self.unwritten_stored_bytes += sign * content.size_bytes
+        else:
+            self.unwritten_bytes += sign * size_of(content)
 
     def _blocks(self, message: OutboxMessage) -> bool:
         """A bridge's batch has a source once it is diverted."""
@@ -73,6 +108,8 @@ class Outbox:
         while self.messages and self.first <= through:
             message = self.messages.popleft()
             self.first += 1
+            if message.number >= self.checkpoint_next:
+                self._count_unwritten(message.content, -1)
             group_id = message.content.group_id
             count = self.blocked.get(group_id, 0) if self._blocks(message) else 0
             if count > 1:
@@ -91,21 +128,87 @@ class Outbox:
         """Gives the waiting messages other targets. The next checkpoint writes all of them again."""
         self.messages = deque(map(redirected, self.messages))
         self.checkpoint_next = self.first
+        self.unwritten_bytes = self.unwritten_stored_bytes = 0
+        for message in self.messages:
+            self._count_unwritten(message.content, 1)
 
     def after(self, number: int, limit: int) -> list[OutboxMessage]:
+        """Their contents may be stored ones."""
         start = max(number + 1 - self.first, 0)
         return list(islice(self.messages, start, start + max(limit, 0)))
 
     def changed_rows(self) -> int:
         return self.next - max(self.checkpoint_next, self.first) + (self.first != self.checkpoint_first)
 
-    def checkpoint(self) -> tuple[list[OutboxMessage], int]:
-        """The messages to write, and the number below which rows can be deleted (0: no more than before)."""
-        written = self.after(self.checkpoint_next - 1, len(self.messages))
-        self.checkpoint_next = self.next
-        drop = self.first if self.first != self.checkpoint_first else 0
+    def take_changes(self, changes: RowChanges) -> None:
+        """The store may have these changes, or not, at any time until ``checkpoint_written``."""
+        self._writing = range(max(self.checkpoint_next, self.first), self.next)
+        if self.unwritten_bytes + self.unwritten_stored_bytes <= ENCODED_AT_ONCE_BYTES_MAX:
+            messages = self._change(self._writing, whole)
+            changes.puts.extend([(Kind.OUTBOX, message.number, encode(message)) for message in messages])
+        else:
+            messages = self._change(self._writing, self._in_either_row)
+            changes.late.extend([LateRow(Kind.OUTBOX, one.number, partial(_row_value, one)) for one in messages])
+        if self.first != self.checkpoint_first:
+            changes.drop.append((Kind.OUTBOX, self.first))
         self.checkpoint_first = self.first
-        return written, drop
+        self._all_taken()
+
+    def checkpoint_written(self) -> None:
+        # after a redirect they count as unwritten again
+        self._change(range(self._writing.start, min(self._writing.stop, self.checkpoint_next)), self._in_its_row)
+        self._writing = range(0)
+
+    def loaded_last(self) -> None:
+        """The last message came from its row."""
+        self._change(range(self.next - 1, self.next), self._in_its_row)
+        self._all_taken()
+
+    def _all_taken(self) -> None:
+        self.checkpoint_next = self.next
+        self.unwritten_bytes = self.unwritten_stored_bytes = 0
+
+    def _change(self, numbers: range, change: Callable[[OutboxMessage], OutboxMessage]) -> list[OutboxMessage]:
+        """Changes those with these numbers, which are near the end, and returns them."""
+        if not numbers:
+            return []
+        end = [self.messages.pop() for _ in range(min(self.next - numbers.start, len(self.messages)))]
+        end = [change(message) if message.number in numbers else message for message in reversed(end)]
+        self.messages.extend(end)
+        return [message for message in end if message.number in numbers]
+
+    def _in_its_row(self, message: OutboxMessage) -> OutboxMessage:
+        content = message.content
+        if type(content) is not StoredContent and size_of(content) <= KEPT_BYTES_MAX:
+            return message
+        read = partial(_read_content, self._rows, message.number)
+        return replace(message, content=stored(content.group_id, size_of(content), read))
+
+    def _in_either_row(self, message: OutboxMessage) -> OutboxMessage:
+        content = message.content
+        if type(content) is not StoredContent:
+            return message
+        read = partial(_read_moving, content.read, self._rows, message.number)
+        return replace(message, content=replace(content, read=read))
+
+
+def _row_value(message: OutboxMessage) -> bytes:
+    return encode(whole(message))
+
+
+def _read_content(rows: RowReader, number: int) -> Content:
+    try:
+        return _decode_message(rows.read(Kind.OUTBOX, number)).content
+    except msgspec.MsgspecError as error:
+        raise UnreadableError(f"row ({Kind.OUTBOX}, {number}) cannot be understood: {error}") from error
+
+
+def _read_moving(read_former: Callable[[], Content], rows: RowReader, number: int) -> Content:
+    """One transaction deletes the former row and writes the new one. So if the first is gone, the second is there."""
+    try:
+        return read_former()
+    except UnreadableError:
+        return _read_content(rows, number)
 
 
 class Accepted:

@@ -1,8 +1,8 @@
 """Commands that take visible messages in order: receives, and redrives of message move tasks.
 
 Both delete the expired messages that they meet. Receives also move messages that were received too often into the
-outbox, for the dead-letter queue. An entry does that with at most EXPIRE_PER_ENTRY_MAX messages. So a receive may
-return fewer messages than there are.
+outbox, for the dead-letter queue. An entry does that with at most EXPIRE_PER_ENTRY_MAX messages, or
+MOVED_PER_ENTRY_BYTES_MAX. So a receive may return fewer messages than there are.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from shadow_nodes.core.machine import window
 from shadow_nodes.core.machine.dedup_window import Attempt
 from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.tasks import taking
 from shadowq.protocol.commands import Batch, Content, Receive, Received, Redrive, Redriven, Refusal, Refused
 from shadowq.protocol.limits import (
@@ -97,8 +98,8 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
         if message.key < table.checkpoint_key:
             table.changed.add(message.key)
         content = message.content
-        if content is None or message.past is not None:
-            taken.append(received(state, message))
+        if content is None or message.past is not None or len(content.body) + len(content.attributes) >= LARGE_BYTES:
+            taken.append(_for_result(state, message))
             continue
         taken.append(
             Received(
@@ -128,7 +129,7 @@ def _make_dead_letter(state: State, command: Receive, message: Message) -> None:
 def _take_tasks(state: State, command: Receive, room: int, until_ms: int) -> list[Received]:
     renewed = _give_again(state, command.again, until_ms)
     wanted = min(command.max_messages, RECEIVE_MESSAGES_MAX, room) - len(renewed)
-    return renewed + [received(state, task) for task in taking.take(state, command, wanted, until_ms)]
+    return renewed + [_for_result(state, task) for task in taking.take(state, command, wanted, until_ms)]
 
 
 def _give_again(state: State, again: list[tuple[int, int]], until_ms: int) -> list[Received]:
@@ -138,7 +139,7 @@ def _give_again(state: State, again: list[tuple[int, int]], until_ms: int) -> li
         message = state.find(key)
         if message is not None and message.delivery.number == number and message.delivery.until_ms > state.now_ms:
             _extend(state, message, until_ms)
-            renewed.append(received(state, message))
+            renewed.append(_for_result(state, message))
     return renewed
 
 
@@ -146,6 +147,10 @@ def _extend(state: State, message: Message, until_ms: int) -> None:
     """Extends the time in flight, as if the message had just been received."""
     delivery = message.delivery
     taking.replace_delivery(state, message, Delivery(delivery.number, delivery.first_ms, state.now_ms, until_ms))
+
+
+def _for_result(state: State, message: Message) -> Received:
+    return received(state, message, state.content_for_result(message))
 
 
 def received(state: State, message: Message, content: Content | None = None) -> Received:
@@ -188,7 +193,7 @@ def _repeat(state: State, attempt_id: str, until_ms: int) -> Batch | None:
         _extend(state, message, until_ms)
     attempt.until_ms = until_ms
     state.attempts.change(attempt)
-    return Batch([received(state, message) for message in messages], until_ms)
+    return Batch([_for_result(state, message) for message in messages], until_ms)
 
 
 def redrive(state: State, command: Redrive) -> Redriven:

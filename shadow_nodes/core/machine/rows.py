@@ -163,6 +163,7 @@ class KeptReceived(Value, frozen=True):
     """A message in the result of a receive. ``whole`` None: the message still exists, and its row has the rest.
 
     ``sent_ms``: as the result says; 0 in rows that release 0.1 has written: as the message's row says.
+    ``stored_bytes``, since version 3: the task still exists. ``whole`` lacks its content, which has this size.
     """
 
     key: int
@@ -170,6 +171,7 @@ class KeptReceived(Value, frozen=True):
     first_received_ms: int
     whole: Received | None
     sent_ms: int = 0
+    stored_bytes: int = 0
 
 
 class KeptBatch(Value, frozen=True, tag=30):

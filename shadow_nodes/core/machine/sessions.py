@@ -50,7 +50,7 @@ class SessionState:
 
 
 class Sessions:
-    __slots__ = ("_due_ms", "by_id", "changed", "deleted", "next_number")
+    __slots__ = ("_due_ms", "by_id", "changed", "deleted", "has_large_results", "next_number")
 
     def __init__(self) -> None:
         self.by_id: dict[int, SessionState] = {}
@@ -58,6 +58,8 @@ class Sessions:
         self.changed = 0
         """How many sessions changed since the last checkpoint."""
         self.deleted: list[int] = []
+        self.has_large_results = False
+        """Whether a receive has ever had a large content. Only speed depends on it."""
         self._due_ms = 0
         """No later than the time when the first session ends; 0: there is no session."""
 

@@ -8,6 +8,9 @@ in ``index`` instead: see ``tasks/``.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
+
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.consumer_load import ConsumerLoad
@@ -22,12 +25,13 @@ from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import IndexRow, TailRow
 from shadow_nodes.core.machine.sessions import Sessions
 from shadow_nodes.core.machine.standard import StandardOrder
+from shadow_nodes.core.machine.stored_content import LARGE_BYTES, StoredContent, size_of, stored
 from shadow_nodes.core.machine.tail import Tail
 from shadow_nodes.core.machine.task_index import TaskIndex
 from shadow_nodes.core.machine.turns import Turns
-from shadowq.protocol.commands import NO_QUEUE_RECORD, NO_REPLICA_SET, OutboxMessage, Settings
+from shadowq.protocol.commands import NO_QUEUE_RECORD, NO_REPLICA_SET, Content, OutboxMessage, Settings
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, RECEIVE_ATTEMPT_WINDOW_MS
+from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
 from shadowq.protocol.versions import OLDEST
 
 TICK_INTERVAL_MS = 60_000
@@ -51,6 +55,7 @@ class State:
         "index",
         "late_deletes",
         "looks",
+        "moved_bytes",
         "next_attempt",
         "now_ms",
         "order",
@@ -93,6 +98,8 @@ class State:
         self.ticked_ms = 0
         self.late_deletes = LateDeletes()
         self.budget = 0
+        self.moved_bytes = 0
+        """What the current entry has moved to the outbox."""
         self.looks = 0
         """At how many messages the current entry has looked, in order to evict some."""
         self.dead_lettered: dict[int, int] = {}
@@ -100,7 +107,7 @@ class State:
         self.table = MessageTable(rows)
         self.tail = Tail(rows, TailRow())
         self.sessions = Sessions()
-        self.outbox = Outbox()
+        self.outbox = Outbox(rows=rows)
         self.accepted = Accepted()
         self.duplicates: DedupWindow[Duplicate] = DedupWindow(DEDUPLICATION_WINDOW_MS)
         self.scopes_mixed_until_ms = 0
@@ -135,8 +142,8 @@ class State:
 
     # --- tasks
 
-    def open_index(self, stored: IndexRow) -> None:
-        self.index = TaskIndex(self._rows, stored)
+    def open_index(self, row: IndexRow) -> None:
+        self.index = TaskIndex(self._rows, row)
         self.has_index = True
 
     def enter_task_mode(self) -> None:
@@ -198,16 +205,19 @@ class State:
         self.order.outbox_changed(outgoing.content.group_id, self.now_ms)
 
     def outbox_message(self, message: Message, target: str, *, redriven: bool) -> OutboxMessage:
-        content = self.table.content(message)
+        """The caller puts it into the outbox. A large one may use up the entry's budget."""
+        self.moved_bytes += message.size_bytes
+        if self.has_moved_enough:
+            self.budget = 0
         parts = (message.session, message.counter, message.index)
+        newer = self.version > 1
+        deduplication_id = message_id(*parts) if newer and self.settings.fifo and not redriven else ""
+        change = partial(_outgoing, deduplication_id=deduplication_id, lasting=newer and redriven)
+        content = self._content_or_reference(message, change)
         # a new dead letter comes from this queue; the owner adds the name when it delivers the message
         source = message.source or "" if redriven else ""
         if self.version == 1:
             return OutboxMessage(self.outbox.next, parts, content, message.sent_ms, target, source, redriven)
-        if self.settings.fifo and not redriven:
-            content = replace(content, deduplication_id=message_id(*parts))
-        if redriven and content.task is not None:
-            content = replace(content, task=content.task.lasting())
         past = self.past(message)
         return OutboxMessage(
             self.outbox.next,
@@ -220,6 +230,35 @@ class State:
             past.receives,
             past.first_received_ms,
         )
+
+    @property
+    def has_moved_enough(self) -> bool:
+        """Whether the current entry should leave further messages to the next. Before version 3, bytes do not count."""
+        return self.version > 2 and self.moved_bytes >= MOVED_PER_ENTRY_BYTES_MAX
+
+    def _content_or_reference(self, message: Message, change: Callable[[Content], Content]) -> Content:
+        table, key = self.table, message.key
+        content = self._small_or_stored(message, read_ahead=True)
+        if type(content) is StoredContent:
+            return replace(content, read=lambda: change(table.read(key)))
+        return change(content)
+
+    def content_for_result(self, message: Message, *, read_ahead: bool = True) -> Content:
+        """A StoredContent, if the content is large and the last checkpoint has it."""
+        content = self._small_or_stored(message, read_ahead=read_ahead)
+        if size_of(content) >= LARGE_BYTES:
+            self.sessions.has_large_results = True
+        return content
+
+    def _small_or_stored(self, message: Message, *, read_ahead: bool) -> Content:
+        """A newer content than the checkpoint is in memory anyway, and the log since then is short."""
+        table, size_bytes = self.table, message.size_bytes
+        if size_bytes < LARGE_BYTES or message.key >= table.checkpoint_key:
+            content = table.content(message, read_ahead=read_ahead)
+            size_bytes = size_of(content)  # a message of version 1 has no size
+            if size_bytes < LARGE_BYTES or message.key >= table.checkpoint_key:
+                return content
+        return stored(message.group_id, size_bytes, partial(table.content, message))
 
     def past(self, message: Message) -> Past:
         """What happened to the message until now, here and in the queues before."""
@@ -246,3 +285,12 @@ class State:
         if 0 < self.duplicates.end_ms() <= self.ticked_ms:
             window_ms = self.ticked_ms  # the last Tick could not delete all that had ended
         return min(retention_ms, window_ms) if retention_ms else window_ms
+
+
+def _outgoing(content: Content, *, deduplication_id: str, lasting: bool) -> Content:
+    """The content as it goes to another queue."""
+    if deduplication_id:
+        content = replace(content, deduplication_id=deduplication_id)
+    if lasting and content.task is not None:
+        content = replace(content, task=content.task.lasting())
+    return content

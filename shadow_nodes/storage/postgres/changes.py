@@ -9,15 +9,17 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
 import msgspec
 
-from shadow_nodes.core.store_interface import ReplicaRecord, Row, RowChanges, ShardWrite, StoreIdentity
+from shadow_nodes.core.store_interface import LateRow, ReplicaRecord, Row, RowChanges, ShardWrite, StoreIdentity
+from shadow_nodes.storage.chunks import made_in_chunks
 from shadow_nodes.storage.postgres import jobs
-from shadow_nodes.storage.postgres.connection import Statement
+from shadow_nodes.storage.postgres.connection import Statement, Step
 from shadow_nodes.storage.postgres.tables import (
     EACH_KEY,
     ENTRIES,
@@ -42,6 +44,7 @@ V = TypeVar("V")
 
 PUT_SHARD = "INSERT INTO shadowq.shards VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET space = $2, record = $3"
 PUT_TOTALS = "UPDATE shadowq.store SET next_space = $1, shards_sum = shards_sum + $2, size_bytes = size_bytes + $3"
+ADD_BYTES = "UPDATE shadowq.store SET size_bytes = size_bytes + $1"
 INSERT_ONE = "INSERT INTO {} (space, kind, key, crc, value) VALUES ($1, $2, $3, $4, $5)"
 INSERT_MANY = """
 INSERT INTO {} (space, kind, key, crc, value) SELECT $1, $2, * FROM unnest($3::bigint[], $4::bigint[], $5::bytea[])"""
@@ -75,7 +78,7 @@ class Changes:
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
-        self._statements: list[Statement] = []
+        self._statements: list[Step] = []
         self._identity = catalog.identity
         self._next_space = catalog.next_space
         self._added_bytes = 0
@@ -85,7 +88,7 @@ class Changes:
         self._staged: dict[ShardKey, tuple[int, Shard] | None] = {}
         self._garbage: dict[tuple[int, int], KeyRange | None] = {}
 
-    def finish(self) -> list[Statement]:
+    def finish(self) -> list[Step]:
         added_crcs = 0
         for key, shard in self._shards.items():
             if shard is None:
@@ -172,7 +175,8 @@ class Changes:
     def _change_rows(self, shard: Shard, changes: RowChanges) -> None:
         for kind, below in changes.drop:
             self._drop(shard, int(kind), below)
-        self._put(shard, changes.all_puts)
+        self._put(shard, changes.ready_puts)
+        self._put_late(shard, changes.late)
         by_kind: dict[int, list[int]] = defaultdict(list)
         for kind, key in changes.deletes:
             by_kind[int(kind)].append(key)
@@ -185,26 +189,32 @@ class Changes:
         for kind, key, value in rows:
             by_kind[int(kind)][key] = value
         for kind, values in by_kind.items():
-            if min(values) < shard.floors.get(kind, KEY_MIN):
-                self._remove_floor(shard, kind)
-            self._delete_keys(shard, kind, list(values))
+            self._make_way(shard, kind, list(values))
             self._insert(shard, kind, values)
             self._statements += jobs.describe(shard.space, kind, values)
 
-    def _insert(self, shard: Shard, kind: int, values: dict[int, bytes]) -> None:
-        if not values:
-            return
+    def _put_late(self, shard: Shard, rows: list[LateRow]) -> None:
+        for kind in sorted({int(row.kind) for row in rows}):
+            some = [row for row in rows if row.kind == kind]
+            self._make_way(shard, kind, [row.key for row in some])
+            self._note_kind(shard, kind)
+            self._statements.append(partial(_late_insertions, shard.space, kind, some))
+
+    def _make_way(self, shard: Shard, kind: int, keys: list[int]) -> None:
+        if min(keys) < shard.floors.get(kind, KEY_MIN):
+            self._remove_floor(shard, kind)
+        self._delete_keys(shard, kind, keys)
+
+    def _note_kind(self, shard: Shard, kind: int) -> None:
         if kind not in shard.floors:
             shard.floors[kind] = KEY_MIN
             self.add("INSERT INTO shadowq.kinds VALUES ($1, $2)", shard.space, kind)
-        crcs = [value_crc(shard.space, kind, key, value) for key, value in values.items()]
-        if len(values) == 1:  # most appends: arrays take longer to encode
-            self.add(INSERT_ONE.format(table_of(kind)), shard.space, kind, *values, *crcs, *values.values())
-        else:
-            self.add(INSERT_MANY.format(table_of(kind)), shard.space, kind, list(values), crcs, list(values.values()))
-        if kind >= 0:
-            self.add(COUNT_INSERTED, shard.space, kind, len(values))
-        self._added_bytes += sum(map(len, values.values())) + len(values) * ROW_OVERHEAD_BYTES
+
+    def _insert(self, shard: Shard, kind: int, values: dict[int, bytes]) -> None:
+        if values:
+            self._note_kind(shard, kind)
+            self._statements += _insertions(shard.space, kind, values)
+            self._added_bytes += _stored_bytes(values)
 
     def _delete_keys(self, shard: Shard, kind: int, keys: list[int]) -> None:
         if self._catalog.has_ctid:
@@ -249,6 +259,29 @@ class Changes:
         self._garbage[space, kind] = None
         self.add("DELETE FROM shadowq.kinds WHERE space = $1 AND kind = $2", space, kind)
         self._statements.append(jobs.forget(space))
+
+
+def _insertions(space: int, kind: int, values: dict[int, bytes]) -> Iterator[Statement]:
+    crcs = [value_crc(space, kind, key, value) for key, value in values.items()]
+    if len(values) == 1:  # most appends: arrays take longer to encode
+        yield INSERT_ONE.format(table_of(kind)), (space, kind, *values, *crcs, *values.values())
+    else:
+        yield INSERT_MANY.format(table_of(kind)), (space, kind, list(values), crcs, list(values.values()))
+    if kind >= 0:
+        yield COUNT_INSERTED, (space, kind, len(values))
+
+
+def _late_insertions(space: int, kind: int, rows: list[LateRow]) -> Iterator[Statement]:
+    added_bytes = 0
+    for chunk in made_in_chunks(rows):
+        values = {key: value for _, key, value in chunk}
+        added_bytes += _stored_bytes(values)
+        yield from _insertions(space, kind, values)
+    yield ADD_BYTES, (added_bytes,)
+
+
+def _stored_bytes(values: dict[int, bytes]) -> int:
+    return sum(map(len, values.values())) + len(values) * ROW_OVERHEAD_BYTES
 
 
 def _update(items: dict[K, V], changes: dict[K, V | None]) -> None:

@@ -9,7 +9,7 @@ Invariant: no error has the password, or a message's content.
 from __future__ import annotations
 
 import select
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import psycopg
@@ -30,6 +30,8 @@ TRANSIENT_STATES = ("08", "25006", "25P03", "40", "53", "55P03", "57", "58")
 DISK_FULL, DATA_CORRUPTED = "53100", "XX001"
 
 Statement = tuple[str, Sequence[object]]
+Step = Statement | Callable[[], Iterable[Statement]]
+"""A function makes its statements one by one, each when the one before is sent."""
 """SQL with $1, $2, ..., and their values."""
 Rows = list[tuple[Any, ...]]
 
@@ -73,7 +75,7 @@ class Connection:
         self._names: dict[_Prepared, bytes] = {}
         self._names_made = 0
 
-    def run(self, statements: Sequence[Statement]) -> list[Rows]:
+    def run(self, statements: Sequence[Step]) -> list[Rows]:
         """The rows of each statement.
 
         Raises UnavailableError: close the connection. Or NoRoomError, CorruptError, StatementError: nothing changed.
@@ -110,10 +112,10 @@ class Connection:
     def close(self) -> None:
         self._connection.close()
 
-    def _send(self, statements: Sequence[Statement]) -> list[_Prepared | None]:
+    def _send(self, statements: Sequence[Step]) -> list[_Prepared | None]:
         """For each result that will come: what was prepared, or None if a statement was run."""
         requests: list[_Prepared | None] = []
-        for sql, values in statements:
+        for sql, values in self._each(statements):
             encoded = self._adapter.dump_sequence(values, [PyFormat.BINARY] * len(values))
             prepared = _Prepared(sql, self._adapter.types or ())
             if prepared not in self._names:
@@ -126,9 +128,21 @@ class Connection:
         self._libpq.pipeline_sync()
         return requests
 
-    def _receive(self) -> list[PGresult]:
+    def _each(self, steps: Sequence[Step]) -> Iterator[Statement]:
+        for step in steps:
+            if not callable(step):
+                yield step
+                continue
+            for statement in step():
+                yield statement
+                self._flush()
+
+    def _flush(self) -> None:
         while self._libpq.flush():
             self._wait(select.POLLIN | select.POLLOUT)
+
+    def _receive(self) -> list[PGresult]:
+        self._flush()
         results: list[PGresult] = []
         while self._libpq.status == pq.ConnStatus.OK:
             if self._libpq.is_busy():

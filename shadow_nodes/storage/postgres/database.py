@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
-from shadow_nodes.storage.postgres.connection import Connection, Rows, Statement, StatementError, UnavailableError
+from shadow_nodes.storage.postgres.connection import Connection, Rows, Statement, StatementError, Step, UnavailableError
 from shadow_nodes.storage.postgres.location import Location
 from shadow_nodes.storage.postgres.server_checks import connect, server_of, timeline_of
 from shadowq.protocol.errors import ConfigError, NoRoomError, UnreadableError
@@ -89,7 +89,7 @@ class Database:
 
     # --- the writer ------------------------------------------------------------------------------------------------
 
-    def write(self, statements: Sequence[Statement], writes_min: int = 0) -> None:
+    def write(self, statements: Sequence[Step], writes_min: int = 0) -> None:
         """One durable transaction. ``writes_min``: the count rises at least to this. Raises as a Store does."""
         after = Stamp(self._start_id, max(self.stamp.writes + 1, writes_min))
         attempts = 0
@@ -111,7 +111,7 @@ class Database:
         self._with_writer(attempt)
         self.stamp = after
 
-    def _guarded(self, writer: Connection, before: Stamp, after: Stamp, statements: Sequence[Statement]) -> bool:
+    def _guarded(self, writer: Connection, before: Stamp, after: Stamp, statements: Sequence[Step]) -> bool:
         """False if the guard fails."""
         try:
             writer.run([(GUARD, (*before, *after, self.timeline)), *statements])

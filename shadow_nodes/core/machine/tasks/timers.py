@@ -26,7 +26,7 @@ WORK_PER_ENTRY = 250
 WORK_PER_BATCH = BATCH_MESSAGES_MAX
 """What an operation adds to the budget. A bundle adds this for each batch that its messages would fill."""
 OUTBOX_FULL_MESSAGES = EXPIRE_PER_ENTRY_MAX
-"""With so many messages in the outbox, which is in memory, work waits that could add more."""
+"""With so many messages in the outbox, work waits that could add more."""
 AT_ONCE_MS = 1
 """As a time for a Tick: long ago."""
 
@@ -58,6 +58,8 @@ def before_entry(state: State, entry: Entry) -> None:
         ending.forget_status(state, ended)
     if not _outbox_is_full(state):
         for _, key in _due(index.deadlines, now_ms, budget):
+            if state.has_moved_enough:
+                break
             ending.miss_deadline(state, index.tasks[key])
         for _, key in _due(index.ages, now_ms - state.settings.retention_ms, budget):
             ending.expire(state, index.tasks[key])
@@ -68,7 +70,7 @@ def after_entry(state: State, entry: Entry) -> None:
     if arriving.adopts_all(state):
         arriving.adopt_oldest(state, budget)
     for _ in range(2 * budget):  # a task with one dependent takes two steps
-        if not _may_release(state):
+        if not _may_release(state) or (state.has_moved_enough and _next_release_fails(state)):
             break
         dependencies.release_one(state)
     for _ in range(budget):
@@ -96,11 +98,12 @@ def _outbox_is_full(state: State) -> bool:
 
 def _may_release(state: State) -> bool:
     """Only failures can add to the outbox, and they come last."""
+    return state.index.releases.count > 0 and not (_outbox_is_full(state) and _next_release_fails(state))
+
+
+def _next_release_fails(state: State) -> bool:
     first = state.index.releases.first()
-    if first is None:
-        return False
-    failed, _ = first
-    return not (failed and _outbox_is_full(state))
+    return first is not None and first[0]
 
 
 # --- the summary ---------------------------------------------------------------------------------------------------
