@@ -242,8 +242,8 @@ class MessageTable:
         return content or decode_content(self._rows.read(Kind.CONTENT, key))
 
     def read(self, key: int) -> Content:
-        """The content of a message that the last checkpoint has. It keeps nothing, so any thread may call it."""
-        return self._writing.get(key) or decode_content(self._rows.read(Kind.CONTENT, key))
+        """The content of a message that exists, or did at the last checkpoint. It changes nothing: for any thread."""
+        return self._new.get(key) or self._writing.get(key) or decode_content(self._rows.read(Kind.CONTENT, key))
 
     def contents(self, messages: list[Message]) -> Iterator[Content]:
         """Reads several at a time, and keeps none."""

@@ -10,6 +10,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.redrive_tasks import FAILED, RedriveTask
 from distribution_manager.queues.redrive import STUCK_SECONDS_MAX, _RedriveRun
 from shadowq.protocol.commands import Redriven
+from shadowq.protocol.limits import CHECKPOINT_COPIED_BYTES_MAX, MIB
 
 QUEUE = QueueMetadata(queue_id=f"{7:016x}", name="dead")
 TASK = RedriveTask(task="1")
@@ -45,3 +46,22 @@ async def test_a_task_fails_only_if_the_target_queue_is_certainly_deleted() -> N
     redrive._outbox_changed_s = long_ago_s
     assert await redrive._step() == (True, False)
     assert queues.ended == FAILED
+
+
+async def test_a_task_moves_large_messages_a_few_at_a_time() -> None:
+    summary = SimpleNamespace(outbox=0, ready=1_000, held=1_000, held_bytes=1_000 * MIB)
+
+    class LargeMessages(Queues):
+        async def summarize_all(self, queue: QueueMetadata) -> Any:
+            return {queue.home: summary}
+
+        async def execute(self, queue: QueueMetadata, shard: str, command: Any, principal: Any) -> Any:
+            summary.outbox += command.max_messages
+            return 1, 1, Redriven(command.max_messages, 1)
+
+    runner: Any = SimpleNamespace(exists=lambda name: True, any_unreadable=lambda: False)
+    queues: Any = LargeMessages()
+    redrive = _RedriveRun(runner, queues, QUEUE, TASK)
+    for _ in range(20):
+        await redrive._step()
+    assert 0 < summary.outbox * MIB < CHECKPOINT_COPIED_BYTES_MAX

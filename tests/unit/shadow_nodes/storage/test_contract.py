@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -17,6 +18,7 @@ from hypothesis import strategies as st
 from shadow_nodes.core.machine.rows import Kind
 from shadow_nodes.core.store_interface import (
     Checkpoint,
+    LateRow,
     LogEntry,
     ReplicaRecord,
     Row,
@@ -419,3 +421,16 @@ def test_a_closed_store_refuses_calls(store: Store) -> None:
         store.write([ShardWrite(A, commit_seq=1)])
     with pytest.raises(OSError, match="closed"):
         store.read_records()
+
+
+def test_late_rows_are_made_of_the_rows_before_their_write(store: Store) -> None:
+    rows = [(6, key, b"%d" % key * 400_000) for key in range(6)]
+    store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, RowChanges(puts=[(2, 5, b"replaced"), *rows])))])
+
+    def moved(key: int) -> bytes:
+        return b"moved " + (store.read_row(A, 6, key) or b"")
+
+    late = [LateRow(2, key, partial(moved, key)) for key in range(6)]
+    changes = RowChanges(deletes=[(6, 3), (6, 4), (6, 5)], drop=[(6, 3)], late=late)
+    store.write([ShardWrite(A, entries=entries(1, 2), checkpoint=Checkpoint(LOG_START, changes))])
+    assert list(store.read_rows(A)) == [(2, key, b"moved " + value) for _, key, value in rows]

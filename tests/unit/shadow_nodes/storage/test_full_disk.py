@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, RowsInLog, ShardWrite, Store
+from shadow_nodes.core.store_interface import Checkpoint, LateRow, LogEntry, RowChanges, RowsInLog, ShardWrite, Store
 from shadow_nodes.load_meter import DISK_ROOM_FACTOR, disk_has_room
 from shadow_nodes.storage import segments
 from shadow_nodes.storage.data_directory import DATABASE, LOCK, MARK, WAL
@@ -23,7 +23,7 @@ from shadow_nodes.storage.transaction import Projection
 from shadow_nodes.storage.wal_scan import FRAME_HEADER_BYTES, HEADER_BYTES
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
-from shadowq.protocol.node_messages import Position, Token
+from shadowq.protocol.node_messages import LOG_START, Position, Token
 from tests.small_disks import mounted
 from tests.unit.shadow_nodes.storage.stored import contents
 
@@ -423,3 +423,26 @@ def test_a_disk_has_room_again_only_with_a_clear_margin() -> None:
     assert not disk_has_room(low, total, False)
     assert disk_has_room(int(low * DISK_ROOM_FACTOR), total, False)
     assert disk_has_room(7 * MIB, 32 * MIB, True), "on a small disk, a fraction is enough"
+
+
+def test_late_rows_that_find_no_room_change_nothing_and_can_be_retried(
+    tmp_path: Path, kind: type[SqliteStore | LogStore]
+) -> None:
+    """They are more than SQLite's cache, so a part of them is on the disk when it is full."""
+    with mounted(tmp_path / "disk", size_bytes=3 * DISK_BYTES) as disk:
+        store = kind(disk / "data")
+        store.write([ShardWrite(A, entries=entries(1, 5), commit_seq=5)])
+        before, ballast = store.read_records(), fill(disk, left_bytes=2 * MIB)
+        late = [LateRow(2, key, lambda: bytes(MIB)) for key in range(28)]
+        checkpoint = Checkpoint(Position(1, 5, 0), RowChanges(late=late))
+        write = ShardWrite(A, entries=entries(6, 6), checkpoint=checkpoint, trim=Position(1, 3, 0))
+        with pytest.raises(NoRoomError):
+            store.write([write])
+        assert (store.read_records(), seqs(store, A), store.read_row(A, 2, 0)) == (before, [1, 2, 3, 4, 5], None)
+        ballast.unlink()
+        store.write([ShardWrite(B, checkpoint=Checkpoint(LOG_START, RowChanges(late=late[:1])))])
+        with closing(kind(shutil.copytree(disk / "data", tmp_path / "killed"))) as killed:
+            assert (seqs(killed, A), killed.read_row(B, 2, 0)) == ([1, 2, 3, 4, 5], bytes(MIB))
+        store.write([write])
+        assert (seqs(store, A), len(list(store.read_rows(A)))) == ([4, 5, 6], len(late))
+        store.close()

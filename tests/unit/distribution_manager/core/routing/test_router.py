@@ -6,9 +6,16 @@ import pytest
 
 from distribution_manager.core.cluster.manager_messages import Forward, Reply, Verdict
 from distribution_manager.core.cluster.queue_transactions import delete_queue
-from distribution_manager.core.limits import LONG_POLL_SLICE_MS, SWEEP_INTERVAL_MS
+from distribution_manager.core.limits import (
+    COMMIT_NOTICE_MS,
+    CONFIRM_RESULTS_MS,
+    CONFIRMED_RESULT_BYTES_MIN,
+    LONG_POLL_SLICE_MS,
+    SWEEP_INTERVAL_MS,
+)
 from shadowq.protocol.commands import Batch, Content, Receive, Result, Send
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, OPERATION_HOLD_MS
+from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import Answer, World
 
 SEND = Send([Content("body")])
@@ -193,3 +200,17 @@ def test_requests_of_a_deleted_queue_fail_as_gone(manager: str) -> None:
     world.run(100)
     assert waiting == [(Verdict.GONE, None, None)]
     assert world.ask(SEND, manager=manager) == (Verdict.GONE, None, None)
+
+
+def test_replicas_soon_forget_a_large_result_of_a_manager_that_sends_nothing_more() -> None:
+    world = World(managers=2)
+    world.ask(Send([Content("x" * CONFIRMED_RESULT_BYTES_MIN)]), manager="m1")
+    world.ask(Receive(), manager="m2")
+    sessions = world.nodes["a"].core.replicas[SHARD].machine._state.sessions.by_id.values()
+
+    def kept_batches() -> int:
+        return sum(isinstance(result, Batch) for session in sessions for _, result in session.kept())
+
+    assert kept_batches() == 1
+    world.run(CONFIRM_RESULTS_MS + 2 * COMMIT_NOTICE_MS)
+    assert kept_batches() == 0

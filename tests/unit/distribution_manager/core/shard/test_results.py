@@ -77,3 +77,18 @@ def test_results_that_nobody_waits_for_are_not_asked_for() -> None:
     summary = Summary(9, 0, 0, 0, 0, 0, 0, 0, sealed=False)
     results.on_answered(Answered(SHARD, Token(1, 1), [(1, 1, AnswerState.PENDING, None)], summary))
     assert not results.waiting
+
+
+def test_a_repeated_answer_does_not_repeat_the_questions_for_further_results() -> None:
+    world = World(managers=1)
+    for _ in range(40):
+        world.ask(Send([Content("x" * 1_000_000)]))
+    answers = [world.submit(Receive(1)) for _ in range(40)]
+    while not any(answers):
+        world.run(1)
+    for _ in range(3):
+        world.managers["m1"].leader(SHARD).renew_summary()
+    world.run(1_000)
+    assert all(answers)
+    answered = (message.answers for _, _, message in world.sent if isinstance(message, Answered))
+    assert sum(answer[2] is AnswerState.DONE for some in answered for answer in some) <= 40 + 3 * 9

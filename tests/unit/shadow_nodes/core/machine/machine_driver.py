@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from shadow_nodes.core.machine import Kind, Machine
+import pytest
+
+from shadow_nodes.core.machine import Kind, Machine, kept_results, outbox, receiving, state
 from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol.commands import (
     Command,
@@ -19,6 +21,7 @@ from shadowq.protocol.commands import (
     decode_entry,
     encode,
 )
+from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.node_messages import LOG_START, Position
 
 START_MS = 1_700_000_000_000
@@ -35,15 +38,15 @@ class RowStore:
         self.written = 0
 
     def write(self, position: Position, changes: RowChanges) -> None:
-        self.position = position
+        self.position, puts = position, changes.all_puts
         self.pending += changes.drop
         if not self.lazy:
             self.sweep()
         for key in changes.deletes:
             self.rows.pop(key, None)
-        for kind, number, value in changes.all_puts:
+        for kind, number, value in puts:
             self.rows[(int(kind), number)] = value
-        self.written += len(changes.all_puts) + len(changes.deletes)
+        self.written += len(puts) + len(changes.deletes)
 
     def sweep(self) -> None:
         for kind, below in self.pending:
@@ -52,6 +55,8 @@ class RowStore:
         self.pending.clear()
 
     def read(self, kind: int, key: int) -> bytes:
+        if (kind, key) not in self.rows:
+            raise UnreadableError(f"row ({kind}, {key}) is not in the store")
         return self.rows[kind, key]
 
     def read_ahead(self, kind: int, keys: list[int]) -> dict[int, bytes]:
@@ -115,6 +120,15 @@ class Shard:
         self.checkpoint()
         self.machine = self.store.load()
         assert self.machine.digest() == before
+
+
+def make_all_contents_large(monkeypatch: pytest.MonkeyPatch, *, late: bool) -> None:
+    """``late``: the store makes the outbox's rows while it writes them."""
+    for module in (kept_results, receiving, state):
+        monkeypatch.setattr(module, "LARGE_BYTES", 1)
+    monkeypatch.setattr(outbox, "KEPT_BYTES_MAX", 0)
+    if late:
+        monkeypatch.setattr(outbox, "ENCODED_AT_ONCE_BYTES_MAX", 0)
 
 
 def bodies(batch: Any) -> list[str]:

@@ -224,3 +224,13 @@ def test_a_deep_queue_agrees_with_the_reference(fifo: bool, seed: int, monkeypat
         )
     steps.insert(chance.randrange(10), (0, [(0, 0, Upgrade(NEWEST))], 0, ""))
     run(fifo, steps, chance.random() < 0.5, chance.random() < 0.1, chance.choice([0, 3, 100]))
+
+
+@pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
+@pytest.mark.parametrize("seed", range(40))
+def test_contents_that_stay_in_the_store_change_nothing(fifo: bool, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = random.Random(seed)
+    machine_driver.make_all_contents_large(monkeypatch, late=bool(seed % 4))
+    steps = [(*step, event or chance.choice(["", "slow checkpoint"])) for *step, event in dense_steps(chance, 50)]
+    steps.insert(chance.randrange(30), (0, [(0, 0, Upgrade(NEWEST))], 0, ""))
+    run(fifo, steps, chance.random() < 0.3, False, 0)

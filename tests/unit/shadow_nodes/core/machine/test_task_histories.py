@@ -15,7 +15,7 @@ from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import Batch, Entry, Receive, Received, Redrive, Settle, Tick, Upgrade
 from shadowq.protocol.tasks import Phase, TaskRules
 from tests.unit.shadow_nodes.core.machine.histories import RETENTION_MS, Histories, dense_steps
-from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore
+from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore, make_all_contents_large
 from tests.unit.shadow_nodes.core.machine.task_histories import TaskHistories
 
 BEGINNING = (0, [(0, 0, ("configure", 2, 0, RETENTION_MS, True, False)), (0, 0, Upgrade(2))], 0, "")
@@ -87,6 +87,8 @@ def test_no_answer_depends_on_memory_or_restarts(fifo: bool, seeds: range, monke
     monkeypatch.setattr(timers, "WORK_PER_BATCH", 0)
     for seed in seeds:
         chance = random.Random(seed)
+        if seed == seeds[len(seeds) // 2]:
+            make_all_contents_large(monkeypatch, late=True)
         monkeypatch.setattr(timers, "WORK_PER_ENTRY", chance.choice([1, 100]))
         monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", chance.choice([2, 100]))
         monkeypatch.setattr(window, "FIFO_WINDOW_MESSAGES", chance.choice([2, 100]))
