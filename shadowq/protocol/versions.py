@@ -18,6 +18,7 @@ an upgrade is finished, the former release can read everything.
        Sources of messages have a time, and can be forgotten (Forget)
     3  release 0.3: a FIFO queue has 120,000 messages in flight, not 20,000. Dead letters do not close their FIFO
        groups, and get another target if their queue was deleted (Settle.instead).
+       An entry moves MOVED_PER_ENTRY_BYTES_MAX to the outbox at most. Rows of sessions refer to the contents of tasks.
 
 docs/design/versions.md has the rules for changes.
 """
