@@ -93,7 +93,7 @@ MUTATIONS = (
     Mutation(
         "session results lost when a checkpoint is loaded",
         f"{NODE}/machine/checkpoint.py",
-        "        session.keep(counter, _loaded_result(state, result))\n",
+        "        session.keep(counter, kept_results.load(state, result))\n",
         "        pass\n",
     ),
     Mutation(
