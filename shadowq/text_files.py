@@ -2,7 +2,7 @@
 
 Model: a file is UTF-8, UTF-16 or UTF-32, with or without byte order marks, and with any line ends.
 Invariant: the result is that of the same text in plain UTF-8, or a TextFileError that names the file and the cause. It
-quotes no value, since that may be a secret. Records that programs write are not read here: they ignore unknown fields.
+quotes no value that may be a secret. Records that programs write are not read here: they ignore unknown fields.
 """
 
 from __future__ import annotations
@@ -131,8 +131,19 @@ def parse_json(text: str, source: object) -> Any:
     except TextFileError:
         raise
     except (ValueError, msgspec.MsgspecError) as error:
-        hint = look_alike(text, error.lineno) if isinstance(error, json.JSONDecodeError) else ""
+        hint = _json_hint(error) if isinstance(error, json.JSONDecodeError) else ""
         raise TextFileError(f"{source} is not JSON: {error}{hint}") from None
+
+
+def _json_hint(error: json.JSONDecodeError) -> str:
+    before, rest = error.doc[: error.pos].rstrip(), error.doc[error.pos :]
+    if not (before or rest):
+        return "; the file is empty"
+    if rest.startswith(("//", "/*", "#")):
+        return "; JSON has no comments"
+    if before.endswith(",") and rest.startswith(("]", "}")):
+        return "; remove the comma before it"
+    return look_alike(error.doc, error.lineno)
 
 
 def read_json(path: Path, kind: type[T]) -> T:
@@ -165,9 +176,19 @@ def _check_fields(value: object, kind: inspect.Type, source: object, place: str)
         case inspect.CollectionType(item_type=inner_kind), list():
             for index, inner in enumerate(value):
                 _check_fields(inner, inner_kind, source, f"{place}[{index}]")
+        case inspect.LiteralType(values=values), str():
+            _check_choice(value, [str(one) for one in values], source, place)
+        case inspect.EnumType(cls=members), str():
+            _check_choice(value, [str(one.value) for one in members], source, place)
         case inspect.UnionType(types=kinds), _:
             for one in kinds:
                 _check_fields(value, one, source, place)
+
+
+def _check_choice(value: object, known: list[str], source: object, place: str) -> None:
+    if value not in known:
+        hint = suggestion(str(value), known)
+        raise TextFileError(f"{source}: unknown value {excerpt(value)!r} at `{place}`: {hint}")
 
 
 def nearest(name: str, known: Collection[str]) -> str | None:
@@ -184,6 +205,9 @@ def suggestion(name: str, known: Collection[str]) -> str:
 
 
 def look_alike(text: str, line: int) -> str:
-    """The end of a message about a syntax error, if its line has a character that only looks right. Otherwise ""."""
-    found = _LOOK_ALIKES.search("".join(text.split("\n", line)[line - 1 : line]))
+    """The end of a message about a syntax error, if its line has marks of copying and pasting. Otherwise ""."""
+    written = "".join(text.split("\n", line)[line - 1 : line])
+    if written.startswith("```"):
+        return "; remove the lines with ```, which are Markdown"
+    found = _LOOK_ALIKES.search(written)
     return f"; the line has a {unicodedata.name(found[0]).lower()} (U+{ord(found[0]):04X})" if found else ""

@@ -36,14 +36,18 @@ def read_queue_file(path: Path) -> DeclaredQueues:
     try:
         if path.suffix.lower() in ELASTICMQ:
             warn = partial(log.warning, "queues: %s: %s", path)
-            return read_elasticmq(read_text(path, has_comments=True), path.parent, warn)
-        return DeclaredQueues(_declared(name, table) for name, table in parse_toml(read_text(path), path).items())
+            queues = read_elasticmq(read_text(path, has_comments=True), path.parent, warn)
+        else:
+            queues = DeclaredQueues(_declared(name, table) for name, table in parse_toml(read_text(path), path).items())
     except OSError as error:
         raise ConfigError(f"queues: cannot read {path}: {error.strerror}") from error
     except TextFileError as error:
         raise ConfigError(f"queues: {error}") from error
     except ValueError as error:
         raise ConfigError(f"queues: {path}: {error}") from error
+    if not queues and queues.template is None:
+        log.warning("queues: %s declares no queue", path)
+    return queues
 
 
 def _declared(name: str, table: Any) -> DeclaredQueue:

@@ -79,6 +79,8 @@ def read_settings(path: Path) -> dict[str, str]:
                 raise ConfigError(f"--kafka-settings: line {number} of {path} is not name=value")
             if name.removeprefix("topic.") in _FIXED:
                 raise ConfigError(f"--kafka-settings: remove {name}, since exactly-once delivery depends on it")
+            if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'":
+                log.warning("--kafka-settings: the quotes in line %d of %s are part of the value", number, path)
             settings[name] = value
     return settings
 

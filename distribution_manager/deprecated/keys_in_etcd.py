@@ -28,6 +28,7 @@ from distribution_manager.devcluster.state import load_state
 from shadowq.client.admin import ClusterError, Record
 from shadowq.protocol.addresses import parse_dns_servers, parse_peers
 from shadowq.protocol.errors import ConfigError
+from shadowq.text_files import read_text
 
 T = TypeVar("T")
 
@@ -108,7 +109,7 @@ def _named_etcd(options: argparse.Namespace) -> EtcdSettings:
             cert=cert,
             key=key,
             user=options.etcd_user or "",
-            password="" if password_file is None else password_file.read_text("utf-8").strip(),
+            password="" if password_file is None else read_text(password_file).strip(),
             nameservers=tuple(map(str, parse_dns_servers(options.dns_server or ""))),
         )
     except (OSError, ValueError) as error:

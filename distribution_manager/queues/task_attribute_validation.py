@@ -93,10 +93,7 @@ def check_combination(queue_name: str, attributes: Mapping[str, str], unix_ms: i
     fifo = queue_name.endswith(".fifo")
     for name, reason in _conflicts(queue_name, attributes, fifo=fifo):
         raise invalid(name, attributes[name], reason)
-    schedules = schedules_of(attributes)
-    if len(schedules) > SCHEDULES_MAX:
-        raise InvalidAttributeError("", f"A queue has at most {SCHEDULES_MAX} schedules, not {len(schedules)}.")
-    for name, schedule in schedules.items():
+    for name, schedule in schedules_of(attributes).items():
         try:
             _check_schedule(name, schedule, attributes, unix_ms, fifo=fifo)
         except (ValueError, InvalidMessageError) as error:

@@ -90,6 +90,14 @@ def test_a_comment_may_be_in_a_code_page(tmp_path: Path) -> None:
     assert kafka.read_settings(written(tmp_path / "k", "# Café\nacks=all".encode("cp1252"))) == {"acks": "all"}
 
 
+def test_what_is_probably_not_meant_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    assert kafka.read_settings(written(tmp_path / "k", 'sasl.password="hidden"')) == {"sasl.password": '"hidden"'}
+    assert read_queue_file(written(tmp_path / "queues.toml", "")) == ()
+    assert "the quotes in line 1" in caplog.text
+    assert "hidden" not in caplog.text
+    assert "declares no queue" in caplog.text
+
+
 def test_a_file_without_an_end() -> None:
     with pytest.raises(TextFileError, match=f"above the limit of {FILE_BYTES_MAX >> 20} MiB"):
         read_text(Path("/dev/zero"))
@@ -102,10 +110,14 @@ def test_a_file_without_an_end() -> None:
         (parse_json, '{\n"a":\u00a01}', "line 2.*no-break space"),
         (parse_json, '{"queues": ["a"], "queues": ["*"]}', "'queues' twice"),
         (parse_json, '"\\ud800"', "not JSON"),
+        (parse_json, '["a",\n]', "comma"),
+        (parse_json, "// keys\n[]", "no comments"),
+        (parse_json, "\n", "is empty"),
+        (parse_toml, "```toml\na = 1\n```", "Markdown"),
         (parse_json, "[" * 100_000, "nested too deeply"),
         (parse_toml, "a = " + "[" * 100_000, "nested too deeply"),
     ],
-    ids=range(6),
+    ids=range(10),
 )
 def test_the_cause_of_a_syntax_error(parse: Callable[[str, str], object], text: str, what: str) -> None:
     with pytest.raises(TextFileError, match=f"^file .*{what}"):
@@ -130,6 +142,8 @@ def test_an_unknown_field_is_refused_in_a_file_but_not_in_a_record(tmp_path: Pat
 def test_unknown_fields_of_other_files(tmp_path: Path) -> None:
     with pytest.raises(ClusterError, match=r"'away' at .*did you mean away_s\?"):
         read_toml(written(tmp_path / "s.toml", SCENARIO.replace("away_s", "away")), Scenario)
+    with pytest.raises(ClusterError, match=r"steps\[0\]\.fault`: did you mean kill\?"):
+        read_toml(written(tmp_path / "s.toml", SCENARIO.replace("kill", "Kill")), Scenario)
     with pytest.raises(TextFileError, match=r"did you mean secret_file\?"):
         read_json(written(tmp_path / "c.json", '{"named": {"lab": {"secret-file": "s"}}}'), Contexts)
 
