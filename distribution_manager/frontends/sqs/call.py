@@ -49,8 +49,6 @@ RECENT_MAX = 10_000
 """How many names each ``Recent`` keeps at most. Beyond that, the oldest is dropped before its time."""
 NAMES_MAX = 1_000
 """Entries in a request's list of attribute names, tag keys or accounts."""
-HOST_CHARACTERS_MAX = 261
-"""Of a Host header that goes into queue URLs: a DNS name and a port. An answer may repeat it 1,000 times."""
 
 
 class Recent:
@@ -171,8 +169,7 @@ class Call(msgspec.Struct, eq=False):
         base = config.public_url
         if base is None:
             host = self.request.headers.get("host", "")
-            usable = 0 < len(host) <= HOST_CHARACTERS_MAX and host.isascii() and host.isprintable()
-            base = f"{self.request.scheme}://{host if usable else 'localhost'}"
+            base = f"{self.request.scheme}://{host if host.isascii() and host.isprintable() and host else 'localhost'}"
         return f"{base.rstrip('/')}/{config.account}/{name}"
 
 

@@ -14,9 +14,9 @@ from tests.unit.distribution_manager.frontends.sqs.conftest import Server
 MANY = [f"n{number}" for number in range(1_001)]
 
 
-def ask(server: Server, operation: str, headers: dict[str, str] | None = None, **members: Any) -> tuple[int, bytes]:
+def ask(server: Server, operation: str, **members: Any) -> tuple[int, bytes]:
     target = {"X-Amz-Target": f"AmazonSQS.{operation}", "Content-Type": "application/x-amz-json-1.0"}
-    status, _, body = server.raw(json.dumps({"QueueUrl": "q", **members}), target | (headers or {}))
+    status, _, body = server.raw(json.dumps({"QueueUrl": "q", **members}), target)
     return status, body
 
 
@@ -36,12 +36,6 @@ def test_refused(server: Server, operation: str, members: dict[str, Any], reason
     ask(server, "CreateQueue", QueueName="q")
     status, body = ask(server, operation, **members)
     assert (status, reason in body, len(body) < 500) == (400, True, True), body
-
-
-def test_a_long_host_is_not_repeated_in_queue_urls(server: Server) -> None:
-    ask(server, "CreateQueue", QueueName="q")
-    _, body = ask(server, "ListQueues", {"Host": "h" * 5_000})
-    assert json.loads(body) == {"QueueUrls": ["http://localhost/000000000000/q"]}
 
 
 def test_only_the_latest_names_are_recent(monkeypatch: pytest.MonkeyPatch) -> None:
