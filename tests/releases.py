@@ -76,10 +76,10 @@ def unpack(commit: str, tree: Path, repository: Path = REPOSITORY) -> None:
     raise HistoryError(f"{repository} has no commit {commit}: {archive.stderr.decode().strip()}")
 
 
-def python_of(tree: Path) -> list[str]:
+def python_of(tree: Path, *more: Path) -> list[str]:
     """How a command line begins that runs the tree's packages, not this checkout's; its children run them too."""
     # without PYTHONSAFEPATH, python -m looks into the working directory first
-    return ["/usr/bin/env", f"PYTHONPATH={tree}", "PYTHONSAFEPATH=1", sys.executable]
+    return ["/usr/bin/env", f"PYTHONPATH={':'.join(map(str, (tree, *more)))}", "PYTHONSAFEPATH=1", sys.executable]
 
 
 def _git(repository: Path, *arguments: str) -> subprocess.CompletedProcess[bytes]:
