@@ -51,7 +51,7 @@ def _finish(options: argparse.Namespace, admin: AdminClient) -> int:
             )
     text = (
         f"the upgrade is finished: the cluster works at version {report['version']}\n"
-        "restart the nodes when it suits you, one by one: a new format of their stores begins then"
+        "if you come from release 0.1, restart the nodes when it suits you, one by one: their stores get a new format"
     )
     print_result(options, report, text)
     return 0

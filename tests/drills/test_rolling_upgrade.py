@@ -1,4 +1,4 @@
-"""The last release and this code side by side, under load: up, back, and up again. Then every message is checked."""
+"""A release and this code side by side, under load: up, back, and up again. Then every message is checked."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from shadowq.client.admin import ClusterError
 from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
 from tests.drills.databases import Databases
-from tests.integration.test_releases import needs_history
-from tests.releases import load_releases, python_of, unpack
+from tests.integration.test_releases import needs_history, older_ones_long
+from tests.releases import Release, load_releases, python_of, unpack
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300), needs_history]
@@ -35,20 +35,20 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300), needs_history]
 REPLICAS = 3
 DRAIN_TIMEOUT_S = 90.0
 SEND_PAUSE_S = 0.05
-LAST = [release for release in load_releases() if release.commit][-1]
 QUEUES = ("orders", "steps.fifo")
+each_release = pytest.mark.parametrize("former", older_ones_long([one for one in load_releases() if one.commit]))
 
 
 class MixedCommands(Commands):
-    """``new``: the members that run this code. The others run the last release."""
+    """``new``: the members that run this code. The others run the former release."""
 
-    def __init__(self, tree: Path, databases: Databases | None) -> None:
+    def __init__(self, former: Release, tree: Path, databases: Databases | None) -> None:
         super().__init__()
-        self._databases = databases
+        self._databases = databases if former.cluster_version == 1 else None
         self._python = python_of(tree)
         self.new: set[str] = set()
         self.all_new = False
-        unpack(LAST.commit, tree)
+        unpack(former.commit, tree)
 
     def command(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
         command = super().command(state, member, data_dir)
@@ -65,8 +65,8 @@ class MixedCommands(Commands):
 
 
 class Cluster:
-    def __init__(self, path: Path, databases: Databases | None) -> None:
-        self._commands = MixedCommands(path / "tree", databases)
+    def __init__(self, former: Release, path: Path, databases: Databases | None) -> None:
+        self._commands = MixedCommands(former, path / "tree", databases)
         self._databases = databases
         self.local = LocalCluster(path / "data", port=0, commands=self._commands)
 
@@ -79,7 +79,7 @@ class Cluster:
         self._commands.all_new = new
 
     def run(self, name: str, *, new: bool) -> None:
-        """Restarts a process with this code, or with the last release. Waits until every queue has all its replicas."""
+        """Restarts a process with this code or the former release. Waits until every queue has all its replicas."""
         (self._commands.new.add if new else self._commands.new.discard)(name)
         self.local.restart(name)
         wait_for(self._all_replicas_are_up, within_s=30, what=f"all replicas after a restart of {name}")
@@ -107,10 +107,11 @@ class Cluster:
         wait_for(seen, within_s=30, what=f"every process at {version}")
 
 
-def test_up_back_and_up_again_under_load(tmp_path: Path, databases: Databases | None) -> None:
-    cluster = Cluster(tmp_path, databases)
+@each_release
+def test_up_back_and_up_again_under_load(former: Release, tmp_path: Path, databases: Databases | None) -> None:
+    cluster = Cluster(former, tmp_path, databases)
     with cluster.local, contextlib.closing(Recorder(tmp_path / "history.jsonl")) as recorder:
-        cluster.wait_for_version(LAST.reported)
+        cluster.wait_for_version(former.reported)
         client = make_client(cluster.local.endpoints["us-east-1"])
         client.create_queue(QueueName=QUEUES[0])
         client.create_queue(QueueName=QUEUES[1], Attributes={"FifoQueue": "true"})
@@ -123,16 +124,16 @@ def test_up_back_and_up_again_under_load(tmp_path: Path, databases: Databases | 
             cluster.refill("node-eu-west-1")
             for name in reversed(cluster.processes):
                 cluster.run(name, new=False)
-            cluster.wait_for_version(LAST.reported)
+            cluster.wait_for_version(former.reported)
             first, *others = cluster.processes
             for name in others:
                 cluster.run(name, new=True)
             admin = cluster.local.admin
-            with pytest.raises(ClusterError, match=f"{first} still runs release {LAST.reported}"):
+            with pytest.raises(ClusterError, match=f"{first} still runs release {former.reported}"):
                 admin.finish_upgrade()
             cluster.run(first, new=True)
             state = {
-                "version": LAST.cluster_version,
+                "version": former.cluster_version,
                 "newest": NEWEST,
                 "obstacles": [],
                 "shards_behind": 0,
@@ -159,9 +160,10 @@ def test_up_back_and_up_again_under_load(tmp_path: Path, databases: Databases | 
 
 
 @pytest.mark.long
-def test_a_whole_cluster_goes_back_at_once(tmp_path: Path, databases: Databases | None) -> None:
-    """Everything that the new release has written can be read by the last one, and by the new one again."""
-    cluster = Cluster(tmp_path, databases)
+@each_release
+def test_a_whole_cluster_goes_back_at_once(former: Release, tmp_path: Path, databases: Databases | None) -> None:
+    """Everything that the new release has written can be read by the former one, and by the new one again."""
+    cluster = Cluster(former, tmp_path, databases)
     bodies = []
     for new in (False, True, False, True):
         cluster.choose(new=new)

@@ -16,6 +16,14 @@ needs_history = pytest.mark.skipif(
 )
 
 
+def older_ones_long(releases: list[Release]) -> list[object]:
+    """Parameters of a test. Only the last release is in ``make test``."""
+    return [
+        pytest.param(release, id=release.version, marks=() if release == releases[-1] else pytest.mark.long)
+        for release in releases
+    ]
+
+
 def shadowq(tree: Path, *arguments: str) -> str:
     command = [*python_of(tree), "-m", "distribution_manager", *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout

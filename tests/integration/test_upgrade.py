@@ -1,4 +1,4 @@
-"""This code continues with the data of the last release: queues, messages in flight, keys, the local cluster."""
+"""This code continues with the data of each release: queues, messages in flight, keys, the log, the local cluster."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import json
 import re
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -14,11 +15,13 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from distribution_manager.cli import main
 from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.state import ClusterState, Member
-from tests.integration.test_releases import needs_history
-from tests.releases import load_releases, python_of, unpack
+from tests import releases
+from tests.integration.test_releases import needs_history, older_ones_long
+from tests.releases import python_of, unpack
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, needs_history]
@@ -36,26 +39,27 @@ class GuardedCommands(Commands):
 
 
 class Release:
-    """The command line of the last release, with one data directory."""
+    """The command line of a release, with one data directory."""
 
-    def __init__(self, tree: Path, data: Path) -> None:
+    def __init__(self, release: releases.Release, tree: Path, data: Path) -> None:
         self.data = data
         self._python = python_of(tree)
-        unpack([release for release in load_releases() if release.commit][-1].commit, tree)
+        unpack(release.commit, tree)
 
-    def run(self, *arguments: str) -> str:
+    def run(self, *arguments: str, timeout_s: int = 120) -> str:
         command = [*self._python, "-m", "distribution_manager", *arguments, "--data", str(self.data)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-
-@pytest.fixture
-def release(tmp_path: Path) -> Iterator[Release]:
-    release = Release(tmp_path / "tree", tmp_path / "data")
-    release.run("up", "--regions", ",".join(REGIONS), "--port", "0", "--detach")
-    yield release
-    LocalCluster.attach(release.data).stop()
+    @contextmanager
+    def running(self, *regions: str) -> Iterator[LocalCluster]:
+        new = [] if self.data.exists() else ["--regions", ",".join(regions), "--port", "0"]
+        self.run("up", *new, "--detach")
+        try:
+            yield LocalCluster.attach(self.data)
+        finally:
+            self.run("down")
 
 
 def client(endpoint: str, key: str = "x", secret: str = "x") -> Any:
@@ -86,7 +90,7 @@ def bodies(messages: list[dict[str, Any]]) -> list[str]:
 
 
 class Before:
-    """The queues and messages that clients of the last release have created."""
+    """The queues and messages that clients of a release have created."""
 
     def __init__(self, sqs: Any) -> None:
         self.dead = sqs.create_queue(QueueName="dead")["QueueUrl"]
@@ -118,12 +122,23 @@ def step(sqs: Any, url: str, body: str) -> str:
     return str(sent["SequenceNumber"])
 
 
-def test_queues_messages_and_keys_survive_an_upgrade(release: Release) -> None:
-    endpoints = LocalCluster.attach(release.data).endpoints
-    before = Before(client(endpoints["here"]))
-    every_queue = release.run("keys", "create", "operator")
-    one_queue = release.run("keys", "create", "billing", "--allow", "*:orders")
-    release.run("down")
+def sends(log: str) -> list[str]:
+    """The message ids in the output of ``shadowq log --json``."""
+    records = map(json.loads, log.splitlines())
+    return [sent["id"] for record in records if record.get("operation") == "send" for sent in record["messages"]]
+
+
+@pytest.mark.parametrize("former", older_ones_long(releases.with_commits()))
+def test_queues_messages_keys_and_the_log_survive_an_upgrade(
+    former: releases.Release, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    release = Release(former, tmp_path / "tree", tmp_path / "data")
+    with release.running(*REGIONS) as old:
+        endpoints = old.endpoints
+        before = Before(client(endpoints["here"]))
+        every_queue = release.run("keys", "create", "operator")
+        one_queue = release.run("keys", "create", "billing", "--allow", "*:orders")
+        logged = sends(release.run("log", "orders", "--json"))
 
     with LocalCluster(release.data, commands=GuardedCommands()) as cluster:
         assert cluster.endpoints == endpoints
@@ -153,3 +168,10 @@ def test_queues_messages_and_keys_survive_an_upgrade(release: Release) -> None:
         billing.send_message(QueueUrl=before.orders, MessageBody="more")
         with pytest.raises(ClientError, match="AccessDenied"):
             billing.send_message(QueueUrl=before.fragile, MessageBody="more")
+
+        wait_for(lambda: not cluster.admin.finish_upgrade()["shards_behind"], within_s=30, what="the upgrade")
+        billing.send_message(QueueUrl=before.orders, MessageBody="by the new rules")
+        capsys.readouterr()
+        assert main(["log", "orders", "--json", "--data", str(release.data)]) == 0
+        assert logged[0] == before.in_flight["MessageId"]
+        assert sends(capsys.readouterr().out)[: len(logged)] == logged

@@ -1,0 +1,69 @@
+"""Backups and drill reports pass between this code and the releases that have them."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from distribution_manager.devcluster.cluster import LocalCluster
+from distribution_manager.drills.report.signature import verify
+from distribution_manager.drills.workload import make_client
+from tests import releases
+from tests.backups import Place
+from tests.integration.test_releases import needs_history
+from tests.integration.test_upgrade import Release, bodies, receive
+from tests.waiting import wait_for
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_history]
+each_release = pytest.mark.parametrize(
+    "former", [one for one in releases.with_commits() if one.cluster_version > 1], ids=lambda one: one.version
+)
+
+
+def send(cluster: LocalCluster, body: str) -> None:
+    with closing(make_client(cluster.endpoints["here"])) as sqs:
+        sqs.send_message(QueueUrl=sqs.create_queue(QueueName="orders")["QueueUrl"], MessageBody=body)
+
+
+def contents(cluster: LocalCluster, queue: str) -> list[str]:
+    with closing(make_client(cluster.endpoints["here"])) as sqs:
+        return bodies(receive(sqs, sqs.get_queue_url(QueueName=queue)["QueueUrl"], WaitTimeSeconds=5))
+
+
+@each_release
+def test_backups_go_both_ways_until_the_upgrade_is_finished(former: releases.Release, tmp_path: Path) -> None:
+    release = Release(former, tmp_path / "tree", tmp_path / "data")
+    place = Place(tmp_path, "--data", release.data)
+    with release.running("here") as cluster:
+        send(cluster, "old")
+        release.run("backup", "create", *place.options)
+    with LocalCluster(release.data) as cluster:
+        assert cluster.admin.upgrade_state()["version"] == former.cluster_version
+        send(cluster, "new")
+        place.backup("create")
+    with release.running("here") as cluster:
+        release.run("restore", *place.options, "--queue", "orders", "--as", "by-the-release")
+        assert contents(cluster, "by-the-release") == ["new", "old"]
+    with LocalCluster(release.data) as cluster:
+        wait_for(lambda: not cluster.admin.finish_upgrade()["shards_behind"], within_s=30, what="the upgrade")
+        place.restore("--backup", 1, "--queue", "orders", "--as", "by-this-code")
+        assert contents(cluster, "by-this-code") == ["old"]
+
+
+@pytest.mark.timeout(600)
+@each_release
+def test_the_report_of_a_release_s_drill_is_verified(
+    former: releases.Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    (scenario := tmp_path / "test.toml").write_text(
+        'title = "Test"\npromises = {recovery_s = 60, return_s = 600}\nload = {calm_s = 1, pause_s = 3}\n'
+        'limits.outage_s = 90\nsteps = [{fault = "kill", target = "region", region = "here", away_s = 61}]'
+    )
+    release = Release(former, tmp_path / "tree", tmp_path / "data")
+    with release.running("here", "there", "elsewhere"):
+        release.run("drill", "run", str(scenario), "--out", str(tmp_path / "reports"), timeout_s=500)
+    (folder,) = (tmp_path / "reports").iterdir()
+    assert {check.result for check in verify(folder).report.checks} == {"kept"}
