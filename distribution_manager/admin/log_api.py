@@ -89,7 +89,7 @@ class LogApi:
     async def _stream(
         self, query: Mapping[str, str], queue: QueueMetadata, reader: LogReader, wanted: Range, write: Write
     ) -> None:
-        follow, after_index = query.get("follow") == "1", int(query.get("after_index", "-1"))
+        follow, after_index = query.get("follow") == "1", int(query.get("after_index") or -1)
         head = {"type": "log", "queue": queue.name, "begins": wanted.begins, "ends": wanted.last, "from": wanted.first}
         await write(head | ({"shards": queue.shards} if queue.shards > 1 else {}))
         if wanted.incomplete:
