@@ -191,7 +191,7 @@ class QueueService(MessageCalls):
         check_tags(set_tags)
         given = attributes_in(set_tags) | given
         removed_tags = [key for key, value in tags.items() if value is None]
-        changes = {**attributes_without(removed_tags), **given, **implied_by(given, queue.attributes)}
+        changes = {**attributes_without(removed_tags, queue.tags), **given, **implied_by(given, queue.attributes)}
         if not changes and not tags:
             return
         check_growth(queue, queue_transactions.changed(queue, changes, tags))  # before the checks that cost more

@@ -14,7 +14,7 @@ from distribution_manager.queues.texts import find_invalid_character
 from shadowq.quoting import excerpt
 
 TAG_PREFIX = "shadowq:"
-"""The beginning of tags that set attributes. No other tag may begin so."""
+"""The beginning of tags that set attributes, in any letter case. No other tag may begin so."""
 TAGS_MAX = 50
 TAG_KEY_CHARACTERS_MAX = 128
 TAG_VALUE_CHARACTERS_MAX = 256
@@ -47,19 +47,26 @@ def attributes_in(tags: Mapping[str, str]) -> dict[str, str]:
 
     An unknown tag that begins with ``shadowq:`` is an error. It would have no effect, and nobody would notice.
     """
-    for tag in tags:
-        if tag.startswith(TAG_PREFIX) and tag not in meaning.TAGS:
-            raise InvalidTagError(f"There is no tag {excerpt(tag)}; there are {', '.join(meaning.TAGS)}.")
+    own: dict[str, str] = {}
+    for key in filter(is_own_tag, tags):
+        if key.lower() not in meaning.TAGS:
+            raise InvalidTagError(f"There is no tag {excerpt(key)}; there are {', '.join(meaning.TAGS)}.")
+        if own.setdefault(key.lower(), tags[key]) != tags[key]:
+            raise InvalidTagError(f"The tag {key.lower()} is given in two spellings, with different values.")
     found: dict[str, str] = {}
     for tag, name in meaning.TAGS.items():
-        if tag in tags:
+        if tag in own:
             try:
-                found |= check_attributes({name: tags[tag]}, fifo=False)
+                found |= check_attributes({name: own[tag]}, fifo=False)
             except InvalidAttributeError as error:
                 raise InvalidTagError(f"Invalid value for the tag {tag}: {error}") from error
     return found
 
 
-def attributes_without(tags: Collection[str]) -> dict[str, str | None]:
-    """The attributes that are removed with these tags: all that they had set."""
-    return {meaning.TAGS[tag]: None for tag in tags if tag in meaning.TAGS}
+def attributes_without(tags: Collection[str], before: Collection[str] = ()) -> dict[str, str | None]:
+    """The attributes that are removed with these tags: all that they had set.
+
+    ``before``: the queue's tags. An attribute stays while the queue keeps its tag in another letter case.
+    """
+    gone = {key.lower() for key in tags} - {key.lower() for key in before if key not in tags}
+    return {name: None for tag, name in meaning.TAGS.items() if tag in gone}

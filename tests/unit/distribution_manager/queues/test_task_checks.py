@@ -9,7 +9,7 @@ import pytest
 from distribution_manager.access.access_control import AccessControl, AccessDeniedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import Grant
-from distribution_manager.queues.errors import InvalidAttributeError
+from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError
 from distribution_manager.queues.service import QueueService
 from shadowq.protocol.commands import Content, encode
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
@@ -56,6 +56,22 @@ async def test_own_tags_need_the_permission_to_set_attributes(queues: QueueServi
         with pytest.raises(AccessDeniedError, match="setqueueattributes"):
             await queues.change_queue(queue, tagger, {}, change)
         await queues.change_queue(queue, owner, {}, change)
+
+
+async def test_own_tags_count_in_any_letter_case(queues: QueueService) -> None:
+    async def tagged(tags: dict[str, str | None]) -> dict[str, str]:
+        await queues.change_queue(await queues.open_queue("other", "TagQueue", owner, {}), owner, {}, tags)
+        return (await queues.open_queue("other", "TagQueue", owner, {})).attributes
+
+    owner = user(other="*")
+    assert await tagged({"ShadowQ:Max-In-Flight": "1"}) == {"MaxInFlight": "1"}
+    assert await tagged({"shadowq:max-in-flight": "2"}) == {"MaxInFlight": "2"}
+    assert await tagged({"shadowq:max-in-flight": None}) == {"MaxInFlight": "2"}
+    assert await tagged({"ShadowQ:Max-In-Flight": None}) == {}
+    with pytest.raises(InvalidTagError, match="There is no tag ShadowQ:max-inflight"):
+        await tagged({"ShadowQ:max-inflight": "1"})
+    with pytest.raises(InvalidTagError, match="two spellings"):
+        await tagged({"ShadowQ:max-rate": "1", "shadowq:max-rate": "2"})
 
 
 def redrive_to(name: str) -> dict[str, str]:
