@@ -13,11 +13,15 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from distribution_manager.access.principals import Principal
+from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.calls.errors import CallError
 from distribution_manager.frontends.grpc import open_services, work_stream
+from distribution_manager.frontends.grpc.decoding import FIELDS_MAX, decode_request
+from distribution_manager.queues.message_rules import ATTRIBUTES_MAX
 from shadowq import Client, ClientError
 from shadowq.protocol.commands import Content
+from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq_dev.clusters import Clusters
 from shadowq_dev.settings import Settings
@@ -107,6 +111,36 @@ async def test_answers_overtake_tasks(caller: Caller) -> None:
 
     await work_stream.WorkStream(caller, requests.get, write).run(pb.WorkRequest(queues={"q": 1}, more=10))
     assert responses == [0, 1, 0, 0, 0]
+
+
+async def test_reports_that_wait_hold_few_requests(caller: Caller) -> None:
+    request, reads = pb.WorkRequest(reports=[{"queue": "q", "done": {"result": "x" * 2**20}}]), []
+
+    async def read() -> pb.WorkRequest | None:
+        assert caller.gate.open is not None
+        if not reads:
+            caller.gate.open.clear()
+            asyncio.get_running_loop().call_soon(caller.gate.open.set)
+        reads.append(caller.gate.open.is_set())
+        return request if len(reads) < 10 else None
+
+    caller.gate.open = asyncio.Event()
+    caller.gate.open.set()
+    await work_stream.WorkStream(caller, read, lambda _: asyncio.sleep(0)).run(pb.WorkRequest(queues={"q": 1}))
+    assert reads == [False] * 4 + [True] * 6
+
+
+def test_fields_are_counted_before_a_request_is_decoded() -> None:
+    texts = {f"k{number}": "v" for number in range(ATTRIBUTES_MAX)}
+    task = pb.NewTask(body="\x12\0" * 1_000, metadata=texts, after=["a"] * DEPENDENCIES_MAX, delay={"seconds": -1})
+    fullest = pb.SubmitRequest(queue="q", tasks=[task] * SUBMIT_MAX)
+    assert decode_request(pb.SubmitRequest, fullest.SerializeToString()) == fullest
+    for tasks in ([{}] * (FIELDS_MAX + 1), [{"after": [""] * FIELDS_MAX}]):
+        with pytest.raises(CallError, match=f"at most {FIELDS_MAX} fields"):
+            decode_request(pb.SubmitRequest, pb.SubmitRequest(tasks=tasks).SerializeToString())
+    for nonsense in (b"\xff" * 50_000, fullest.SerializeToString()[:-1]):
+        with pytest.raises(CallError, match="is no shadowq"):
+            decode_request(pb.SubmitRequest, nonsense)
 
 
 async def test_a_slow_worker_gets_no_task_whose_lease_has_ended(

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distribution_manager.frontends.http.messages import Headers, Problem
+from distribution_manager.frontends.http.messages import HOST_CHARACTERS_MAX, Headers, Problem
 from distribution_manager.frontends.http.reader import FIELDS_MAX, HEAD_BYTES_MAX, BadRequestError, RequestReader
 
 BODY_BYTES_MAX = 1_000
@@ -161,6 +161,30 @@ def test_an_upgrade_is_ignored(parts: int) -> None:
 def test_connect_is_an_ordinary_request() -> None:
     requests, problem, _ = read(b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n" + GET)
     assert ([each.method for each in requests], problem) == (["CONNECT", "GET"], None)
+
+
+@pytest.mark.parametrize(
+    "body", [b"Content-Length: 1\r\n\r\nx", b"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n"]
+)
+def test_nothing_is_read_after_a_closing_request_that_offers_an_upgrade(body: bytes) -> None:
+    assert only(HEAD + b"Connection: upgrade, close\r\nUpgrade: h2c\r\n" + body + GET).body == b"x"
+
+
+def test_a_host_is_no_longer_than_in_dns() -> None:
+    def request(characters: int) -> bytes:
+        return b"POST / HTTP/1.1\r\nHost: %b\r\nContent-Length: 0\r\n\r\n" % (b"a" * characters)
+
+    reader = RequestReader(BODY_BYTES_MAX)
+    reader.feed(request(HOST_CHARACTERS_MAX))
+    assert len(reader.complete) == 1
+    assert reader.whole(request(HOST_CHARACTERS_MAX + 1)) is None
+    assert refused(request(HOST_CHARACTERS_MAX + 1)) == 400
+
+
+def test_repeated_headers_count_as_held() -> None:
+    reader = RequestReader(BODY_BYTES_MAX)
+    reader.feed(HEAD + b"A: %b\r\n" % (b"a" * 300) * 90 + b"Content-Length: 1\r\n\r\n")
+    assert reader.bytes_held > 300 * 90
 
 
 @pytest.mark.parametrize(
