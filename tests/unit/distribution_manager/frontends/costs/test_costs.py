@@ -132,14 +132,28 @@ def faults_of(runner: asyncio.Runner, field: Field, shape: Shape, size: int) -> 
             yield f"an answer of {len(answer.errors)} bytes: {answer.errors[:200]!r}"
 
 
-@pytest.mark.parametrize("shapes", [1, pytest.param(len(SHAPES), marks=[pytest.mark.long, pytest.mark.timeout(1800)])])
+def check_field(runner: asyncio.Runner, protocol: str, path: str, shapes: int) -> list[str]:
+    chance, field = random.Random(f"{SEED} {protocol} {path}"), FIELDS[protocol][path]
+    return [
+        f"{protocol}, {path}, {name}: {fault}"
+        for name in chance.sample(list(SHAPES), shapes)
+        for fault in faults_of(runner, field, SHAPES[name], chance.choice(SIZES))
+    ]
+
+
+@pytest.mark.parametrize("protocols", [("json", "query"), ("grpc",), ("head",), ("signed head",)], ids="/".join)
+def test_every_field_costs_in_proportion(runner: asyncio.Runner, protocols: tuple[str, ...]) -> None:
+    """The seed chooses a protocol and a shape for each field."""
+    chance = random.Random(SEED)
+    faults = [one for path in FIELDS[protocols[0]] for one in check_field(runner, chance.choice(protocols), path, 1)]
+    assert not faults, "\n".join(faults)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("protocol", FIELDS)
-def test_every_field_costs_in_proportion(runner: asyncio.Runner, protocol: str, shapes: int) -> None:
-    faults = []
-    for path, field in FIELDS[protocol].items():
-        chance = random.Random(f"{SEED} {protocol} {path}")
-        for name in chance.sample(list(SHAPES), shapes):
-            faults += [f"{path}, {name}: {one}" for one in faults_of(runner, field, SHAPES[name], chance.choice(SIZES))]
+def test_in_every_protocol_and_shape(runner: asyncio.Runner, protocol: str) -> None:
+    faults = [one for path in FIELDS[protocol] for one in check_field(runner, protocol, path, len(SHAPES))]
     assert not faults, "\n".join(faults)
 
 
