@@ -32,6 +32,9 @@ outside the log until an entry is committed, or until their deadline. Otherwise 
 client has gone, and would hide messages for nobody."""
 OPERATIONS_WAITING_MAX = 50_000
 """Operations of a shard that wait to be sequenced. Further ones are refused, and may be retried."""
+WAITING_BYTES_MAX = 512 * MIB
+WAITING_PER_SHARD_BYTES_MAX = 256 * MIB
+"""The same for the messages of all sends that a manager has not answered yet, and for those of one shard."""
 DEADLINE_SLACK_MS = SESSION_IDLE_MS // 2
 """An operation that arrives this long after its deadline, by the shard's clock, is refused. A manager's clock may be
 wrong by less than this, and sessions are remembered for longer, so that a late copy is never carried out twice."""

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from shadow_nodes.core.machine.outbox import KEPT_BYTES_MAX
 from shadow_nodes.core.machine.rows import READ_ON_DEMAND, Kind
 from shadow_nodes.core.store_interface import Row
-from shadowq.protocol.limits import CONTENT_BYTES_MAX, MIB
+from shadowq.protocol.limits import CONTENT_BYTES_MAX, KIB, MIB
 
 NODE_CONTENTS_BYTES_MAX = 1024 * MIB
 """Contents of all shards that a node keeps in memory. Giving the gaps between more of them back takes seconds."""
@@ -20,6 +20,12 @@ GARBAGE_STEPS_MAX = 100
 """Steps in which the memory of purged messages is freed at once. Together they take some 50 ms."""
 ROW_MEMORY_BYTES = 400
 """What a row of a checkpoint takes in memory besides its own bytes, about."""
+UNWRITTEN_BYTES_MIN = 32 * MIB
+"""So many bytes of entries may always wait for the disk; more if there is memory to spare."""
+UNWRITTEN_FACTOR = 4
+"""An entry is in memory as it came, and decoded. So is the batch that is being written."""
+SMALL_APPEND_BYTES_MAX = 16 * KIB
+"""Such an Append may use twice that room. So queues with large messages do not keep the others out."""
 
 
 class MemoryRoom(NamedTuple):
@@ -33,6 +39,11 @@ class MemoryRoom(NamedTuple):
     scarce: bool = False
     spare_bytes: int = 1 << 62
     release_bytes: int = 0
+
+    def has_room_for_entries(self, size_bytes: int, unwritten_bytes: int) -> bool:
+        """``unwritten_bytes``: of the entries that wait for the disk already."""
+        room_bytes = max(UNWRITTEN_BYTES_MIN, self.spare_bytes // UNWRITTEN_FACTOR)
+        return not size_bytes or unwritten_bytes < room_bytes * (2 if size_bytes <= SMALL_APPEND_BYTES_MAX else 1)
 
 
 PLENTY = MemoryRoom()

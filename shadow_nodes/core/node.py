@@ -187,9 +187,11 @@ class NodeCore:
         if replica is None:
             self._pending.sends.append((link, Stale(message.shard, message.token, NO_TOKEN)))
             return
-        if self.out_of_room:
+        size_bytes = sum(map(len, message.entries))
+        if self.out_of_room or not self.room.memory.has_room_for_entries(size_bytes, self._pending.unwritten_bytes):
             self._refuse(link, message)
             return
+        self._pending.unwritten_bytes += size_bytes
         room_bytes = self._results_room_bytes()
         results = EntryResults(room_bytes=room_bytes) if message.want_results else None
         before = replica.committed.seq
@@ -212,7 +214,7 @@ class NodeCore:
         return max(0, min(RESULTS_BYTES_MAX, self._pending.results_room_bytes))
 
     def _refuse(self, link: LinkId, message: Append | Fence | Learn) -> None:
-        """The disk is full, or there is no memory for another replica."""
+        """The disk is full, or there is no memory for another replica or for more unwritten entries."""
         self._pending.sends.append((link, NoRoom(message.shard, message.token)))
 
     def _ping(self, link: LinkId, message: Ping, now: Now) -> None:
@@ -421,7 +423,7 @@ class NodeCore:
             write = replica.take_write()
             if write is not None:
                 writes.append(write)
-        pending.dirty = {}
+        pending.dirty, pending.unwritten_bytes = {}, 0
         sends, pending.after_write = pending.after_write, []
         sends += [(link, message) for (link, _), message in pending.appended.items()]
         pending.appended = {}

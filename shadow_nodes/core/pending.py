@@ -18,7 +18,17 @@ Outgoing = tuple[LinkId, ToManager]
 
 
 class Pending:
-    __slots__ = ("after_write", "appended", "dirty", "erased", "needs_write", "results_room_bytes", "sends", "touched")
+    __slots__ = (
+        "after_write",
+        "appended",
+        "dirty",
+        "erased",
+        "needs_write",
+        "results_room_bytes",
+        "sends",
+        "touched",
+        "unwritten_bytes",
+    )
 
     def __init__(self) -> None:
         self.sends: list[Outgoing] = []
@@ -32,6 +42,8 @@ class Pending:
         """Replicas with something to write."""
         self.touched: dict[ShardKey, Replica] = {}
         """Replicas that may have changed in any way: see census.py."""
+        self.unwritten_bytes = 0
+        """Entries that have come since the last batch was taken."""
         self.erased: list[ShardKey] = []
         self.needs_write = False
         """Even if nothing has changed: the write proves that no other process has taken over the store."""

@@ -24,6 +24,7 @@ from distribution_manager.core.limits import (
     UNREACHED_MS,
 )
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.routing.waiting_bytes import WaitingBytes
 from shadowq.protocol.commands import Batch, Command, Receive, Result, ShardKey, Summary, Tick, Watch, weight_bytes
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 
@@ -94,6 +95,7 @@ class Router:
         """Requests whose shard has no owner that can be reached."""
         self._passing: dict[tuple[ConnectionId, int], _ForwardedRequest] = {}
         """Requests of other managers that are not finished, by connection and number."""
+        self._waiting_bytes = WaitingBytes()
         self._unconfirmed: dict[ShardKey, int] = {}
         """The greatest counter of a large result that replicas may still keep."""
         self._looking = False
@@ -137,11 +139,15 @@ class Router:
             router=self,
         )
         mine[counter] = request
-        self._route(request)
+        if self._waiting_bytes.admit(request):
+            self._route(request)
+        else:
+            request.finish(Verdict.EXPIRED)
         return request
 
     def ended(self, request: _ClientRequest) -> None:
         """A request of this manager's own clients needs no answer any more."""
+        self._waiting_bytes.release(request)
         mine = self._mine[request.shard]
         del mine[request.counter]
         if not mine:
@@ -204,6 +210,8 @@ class Router:
         self._passing[connection, message.request] = request
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
+        elif not self._waiting_bytes.admit(request):
+            request.finish(Verdict.EXPIRED)
         elif not self._own(request) and not self._pass_on(request):
             request.finish(Verdict.NOT_OWNER)
 
@@ -225,6 +233,7 @@ class Router:
         if request.finished:
             return
         request.finished = True
+        self._waiting_bytes.release(request)
         self._passing.pop((request.connection, request.number), None)
         epoch, owner = self._env.directory.epoch_and_owner(request.shard)
         usable_ms = None if request.visible_ms == inf else int(request.visible_ms) - request.arrived_ms

@@ -6,7 +6,6 @@ content's row, so the session's row has it from then on.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
 
 from msgspec.structs import replace
@@ -15,7 +14,7 @@ from shadow_nodes.core.machine.rows import KeptBatch, KeptReceived, KeptResult
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import LARGE_BYTES, size_of, stored, whole
-from shadowq.protocol.commands import Batch, Content, Readiness, Received, Result
+from shadowq.protocol.commands import Batch, Content, Readiness, Received, Result, Statuses
 
 
 def with_contents(result: Result | None) -> Result | None:
@@ -29,18 +28,24 @@ def contents_bytes(result: Result | None) -> int:
 
 
 def copied_bytes(state: State) -> int:
-    """The large contents that the sessions' rows would have, if a checkpoint were made now."""
+    """The large contents, and the texts of tasks, that the sessions' rows would have in a checkpoint."""
     if not state.sessions.has_large_results:
         return 0
-    sizes = ((one.key, size_of(one.content)) for one in _kept_messages(state))
+    return sum(
+        _copied_of(state, result)
+        for session in state.sessions.by_id.values()
+        for counter, result in session.results.items()
+        if result is not None and counter >= session.answered_below
+    )
+
+
+def _copied_of(state: State, result: Result) -> int:
+    if isinstance(result, Statuses):
+        return sum(len(one.reason) + len(one.progress) + len(one.result) for one in result.found if one is not None)
+    if not isinstance(result, Batch):
+        return 0
+    sizes = ((one.key, size_of(one.content)) for one in result.messages)
     return sum(size for key, size in sizes if size >= LARGE_BYTES and not _may_refer(state, key))
-
-
-def _kept_messages(state: State) -> Iterator[Received]:
-    for session in state.sessions.by_id.values():
-        for counter, result in session.results.items():
-            if counter >= session.answered_below and type(result) is Batch:
-                yield from result.messages
 
 
 def _may_refer(state: State, key: int) -> bool:
@@ -88,6 +93,7 @@ def _kept(state: State, one: Received) -> KeptReceived:
 
 def load(state: State, result: KeptResult | None) -> Result | None:
     if not isinstance(result, KeptBatch):
+        state.sessions.has_large_results |= isinstance(result, Statuses)
         return result
     return Batch([_received(state, one) for one in result.messages], result.until_ms)
 

@@ -23,6 +23,7 @@ def look_up(state: State, reference: str, group_id: str) -> Task | Status | None
 
 
 def describe(state: State, command: Describe) -> Statuses:
+    state.sessions.has_large_results = True
     found = [look_up(state, *reference) for reference in command.references]
     return Statuses([_present_status(state, one) if isinstance(one, Task) else one for one in found])
 

@@ -13,7 +13,7 @@ import pytest
 from shadow_nodes.core import node as node_module
 from shadow_nodes.core import replica as replica_module
 from shadow_nodes.core.machine import Machine, machine, message_table, outbox, state
-from shadow_nodes.core.memory_room import needed_bytes
+from shadow_nodes.core.memory_room import UNWRITTEN_BYTES_MIN, MemoryRoom, needed_bytes
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.storage import chunks, log_store
 from shadowq.now import Now
@@ -23,6 +23,7 @@ from shadowq.protocol.commands import (
     Configure,
     Content,
     Delete,
+    Describe,
     Entry,
     Operation,
     OutboxMessage,
@@ -41,8 +42,20 @@ from shadowq.protocol.commands import (
     encode,
     shard_key,
 )
-from shadowq.protocol.limits import KIB, LOG_RETAINED_BYTES_DEFAULT
-from shadowq.protocol.node_messages import LOG_START, Answered, AnswerState, Append, Ask, Fence, Hello, Position, Token
+from shadowq.protocol.limits import KIB, LOG_RETAINED_BYTES_DEFAULT, MIB
+from shadowq.protocol.node_messages import (
+    LOG_START,
+    Answered,
+    AnswerState,
+    Append,
+    Ask,
+    Fence,
+    Hello,
+    Load,
+    NoRoom,
+    Position,
+    Token,
+)
 from shadowq.protocol.tasks import Action, Subscriber, TaskOptions, TaskRules
 from shadowq.protocol.versions import NEWEST, OLDEST
 
@@ -316,3 +329,31 @@ def test_a_replica_reads_no_contents_while_a_snapshot_replaces_its_rows(node: No
     node.write()
     answer = node.ask(range(node.counter - 1, node.counter), outbox_max=10)
     assert (answer.answers[0][2], answer.outbox) == (AnswerState.PENDING, [])
+
+
+def test_a_checkpoint_waits_while_many_unconfirmed_results_have_long_statuses(node: Node) -> None:
+    task = TaskOptions(name="n", first_progress="p" * 8 * KIB)
+    node.do(Upgrade(3), Submit([Content("body", task=task)]))
+    with little_memory():
+        node.do(*[Describe([("n", "")] * 100) for _ in range(10)])
+        node.checkpoint()
+        assert not node.is_checkpointed
+        node.confirm()
+        node.checkpoint()
+        assert node.is_checkpointed
+
+
+def test_entries_of_all_shards_that_wait_for_a_slow_disk_are_bounded(node: Node) -> None:
+    node.core.measured(Load(), MemoryRoom(spare_bytes=0))
+    shards = [shard_key(number, 0) for number in range(100, 141)]
+    node.core.receive(1, [Fence(shard, TOKEN) for shard in shards], node.now)
+
+    def is_refused(shard: str, body: str) -> bool:
+        entry = Entry(1, 1, node.now_ms, [Session(1, 0)], [Operation(0, 1, Send([Content(body)]))])
+        node.core.receive(1, [Append(shard, TOKEN, LOG_START, [encode(entry)], 0, want_results=False)], node.now)
+        return (1, NoRoom(shard, TOKEN)) in node.core.take_sends()
+
+    assert sum(not is_refused(shard, "x" * MIB) for shard in shards[1:]) == UNWRITTEN_BYTES_MIN // MIB
+    assert not is_refused(shards[0], "small")
+    node.core.take_batch()
+    assert not is_refused(shards[-1], "x" * MIB)

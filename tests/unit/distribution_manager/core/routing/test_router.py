@@ -13,6 +13,7 @@ from distribution_manager.core.limits import (
     LONG_POLL_SLICE_MS,
     SWEEP_INTERVAL_MS,
 )
+from distribution_manager.core.routing import waiting_bytes
 from shadowq.protocol.commands import Batch, Content, Receive, Result, Send
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, OPERATION_HOLD_MS
 from tests.cluster.cluster import SHARD
@@ -214,3 +215,18 @@ def test_replicas_soon_forget_a_large_result_of_a_manager_that_sends_nothing_mor
     assert kept_batches() == 1
     world.run(CONFIRM_RESULTS_MS + 2 * COMMIT_NOTICE_MS)
     assert kept_batches() == 0
+
+
+@pytest.mark.parametrize("bound", ["WAITING_BYTES_MAX", "WAITING_PER_SHARD_BYTES_MAX"])
+@pytest.mark.parametrize("second", ["m1", "m2"], ids=["own", "forwarded"])
+def test_sends_that_wait_for_a_quorum_are_bounded_in_bytes(
+    bound: str, second: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(waiting_bytes, bound, 25_000)
+    world, large = owned_by_m1(), Send([Content("x" * 10_000)])
+    for _ in range(2):
+        waiting = [world.submit(large, manager=name) for name in ("m1", "m1", second)]
+        small = world.submit(SEND)
+        world.run(100)
+        assert [answers[0][0] for answers in waiting] == [Verdict.DONE, Verdict.DONE, Verdict.EXPIRED]
+        assert small == [DONE]
