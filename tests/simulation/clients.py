@@ -181,7 +181,8 @@ class Client:
             elif self.random.random() < 0.3:
                 attempt = f"{self.name}.{self.world.number()}"
         self._attempt_again = None
-        self.receive(name, self.random.choice(VISIBLE_MS), self.random.choice(self.waits_ms), attempt)
+        visible_ms = max(self.random.choice(VISIBLE_MS), self.world.plan.visible_ms_min)
+        self.receive(name, visible_ms, self.random.choice(self.waits_ms), attempt)
 
     def receive(self, name: str, visible_ms: int, wait_ms: int, attempt: str) -> None:
         op = self._op("receive")

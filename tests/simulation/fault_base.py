@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from tests.simulation.etcd_front import ETCD
+from tests.simulation.history import Disturbance
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -16,10 +17,18 @@ class FaultBase:
         self.world = world
         self.happened: dict[str, int] = {}
         """The number of faults that happened, by kind."""
-        self.cut_from_etcd: set[str] = set()
+        self.cut_from_etcd: list[str] = []
         """Managers that were cut off from etcd alone. They could change no attributes."""
         self._undo_by_number: dict[int, Callable[[], None]] = {}
         """How to undo each fault that has begun, by the fault's number."""
+        self._noted: dict[int, Disturbance] = {}
+
+    def _note(self, hidden: Iterable[str], numbers: Iterable[int]) -> None:
+        """Enters a fault into the history. It lasts until its parts with these numbers are undone."""
+        world = self.world
+        disturbance = Disturbance(world.loop.now_us, world.loop.now_us, frozenset(world.managers.keys() & hidden))
+        world.history.faults.append(disturbance)
+        self._noted |= dict.fromkeys(numbers, disturbance)
 
     def _lasting(self, lasts_us: float, undo: Callable[[], None]) -> None:
         """Undoes a fault after this time, or earlier if all faults end."""
@@ -31,6 +40,8 @@ class FaultBase:
         undo = self._undo_by_number.pop(number, None)
         if undo is not None:
             undo()
+        if number in self._noted:
+            self._noted.pop(number).ended_us = self.world.loop.now_us
 
     def _count(self, kind: str) -> None:
         self.happened[kind] = self.happened.get(kind, 0) + 1
@@ -43,7 +54,7 @@ class FaultBase:
         return lambda: self.world.network.restore_ways(ways)
 
     def _cut_from_etcd(self, manager: str) -> Callable[[], None]:
-        self.cut_from_etcd.add(manager)
+        self.cut_from_etcd.append(manager)
         return self._cut([(manager, ETCD), (ETCD, manager)])
 
     def _cut_apart(self, some: Iterable[str]) -> Callable[[], None]:

@@ -25,7 +25,7 @@ from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
-from tests.simulation.plan import Fault
+from tests.simulation.plan import LOAD_KINDS, PLANNED_KINDS, Fault
 from tests.simulation.rare_faults import RareFaults
 from tests.simulation.shards.faults import ShardFaults
 
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 BEYOND_MS = 60_000
 """A clock that jumps this far is wrong by more than CLOCK_SKEW_MAX_MS."""
+HARMLESS_KINDS = frozenset({*PLANNED_KINDS, *LOAD_KINDS, "finish_upgrade", "read_operations", "factor", "compact"})
+"""These make no owner look gone."""
 
 
 class Faults(RareFaults, ShardFaults):
@@ -48,6 +50,7 @@ class Faults(RareFaults, ShardFaults):
 
     def _begin(self, fault: Fault) -> None:
         random = Random(fault.pick)
+        victims, cut_off, earlier = len(self.victims), len(self.cut_from_etcd), set(self._undo_by_number)
         undo = getattr(self, f"_{fault.kind}")(random, fault)
         if undo is False:
             return
@@ -55,8 +58,13 @@ class Faults(RareFaults, ShardFaults):
         self.world.traced("fault", fault.kind, [fault])
         if undo is not None:
             self._lasting(fault.lasts_us, undo)
+        hit = self.victims[victims:] + self.cut_from_etcd[cut_off:]
+        hidden = hit if self.world.plan.promises_success else self.world.managers
+        self._note(() if fault.kind in HARMLESS_KINDS else hidden, self._undo_by_number.keys() - earlier)
 
     def end_all(self) -> None:
+        if not self.world.plan.promises_success:  # processes start, and clocks are set right
+            self._note(self.world.managers, ())
         for number in list(self._undo_by_number):
             self._end(number)
         self._undo_drains()

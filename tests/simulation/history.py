@@ -76,6 +76,25 @@ class QueueFacts(msgspec.Struct, frozen=True):
     """Sequence numbers rise only within a group."""
 
 
+class Takeover(msgspec.Struct, frozen=True):
+    """``manager`` has got the shard's lock. ``former_runs``: the process that had it. ``offered``: by that process."""
+
+    at_us: int
+    shard: str
+    manager: str
+    former: str
+    former_runs: bool = True
+    offered: bool = False
+
+
+class Disturbance(msgspec.Struct):
+    """A fault or a planned move. ``managers``: those that may look gone because of it."""
+
+    began_us: int
+    ended_us: int
+    managers: frozenset[str] = frozenset()
+
+
 class History(msgspec.Struct):
     """``lost_ms``: how long monotonic clocks have stood still, in all: timeouts may last that much longer.
 
@@ -96,6 +115,12 @@ class History(msgspec.Struct):
     """From when to when messages for a node have waited. Then periods may last longer: see checkers/common.py."""
     evicted: set[str] = set()
     """The bodies of the messages that a full shard has made dead letters."""
+    takeovers: list[Takeover] = []
+    faults: list[Disturbance] = []
+    calm: bool = False
+    """Faults come one at a time, and each hits one process."""
+    moves_unasked: bool = False
+    """Within a run the cluster may move owners by itself: for load, for clients, or to spread a queue's shards."""
 
     def facts(self, queue: str) -> QueueFacts:
         return next(item for item in self.queues if item.queue == queue)

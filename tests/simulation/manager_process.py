@@ -78,7 +78,7 @@ class ManagerProcess(Manager):
         self.timer(HEARTBEAT_INTERVAL_MS * MS, self.tick)
         super().tick()
 
-    # --- what the checker of asynchronous queues sees --------------------------------------------------------------
+    # --- what the checkers see -------------------------------------------------------------------------------------
 
     def submit(
         self, shard: ShardKey, command: Command | None, wait_ms: int, answered: OnAnswer, *more: Any, **named: Any
@@ -91,10 +91,12 @@ class ManagerProcess(Manager):
         super().submit(shard, command, wait_ms, seen, *more, **named)
 
     def _gather(self, link: Connection | None, messages: list[Any]) -> None:
-        if self.world.losses:
-            for message in messages:
-                if isinstance(message, Handoff) and message.shard in self.owners:
-                    self.world.losses.offered(message, self.owners[message.shard].record.token)
+        for message in messages:
+            if isinstance(message, Handoff) and message.shard in self.owners:
+                record = self.owners[message.shard].record
+                self.world.owners.offered(message.shard, record)
+                if self.world.losses:
+                    self.world.losses.offered(message, record.token)
         super()._gather(link, messages)
 
     # --- etcd ------------------------------------------------------------------------------------------------------

@@ -569,6 +569,13 @@ MUTATIONS = (
         "",
         "files",
     ),
+    Mutation(
+        "takeovers: a shard is taken from an owner that runs",
+        f"{MANAGER}/ownership.py",
+        "            if not env.links.owner_gone(record, holder, env.now.monotonic_ms):\n",
+        "            if not env.links.owner_gone(record, holder, env.now.monotonic_ms) and record.epoch > 3:\n",
+        "none",
+    ),
     *TASK_MUTATIONS,
     *SHARD_MUTATIONS,
     *ASYNC_MUTATIONS,

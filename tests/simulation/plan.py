@@ -87,6 +87,10 @@ FILE_PROFILES = ("all", "nodes", "disks", "deep", "deep", "tails", "healing", "r
 """The profile ``files`` is one of these, on the store of production."""
 MODELLED_KINDS = frozenset({"node_corrupt", "node_damage"})
 """Only a MemoryStore knows how to have these faults."""
+RECEIVE_HOPS = 6
+"""There and back: to the owner, to a quorum of replicas, and to the one that applies the entry."""
+RECEIVE_WRITES = 4
+"""An entry waits for the write that is under way, and then for its own. Either may take twice the mean."""
 ALL_KINDS = (
     "node_full",
     "all_full",
@@ -157,22 +161,46 @@ class Plan(msgspec.Struct):
     files: bool = False
     """Nodes have the store of production: see file_store.py."""
     balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
+    visible_ms_min: int = 0
+    """A manager rightly fails a receive whose visibility timeout ends on its way, again and again. So where no
+    operation may fail, clients ask for no less than this."""
 
 
-def make_plan(seed: int, profile: str = "all") -> Plan:  # noqa: PLR0911 (one case each)
+def make_plan(seed: int, profile: str = "all") -> Plan:
+    plan = _plan(seed, profile)
+    if plan.promises_success:
+        plan.visible_ms_min = _receive_ms(plan)
+    return _before_last_upgrade(plan, Random(f"last upgrade {seed} {profile}"))
+
+
+def _receive_ms(plan: Plan) -> int:
+    """How long a receive may take without any fault, if all its messages go the longest way."""
+    longest_us = max(us for ways in plan.latency_us.values() for us in ways.values()) * (1 + plan.jitter)
+    return int(RECEIVE_HOPS * longest_us + RECEIVE_WRITES * plan.fsync_us) // MS
+
+
+def _before_last_upgrade(plan: Plan, random: Random) -> Plan:
+    """Some runs begin at the version before the newest."""
+    if plan.version < NEWEST or random.random() > 0.25:
+        return plan
+    finish = Fault(random.randrange(plan.load_us), "finish_upgrade", 0, random.getrandbits(32))
+    return msgspec.structs.replace(plan, version=NEWEST - 1, faults=sorted([*plan.faults, finish], key=_order))
+
+
+def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
     random = Random(f"plan {seed} {profile}")
     if profile in ASYNC_PROFILES:
-        return _asynchronous(make_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
+        return _asynchronous(_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
     if profile in BALANCE_PROFILES:
-        return _with_more_nodes(make_plan(seed, random.choice(BALANCE_PROFILES[profile])), random)
+        return _with_more_nodes(_plan(seed, random.choice(BALANCE_PROFILES[profile])), random)
     if profile == "bundles":
         return _with_bundles(seed, random.choice(BUNDLE_PROFILES), random)
     if profile == "files":
-        return _with_files(make_plan(seed, random.choice(FILE_PROFILES)), random)
+        return _with_files(_plan(seed, random.choice(FILE_PROFILES)), random)
     if profile == "tasks":
-        return _with_tasks(make_plan(seed), random)
+        return _with_tasks(_plan(seed, "all"), random)
     if profile in SHARD_PROFILES:
-        return _with_shards(make_plan(seed, random.choice(SHARD_PROFILES[profile])), random)
+        return _with_shards(_plan(seed, random.choice(SHARD_PROFILES[profile])), random)
     return _basic_plan(seed, profile, random)
 
 
@@ -323,7 +351,7 @@ def _asynchronous(plan: Plan, random: Random) -> Plan:
 def _with_bundles(seed: int, profile: str, random: Random) -> Plan:
     """A plan of this profile in which all queues get large bundles: none is a FIFO queue, and none has a size."""
     while True:
-        plan = make_plan(random.getrandbits(32), profile)
+        plan = _plan(random.getrandbits(32), profile)
         if not any(queue["name"].endswith(".fifo") or SIZES.keys() & queue["attributes"] for queue in plan.queues):
             return msgspec.structs.replace(plan, seed=seed, bundles=True)
 

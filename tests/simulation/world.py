@@ -29,12 +29,14 @@ from tests.simulation.asynchronous.losses import AllowedLosses
 from tests.simulation.bounds import bounds
 from tests.simulation.chance import Chance
 from tests.simulation.checkers import check_all
+from tests.simulation.checkers.takeovers import check_takeovers
 from tests.simulation.clients import Client
 from tests.simulation.drain import Drainer
 from tests.simulation.faults import Faults
 from tests.simulation.history import History, Op, QueueFacts
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
+from tests.simulation.owners import Owners
 from tests.simulation.plan import Plan
 from tests.simulation.shards.clients import ShardsClient, ShardsDrainer
 from tests.simulation.shards.layouts import Layouts
@@ -89,6 +91,9 @@ class World(Chance):
         apart_ms = 2 * plan.skew_ms + int(2 * plan.drift * run_ms)
         self.history = History(skew_ms=apart_ms, window_ms=plan.bounds.get("window_ms", 300_000))
         self.history.may_fall_short = plan.bounds.get("expire_per_entry", 1_000) < 1_000 or plan.tasks is not None
+        self.history.calm = plan.promises_success
+        self.history.moves_unasked = plan.quick_promotion or plan.shards or len(plan.nodes) > len(plan.regions)
+        self.owners = Owners(self)
         self.nodes = {name: NodeProcess(self, name, region) for name, region in plan.nodes.items()}
         self.managers = {name: ManagerProcess(self, name, region) for name, region in plan.managers.items()}
         self.processes: dict[str, Process] = {**self.nodes, **self.managers}
@@ -279,7 +284,7 @@ class World(Chance):
         if self.losses:
             self.losses.judge()
         violations = list(self.watch.violations)
-        violations += self._check_history()
+        violations += self._check_history() + check_takeovers(self.history)
         if self.plan.promises_success:
             dropped = {op.queue for op in self.history.of("drop")}
             victims = self.faults.victims if hasattr(self, "faults") else []

@@ -1,0 +1,67 @@
+"""A shard changes its owner only for a reason. A needless takeover loses nothing, but clients wait for it.
+
+Model: a takeover is needless if the former owner runs, and nothing has disturbed it or asked it to go. Even with a
+reason, managers must not take a shard from each other faster than they can tell that an owner is silent.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from tests.cluster.loop import MS, SECOND
+from tests.simulation.history import Disturbance, History, Takeover
+
+AFTERMATH_US = 5 * SECOND
+"""For this long after a fault has ended, managers may still act on what they saw during it."""
+STORM_US = 1_500 * MS
+"""As long as it takes to notice a silent owner."""
+STORM_TAKEOVERS_MAX = 4
+"""Of one shard within STORM_US. Each fault or planned move that begins or ends then allows one more."""
+CALM_TAKEOVERS_MAX = 1
+"""Of one shard for one fault, if faults come one at a time. Planned handoffs do not count."""
+
+
+def check_takeovers(history: History) -> list[tuple[str, str]]:
+    by_shard: dict[str, list[Takeover]] = defaultdict(list)
+    for takeover in history.takeovers:
+        by_shard[takeover.shard].append(takeover)
+    return [
+        ("takeovers", f"{shard}: {text}")
+        for shard, takeovers in by_shard.items()
+        for text in (_without_reason(history, takeovers), _storm(history, takeovers), _repeated(history, takeovers))
+        if text
+    ]
+
+
+def _is_recent(disturbance: Disturbance, takeover: Takeover) -> bool:
+    return disturbance.began_us <= takeover.at_us <= disturbance.ended_us + AFTERMATH_US
+
+
+def _hides(disturbance: Disturbance, takeover: Takeover) -> bool:
+    """Whether it may have made the former owner look gone."""
+    return _is_recent(disturbance, takeover) and takeover.former in disturbance.managers
+
+
+def _without_reason(history: History, takeovers: list[Takeover]) -> str:
+    for one in takeovers:
+        planned = one.offered and (history.moves_unasked or any(_is_recent(cause, one) for cause in history.faults))
+        if one.former_runs and not planned and not any(_hides(cause, one) for cause in history.faults):
+            return f"{one.manager} took it from {one.former} at {one.at_us / SECOND} s without a reason"
+    return ""
+
+
+def _storm(history: History, takeovers: list[Takeover]) -> str:
+    changes_us = [at_us for one in history.faults for at_us in {one.began_us, one.ended_us}]
+    for first in takeovers:
+        count = sum(first.at_us <= one.at_us < first.at_us + STORM_US for one in takeovers)
+        if count > STORM_TAKEOVERS_MAX + sum(abs(at_us - first.at_us) < STORM_US for at_us in changes_us):
+            return f"{count} takeovers within {STORM_US / SECOND} s from {first.at_us / SECOND} s on"
+    return ""
+
+
+def _repeated(history: History, takeovers: list[Takeover]) -> str:
+    for fault in history.faults if history.calm else ():
+        count = sum(_is_recent(fault, one) and not one.offered for one in takeovers)
+        if fault.managers and count > CALM_TAKEOVERS_MAX:
+            return f"{count} takeovers for the one fault at {fault.began_us / SECOND} s"
+    return ""

@@ -1,0 +1,54 @@
+"""The checker for needless takeovers, on histories written by hand."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.cluster.loop import MS, SECOND
+from tests.simulation.checkers.takeovers import check_takeovers
+from tests.simulation.history import Disturbance, History, Takeover
+
+CUT = Disturbance(10 * SECOND, 20 * SECOND, frozenset({"a", "b"}))
+
+
+def taken(at_ms: int, former: str = "a", shard: str = "q/0", **more: bool) -> Takeover:
+    return Takeover(at_ms * MS, shard, "b" if former == "a" else "a", former, **more)
+
+
+def found(takeovers: list[Takeover], *faults: Disturbance, **facts: Any) -> str:
+    return " ".join(text for _, text in check_takeovers(History(takeovers=takeovers, faults=[*faults], **facts)))
+
+
+def test_an_owner_that_runs_undisturbed_keeps_its_shard() -> None:
+    assert "without a reason" in found([taken(5_000)])
+    assert "without a reason" in found([taken(5_000)], CUT)
+    assert not found([taken(5_000, former_runs=False)])
+
+
+def test_a_fault_is_a_reason_only_until_shortly_after_its_end() -> None:
+    assert not found([taken(12_000), taken(24_000, "b")], CUT)
+    assert "without a reason" in found([taken(26_000)], CUT)
+
+
+def test_a_fault_of_another_process_is_no_reason() -> None:
+    assert "without a reason" in found([taken(12_000, "c")], CUT)
+
+
+def test_a_handoff_needs_an_offer_and_the_offer_a_reason() -> None:
+    drain = Disturbance(10 * SECOND, 11 * SECOND)
+    assert not found([taken(10_100, offered=True)], drain)
+    assert "without a reason" in found([taken(10_100)], drain)
+    assert "without a reason" in found([taken(30_000, offered=True)], drain)
+    assert not found([taken(30_000, offered=True)], moves_unasked=True)
+
+
+def test_no_fault_excuses_a_storm() -> None:
+    assert "takeovers within" in found([taken(12_000 + 50 * turn, "ab"[turn % 2]) for turn in range(33)], CUT)
+    assert not found([taken(12_000 + 50 * turn, shard=f"q/{turn}") for turn in range(33)], CUT)
+
+
+def test_in_a_calm_run_one_fault_costs_one_takeover() -> None:
+    twice = [taken(12_000), taken(15_000, "b")]
+    assert not found(twice, CUT)
+    assert "for the one fault" in found(twice, CUT, calm=True)
+    assert not found([twice[0], taken(15_000, "b", offered=True)], CUT, calm=True)
