@@ -141,7 +141,7 @@ class Backend:
 
         self._find(name, answer, found)
 
-    def drop(self, name: str, op: Op, answer: Answer) -> None:
+    def drop(self, name: str, op: Op, answer: Answer, queue_id: str = "") -> None:
         def found(queue: QueueMetadata) -> None:
             def sealed(status: str, value: Any) -> None:
                 if status == "unknown":
@@ -156,4 +156,4 @@ class Backend:
 
             self._submit(queue, op, Seal(), 0, sealed)
 
-        self._find(name, answer, found)
+        self._find(name, answer, found, queue_id)

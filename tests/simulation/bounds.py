@@ -12,7 +12,7 @@ from distribution_manager.core.placement import node_balance, node_gaps, node_ra
 from distribution_manager.core.shard import early_acks, leader, replication, sequencer, takeover
 from distribution_manager.core.sharding import keeper
 from shadow_nodes.core import copies, node, replica
-from shadow_nodes.core.machine import machine, paged_queue, state, tree, window
+from shadow_nodes.core.machine import kept_results, machine, outbox, paged_queue, receiving, state, tree, window
 from shadow_nodes.core.machine.tasks import reporting
 from shadow_nodes.core.machine.tasks import timers as task_timers
 from shadow_nodes.storage import log_store, packs, segments, sqlite, transaction
@@ -28,6 +28,9 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "expire_per_entry": [(machine, "EXPIRE_PER_ENTRY_MAX")],
     "window_ms": [(state, "DEDUPLICATION_WINDOW_MS"), (state, "RECEIVE_ATTEMPT_WINDOW_MS")],
     "content_bytes": [(replica, "CONTENT_BYTES_MAX")],
+    "large_bytes": [(state, "LARGE_BYTES"), (receiving, "LARGE_BYTES"), (kept_results, "LARGE_BYTES")],
+    "outbox_kept_bytes": [(outbox, "KEPT_BYTES_MAX")],
+    "outbox_encoded_bytes": [(outbox, "ENCODED_AT_ONCE_BYTES_MAX")],
     "window_messages": [(window, "FIFO_WINDOW_MESSAGES"), (window, "STANDARD_WINDOW_MESSAGES")],
     "refill_messages": [(window, "REFILL_MESSAGES")],
     "page_messages": [(paged_queue, "PAGE_MESSAGES")],

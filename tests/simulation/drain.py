@@ -57,6 +57,10 @@ class Drainer(Client):
         empty = not self.held
         self.world.loop.later(self.random.uniform(100, 300) * MS if empty else 1, self._next)
 
+    def _missing(self) -> None:
+        """The client had given up a deletion of this queue, but it was carried out later."""
+        self.create(next(item for item in self.world.plan.queues if item["name"] == self._queue_name), self._think)
+
     def ask(self, op: Op, work: Any, ended: Any, manager: Any = None) -> None:
         def checked(op: Op, value: Any) -> None:
             if op.invoked_us >= self._live_us:
@@ -70,10 +74,7 @@ class Drainer(Client):
             if op.kind == "send":
                 self.short_of_room = value == Refused(Refusal.NO_ROOM)
             if op.status == "refused" and op.kind == "receive":
-                # the client had given up a deletion of this queue, but it was carried out later
-                self.create(
-                    next(item for item in self.world.plan.queues if item["name"] == self._queue_name), self._think
-                )
+                self._missing()
             else:
                 ended(op, value)
 

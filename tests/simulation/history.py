@@ -115,6 +115,9 @@ class History(msgspec.Struct):
     """From when to when messages for a node have waited. Then periods may last longer: see checkers/common.py."""
     evicted: set[str] = set()
     """The bodies of the messages that a full shard has made dead letters."""
+    evictions: dict[tuple[int, int], list[MessageId]] = {}
+    """Their ids, by the (session, counter) of the send that needed the room."""
+    sharded: bool = False
     takeovers: list[Takeover] = []
     faults: list[Disturbance] = []
     calm: bool = False

@@ -16,6 +16,7 @@ import time
 from pathlib import Path
 
 from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
+from tests.simulation.flows.mutations import FLOW_MUTATIONS
 from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
@@ -579,6 +580,21 @@ MUTATIONS = (
     *TASK_MUTATIONS,
     *SHARD_MUTATIONS,
     *ASYNC_MUTATIONS,
+    *FLOW_MUTATIONS,
+    Mutation(
+        "mixed-tasks: a full shard evicts tasks in flight",
+        f"{NODE}/machine/size.py",
+        "if isinstance(message, Task) and message.phase is Phase.IN_FLIGHT:",
+        "if False:",
+        "mixed-tasks",
+    ),
+    Mutation(
+        "mixed-tasks: an evicted task is dropped",
+        f"{NODE}/machine/size.py",
+        "Action.DEAD_LETTER, Phase.DROPPED",
+        "Action.DROP, Phase.DROPPED",
+        "mixed-tasks",
+    ),
 )
 
 

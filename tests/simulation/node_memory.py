@@ -19,6 +19,9 @@ class NodeMemory(MemoryLimits):
         self.total_bytes = 0
         self.core: NodeCore | None = None
 
+    def count(self) -> None:
+        """Is called before the node measures."""
+
     @property
     def used_bytes(self) -> int:
         if self.core is None:

@@ -14,6 +14,7 @@ from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.node import Node
 from tests.simulation.file_store import FileStore
+from tests.simulation.flows.payloads import PayloadMemory
 from tests.simulation.node_memory import NodeMemory, SimulatedMeter
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ class NodeProcess(Node):
         self.forgetful = ""
         """The incarnation of a store that was set back to an older state."""
         self._replaced_written_ms = 0
-        self.room = NodeMemory()
+        self.room = PayloadMemory() if world.plan.flows and world.plan.flows.large else NodeMemory()
 
     @property
     def corrupted(self) -> bool:
@@ -83,6 +84,7 @@ class NodeProcess(Node):
             self.store = self.new_store()
             core = self._load_store()
         self.room.core = core
+        self.room.count()
         self.memory = self._meter.measure(core.room.contents_bytes)
         return core
 
@@ -93,6 +95,7 @@ class NodeProcess(Node):
 
     def measure(self) -> None:
         if self.alive:
+            self.room.count()
             self.memory = self._meter.measure(self.core.room.contents_bytes)
         super().measure()
 

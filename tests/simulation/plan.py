@@ -15,7 +15,16 @@ from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadow_nodes.storage.segments import BLOCK_BYTES
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
-from tests.simulation.tasks.queues import TaskPlan, draw_bounds, draw_queues, draw_tasks, draw_weights
+from tests.simulation.flows.queues import ACTS, FlowPlan, draw_flow_queues, draw_flows
+from tests.simulation.tasks.queues import (
+    TASK_SIZES,
+    TaskPlan,
+    draw_bounds,
+    draw_queues,
+    draw_tasks,
+    draw_weights,
+    for_shards,
+)
 
 NODE_KINDS = ("node_crash", "node_pause", "node_corrupt", "node_slow_disk")
 MANAGER_KINDS = ("manager_crash", "manager_pause")
@@ -72,7 +81,13 @@ SHARD_PROFILES = {"shards": ("all", "all", "restored"), "calm-shards": ("moves",
 """Each has the faults of one of these other profiles."""
 SIZES = {"MaxMessagesPerShard": ("5", "5", "15"), "MaxBytesPerShard": ("30", "60", "200")}
 """Smaller than clients could set them."""
+HIGH_THROUGHPUT = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
+MIXTURES = (("shards",), ("size",), ("shards", "size"), ("async",), ("shards", "async"))
+"""The first three are also for FIFO queues."""
 TASKS_LOAD_US = 15 * SECOND
+FLOWS_LOAD_US = 12 * SECOND
+LOSING_KINDS = frozenset({"node_corrupt", "node_damage", "node_gone", "etcd_restore"})
+"""With these no queue may be created during a run: see ``_basic_plan``."""
 SINGLE_EVERY_US = 20 * SECOND
 ASYNC_PROFILES = {"async": ("all", "healing", "tails", "shards"), "calm-async": ("moves", "calm-shards")}
 """Each has the faults of one of these other profiles, and its standard queues are asynchronous."""
@@ -161,6 +176,7 @@ class Plan(msgspec.Struct):
     files: bool = False
     """Nodes have the store of production: see file_store.py."""
     balance_after_ms: int = BALANCE_AFTER_MS_DEFAULT
+    flows: FlowPlan | None = None
     visible_ms_min: int = 0
     """A manager rightly fails a receive whose visibility timeout ends on its way, again and again. So where no
     operation may fail, clients ask for no less than this."""
@@ -170,6 +186,9 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
     plan = _plan(seed, profile)
     if plan.promises_success:
         plan.visible_ms_min = _receive_ms(plan)
+    stored = Random(f"stored {seed} {profile}")
+    if profile != "payloads" and stored.random() < 0.3:  # all bodies count as large: they are referred to, not held
+        plan.bounds |= {"large_bytes": 1, "outbox_kept_bytes": 0, "outbox_encoded_bytes": stored.choice((0, 1 << 22))}
     return _before_last_upgrade(plan, Random(f"last upgrade {seed} {profile}"))
 
 
@@ -181,7 +200,8 @@ def _receive_ms(plan: Plan) -> int:
 
 def _before_last_upgrade(plan: Plan, random: Random) -> Plan:
     """Some runs begin at the version before the newest."""
-    if plan.version < NEWEST or random.random() > 0.25:
+    deletes_targets = plan.flows is not None and "drop" in plan.flows.acts  # version 2 has no rule for that
+    if plan.version < NEWEST or deletes_targets or random.random() > 0.25:
         return plan
     finish = Fault(random.randrange(plan.load_us), "finish_upgrade", 0, random.getrandbits(32))
     return msgspec.structs.replace(plan, version=NEWEST - 1, faults=sorted([*plan.faults, finish], key=_order))
@@ -198,7 +218,11 @@ def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
     if profile == "files":
         return _with_files(_plan(seed, random.choice(FILE_PROFILES)), random)
     if profile == "tasks":
-        return _with_tasks(_plan(seed, "all"), random)
+        return _with_tasks(_plan(seed, "all"), random, draw_tasks(random))
+    if profile == "mixed-tasks":
+        return _with_mixed_tasks(_plan(seed, "all"), random)
+    if profile in ACTS:
+        return _with_flows(_plan(seed, "all"), profile, random)
     if profile in SHARD_PROFILES:
         return _with_shards(_plan(seed, random.choice(SHARD_PROFILES[profile])), random)
     return _basic_plan(seed, profile, random)
@@ -391,9 +415,9 @@ def _with_more_nodes(plan: Plan, random: Random) -> Plan:
     )
 
 
-def _with_tasks(plan: Plan, random: Random) -> Plan:
+def _with_tasks(plan: Plan, random: Random, tasks: TaskPlan) -> Plan:
     """The same cluster with other queues and clients. Many seeds keep only some faults, so that more work gets done."""
-    tasks, share = draw_tasks(random), random.choice((0.15, 0.4, 1))
+    share = random.choice((0.15, 0.4, 1))
     faults = [fault for fault in plan.faults if fault.kind != "finish_upgrade" and fault.at_us < TASKS_LOAD_US]
     return msgspec.structs.replace(
         plan,
@@ -412,15 +436,68 @@ def _with_tasks(plan: Plan, random: Random) -> Plan:
     )
 
 
+def _with_mixed_tasks(plan: Plan, random: Random) -> Plan:
+    """Tasks in a queue with shards, with a size, or that is asynchronous: each mixture that a queue can have."""
+    tasks = draw_tasks(random)
+    fifo = tasks.queue.endswith(".fifo")
+    mixture = random.choice(MIXTURES[:3] if fifo else MIXTURES)
+    plan = _with_tasks(plan, random, for_shards(tasks) if "shards" in mixture else tasks)
+    attributes = plan.queues[-1]["attributes"]
+    if "shards" in mixture:
+        plan.shards = True
+        attributes |= {"Shards": random.choice("23")} | (HIGH_THROUGHPUT if fifo else {})
+        plan.bounds |= {"layout_step_ms": 0, "shards_at_once": 50}
+        plan.weights |= {"reshard": 1}
+    if "size" in mixture:
+        size = random.choice(sorted(TASK_SIZES))
+        attributes[size] = random.choice(TASK_SIZES[size])
+        attributes |= {"OnFull": "dead-letter"} if "RedrivePolicy" in attributes and not fifo else {}
+    if "async" in mixture:
+        plan.asynchronous = True
+        attributes["Acknowledge"] = "first"
+        plan.queues[-1]["factor"] = 2
+        plan.bounds |= {"ahead_ms": random.choice((50, 400)), "ahead_messages": random.choice((4, 5_000))}
+        cut = Fault(random.randrange(plan.load_us), "region_cut", 4 * SECOND, random.getrandbits(32))
+        plan.faults = sorted([*plan.faults, cut], key=_order)
+    return plan
+
+
+def _with_flows(plan: Plan, profile: str, random: Random) -> Plan:
+    """The same cluster with other queues and clients, and an operator. Many seeds keep only some faults."""
+    flows = draw_flows(random, profile, FLOWS_LOAD_US)
+    share = 0.1 if flows.large else random.choice((0.15, 0.4, 1))
+    faults = [fault for fault in plan.faults if fault.kind not in LOSING_KINDS and fault.at_us < FLOWS_LOAD_US]
+    faults = [fault for fault in faults if fault.kind != "finish_upgrade" and random.random() < share]
+    bounds = plan.bounds
+    if flows.large:  # its bounds in bytes are those of production, to scale
+        bounds = {name: value for name, value in bounds.items() if "bytes" not in name} | {"expire_per_entry": 1_000}
+        times_us = range(flows.hoards_us + SECOND, FLOWS_LOAD_US, 2 * SECOND)
+        faults += [Fault(at_us, "node_crash", RESTART_US, random.getrandbits(32)) for at_us in times_us]
+    return msgspec.structs.replace(
+        plan,
+        flows=flows,
+        version=NEWEST,
+        queues=draw_flow_queues(random, flows, min(2, plan.queues[-1]["factor"])),
+        bounds=bounds,
+        weights={"send": 4, "receive": 6, "delete": 2, "recreate": 0},
+        faults=sorted(faults, key=_order),
+        chunk_bytes=max(plan.chunk_bytes, 2_000) * (10 if flows.large else 1),
+        clients=7 if flows.large else 5,
+        think_us=150 * MS,
+        latency_us=_near(plan),
+        load_us=FLOWS_LOAD_US,
+        timeouts_us=(3 * SECOND,),
+    )
+
+
 def _with_shards(plan: Plan, random: Random) -> Plan:
     """The same cluster, with clients that change the number of shards. Many seeds keep only some faults."""
-    mode = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessageGroupId"}
     queues = plan.queues
     if all(queue["name"].endswith(".fifo") for queue in queues):
         queues = [*queues, {"name": "s0", "factor": 2, "attributes": {}}]
     for queue in queues:
-        queue["factor"] = min(2, queue["factor"])
-        queue["attributes"] |= {"Shards": random.choice("11223")} | (mode if queue["name"].endswith(".fifo") else {})
+        queue["factor"], fifo = min(2, queue["factor"]), queue["name"].endswith(".fifo")
+        queue["attributes"] |= {"Shards": random.choice("11223")} | (HIGH_THROUGHPUT if fifo else {})
         queue["attributes"] |= _size(random, queue)
     deep = {"window_messages": 4, "refill_messages": 2, "page_messages": 2} if random.random() < 0.3 else {}
     share = random.choice((0.15, 0.4, 1))

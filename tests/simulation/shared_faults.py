@@ -53,7 +53,7 @@ class SharedFaults(HealingFaults):
     def killed(self, node: NodeProcess) -> None:
         """The kernel has killed the node for want of memory. Its queues should have stopped growing before."""
         self.world.traced("kernel", node.name, ["killed"])
-        self.world.watch.violation("memory", f"{node.name} has outgrown its memory limit")
+        self.world.watch.violation("memory", f"{node.name} has {node.room.used_bytes} of {node.room.total_bytes} bytes")
 
     # --- one bad value everywhere ----------------------------------------------------------------------------------
 

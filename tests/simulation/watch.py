@@ -34,6 +34,7 @@ from distribution_manager.core.shard.membership import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
 from shadow_nodes.core.machine import Machine
+from shadow_nodes.core.machine.kept_results import with_contents
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import (
@@ -82,7 +83,7 @@ class Watch:
         self.violations: list[tuple[str, str]] = []
         self.applied: dict[ShardKey, dict[int, Entry]] = {}
         self.results: dict[tuple[int, int], Applied] = {}
-        """By (attempt, seq), for the checkers of tasks."""
+        """By (attempt, seq), for the checkers that read logs."""
         self.commits: dict[ShardKey, int] = {}
         self.committed: dict[ShardKey, dict[int, bytes]] = {}
         self.digests: dict[tuple[ShardKey, int], str] = {}
@@ -340,8 +341,8 @@ class WatchedMachine(Machine):
             self.applied = before
             raise ProgramFaultError
         results = super().apply(entry)
-        if Watch.current is not None and Watch.current.world.plan.tasks is not None:
-            Watch.current.on_results(entry, results)
+        if Watch.current is not None and (Watch.current.world.plan.tasks or Watch.current.world.plan.flows):
+            Watch.current.on_results(entry, list(map(with_contents, results)))
         return results
 
     def _execute(self, session: int, counter: int, command: Command) -> Result | None:
@@ -351,7 +352,8 @@ class WatchedMachine(Machine):
             return super()._execute(session, counter, command)
         before = sizes.held_by(state)
         result = super()._execute(session, counter, command)
-        sizes.check_send(Watch.current, state, command, before, result)
+        if evicted := sizes.check_send(Watch.current, state, command, before, result):
+            Watch.current.world.history.evictions[session, counter] = evicted
         return result
 
 

@@ -6,7 +6,9 @@ the replicas must agree. The same plan gives the same trace.
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from collections.abc import Callable
+from contextlib import ExitStack, nullcontext
+from functools import partial
 
 import msgspec
 
@@ -33,12 +35,15 @@ from tests.simulation.checkers.takeovers import check_takeovers
 from tests.simulation.clients import Client
 from tests.simulation.drain import Drainer
 from tests.simulation.faults import Faults
+from tests.simulation.flows.clients import FlowClient
+from tests.simulation.flows.flows import Flows
+from tests.simulation.flows.payloads import scaled_bounds
 from tests.simulation.history import History, Op, QueueFacts
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.owners import Owners
 from tests.simulation.plan import Plan
-from tests.simulation.shards.clients import ShardsClient, ShardsDrainer
+from tests.simulation.shards.clients import ShardsClient, ShardsDrainer, ShardsTaskClient
 from tests.simulation.shards.layouts import Layouts
 from tests.simulation.tasks.clients import Closer, TaskClient
 from tests.simulation.tasks.verdict import check_tasks
@@ -91,6 +96,7 @@ class World(Chance):
         apart_ms = 2 * plan.skew_ms + int(2 * plan.drift * run_ms)
         self.history = History(skew_ms=apart_ms, window_ms=plan.bounds.get("window_ms", 300_000))
         self.history.may_fall_short = plan.bounds.get("expire_per_entry", 1_000) < 1_000 or plan.tasks is not None
+        self.history.sharded = plan.shards
         self.history.calm = plan.promises_success
         self.history.moves_unasked = plan.quick_promotion or plan.shards or len(plan.nodes) > len(plan.regions)
         self.owners = Owners(self)
@@ -106,6 +112,8 @@ class World(Chance):
         self.etcd_factor = 1.0
         self.etcd_loss = 0.0
         self._closer = None if plan.tasks is None else Closer(self, plan.tasks)
+        self._flows = None if plan.flows is None else Flows(self, plan.flows)
+        self.history.may_fall_short |= plan.flows is not None
         self._layouts = Layouts(self) if plan.shards else None
         self.history.may_fall_short |= plan.shards and not plan.promises_success  # a shard may be silent
 
@@ -161,7 +169,8 @@ class World(Chance):
     # --- running ---------------------------------------------------------------------------------------------------
 
     def run(self) -> Report:
-        with bounds(self.plan.bounds), watching(self.watch), self.leftovers:
+        scale = scaled_bounds() if self.plan.flows and self.plan.flows.large else nullcontext()
+        with scale, bounds(self.plan.bounds), watching(self.watch), self.leftovers:
             try:
                 self._run()
             except Exception as error:
@@ -200,11 +209,7 @@ class World(Chance):
             self.loop.run(self.loop.now_us + 100 * MS)
         self.names = [queue["name"] for queue in self.plan.queues if not queue["name"].startswith("d")]
         self.names += [queue["name"] for queue in self.plan.queues if queue["name"].startswith("d")][:1]
-        tasks = self.plan.tasks
-        if tasks is not None:
-            self.names = [tasks.queue]
-        for number in range(self.plan.clients):
-            (plain(self, f"c{number}") if tasks is None else TaskClient(self, f"c{number}", tasks)).start()
+        self._start_clients(plain)
         faults = self.faults = Faults(self)
         self.loop.run(self.loop.now_us + self.plan.load_us)
         self.working = False
@@ -213,10 +218,22 @@ class World(Chance):
             self._closer.start()
         self._drain()
 
+    def _start_clients(self, kind: Callable[[World, str], Client]) -> None:
+        tasks, flows = self.plan.tasks, self.plan.flows
+        if tasks is not None:
+            self.names, kind = [tasks.queue], partial(ShardsTaskClient if self.plan.shards else TaskClient, tasks=tasks)
+        if flows is not None:
+            self.names, kind = [*6 * [flows.queue], *flows.dead_letter_queues], partial(FlowClient, flows=flows)
+        for number in range(self.plan.clients):
+            kind(self, f"c{number}").start()
+        if self._flows is not None:
+            self._flows.operator.start()
+
     def _drain(self) -> None:
         faults_ended_us = self.loop.now_us
         kind = ShardsDrainer if self.plan.shards else Drainer
-        drainers = [kind(self, queue["name"], faults_ended_us + SETTLE_US) for queue in self.plan.queues]
+        live_us = faults_ended_us + SETTLE_US
+        drainers = [] if self._flows else [kind(self, queue["name"], live_us) for queue in self.plan.queues]
         for drainer in drainers:
             drainer.start()
         until_us = faults_ended_us + DRAIN_US
@@ -224,6 +241,7 @@ class World(Chance):
         while self.loop.now_us < until_us and calm < 3:
             self.loop.run(self.loop.now_us + 1 * SECOND)
             now_us = self.loop.now_us
+            drainers = self._flows.drainers(live_us) if self._flows else drainers
             answering = all(
                 now_us - drainer.answered_us < 3 * SECOND
                 and now_us - drainer.sent_us > 1 * SECOND
@@ -263,7 +281,8 @@ class World(Chance):
                     return f"{shard}: {held.machine.messages()} messages left on {node.name}"
             if len(set(ends.values())) != 1:
                 return f"{shard}: replicas end at {ends}"
-        return self._layouts.unsettled() if self._layouts else ""
+        part = self._layouts or self._flows
+        return part.unsettled() if part else ""
 
     def _wrong_set(self, shard: str, record: ShardRecord, queue: QueueMetadata) -> str:
         if len(record.replicas) != 1 + queue.shadow_factor or record.learner:
@@ -300,6 +319,7 @@ class World(Chance):
         faults = self.faults.happened if hasattr(self, "faults") else {}
         faults |= self._layouts.steps if self._layouts else {}
         faults |= self.watch.replica_moves
+        faults |= self._flows.happened if self._flows else {}
         faults |= self.losses.happened if self.losses else {}
         return Report(
             self.plan.seed,
@@ -318,9 +338,12 @@ class World(Chance):
         )
 
     def _check_history(self) -> list[tuple[str, str]]:
+        if self._flows is not None:
+            return self._flows.judge()
         if self._closer is None:
             return check_all(self.history)
-        logs = {facts.queue: self.watch.log_of(f"{facts.queue}/0") for facts in self.history.queues}
+        queues = self.metadata()
+        logs = {one.queue: list(map(self.watch.log_of, queues[one.queue].shard_keys)) for one in self.history.queues}
         return check_tasks(self.history, logs, "task_work" not in self.plan.bounds, self._closer.calm_us)
 
     def _wrongly_refused(self, op: Op) -> bool:

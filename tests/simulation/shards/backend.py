@@ -15,15 +15,19 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata, number_of, queue_id_of
 from distribution_manager.core.cluster.shard_layout import evicts, further_shards, live_shards_with, shard_of_group
 from distribution_manager.core.routing.request import Request
+from distribution_manager.queues.shards import references_by_shard
 from shadowq.protocol.commands import (
     Batch,
+    Cancel,
     ChangeVisibility,
     Command,
     Delete,
+    Describe,
     Purge,
     Receive,
     Refusal,
     Refused,
+    Report,
     Result,
     Send,
     Sent,
@@ -49,10 +53,16 @@ class ShardsBackend(Backend):
                 shard = shard_of_group(queue, messages[0].group_id)
             case Delete(handles):
                 shard = queue.shard(handles[0][0] // KEYS_PER_SHARD)
-                command = Delete([(key % KEYS_PER_SHARD, delivery) for key, delivery in handles])
+                command = replace(command, handles=[(key % KEYS_PER_SHARD, delivery) for key, delivery in handles])
             case ChangeVisibility(changes):
                 shard = queue.shard(changes[0][0] // KEYS_PER_SHARD)
-                command = ChangeVisibility([(key % KEYS_PER_SHARD, delivery, ms) for key, delivery, ms in changes])
+                command = replace(command, changes=[(key % KEYS_PER_SHARD, *rest) for key, *rest in changes])
+            case Report(reports):
+                shard = queue.shard(reports[0][0] // KEYS_PER_SHARD)
+                command = Report([(key % KEYS_PER_SHARD, delivery, report) for key, delivery, report in reports])
+            case Describe(references) | Cancel(references):  # only the first of the shards is asked
+                shard, places = next(iter(references_by_shard(queue, references).items()))
+                command = replace(command, references=[references[place] for place in places])
         self._call(shard, command, wait_ms, answer)
 
     def _checking_empty(self, queue: QueueMetadata, answer: Answer) -> Answer:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
@@ -11,11 +11,14 @@ from tests.simulation.drain import Drainer
 from tests.simulation.history import SentMessage
 from tests.simulation.plan import SIZES
 from tests.simulation.shards.backend import KEYS_PER_SHARD, ShardsBackend
+from tests.simulation.tasks.clients import TaskClient
+from tests.simulation.tasks.queues import TASK_SIZES
 
 
 class ShardsClient(Client):
     backend = ShardsBackend
     groups = 5
+    sizes: Mapping[str, tuple[str, ...]] = SIZES
 
     def _messages(self, fifo: bool) -> list[SentMessage]:
         """Deduplication holds within a group, so each group has ids of its own. Bodies differ in size."""
@@ -42,12 +45,16 @@ class ShardsClient(Client):
         if self.random.random() < 0.2:
             changes |= {"MaxShards": "4", "ShardMessageRate": "3"}
         first = next(queue["attributes"] for queue in self.world.plan.queues if queue["name"] == name)
-        changes |= {size: self.random.choice(values) for size, values in SIZES.items() if size in first}
+        changes |= {size: self.random.choice(values) for size, values in self.sizes.items() if size in first}
         self.ask(
             self._op("configure"),
             lambda backend, op, answer: backend.change(name, op, changes, answer),
             lambda *_: then(),
         )
+
+
+class ShardsTaskClient(TaskClient, ShardsClient):
+    sizes = TASK_SIZES
 
 
 class ShardsDrainer(ShardsClient, Drainer):

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.stored_content import whole
 from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Result, Send
+from tests.simulation.history import MessageId
 
 if TYPE_CHECKING:
     from tests.simulation.watch import Watch
@@ -33,7 +35,8 @@ def check_bytes(watch: Watch, state: State) -> None:
         watch.violation("size", f"a shard counts {state.table.held_bytes} bytes, and holds {found}")
 
 
-def check_send(watch: Watch, state: State, command: Send, before: Held, result: Result | None) -> None:
+def check_send(watch: Watch, state: State, command: Send, before: Held, result: Result | None) -> list[MessageId]:
+    """Returns the messages that the send has evicted."""
     settings, after = state.settings, held_by(state)
     sent_bytes = _bytes_of(command.messages)
 
@@ -45,14 +48,20 @@ def check_send(watch: Watch, state: State, command: Send, before: Held, result: 
 
     fits = not exceeds(before.messages + len(command.messages), before.size_bytes + sent_bytes)
     evicted = state.outbox.after(before.outbox_next - 1, after.outbox_next - before.outbox_next)
+    evicted = [whole(message) for message in evicted if not message.copy]
     watch.world.history.evicted.update(message.content.body for message in evicted)
     if exceeds(after.messages, after.size_bytes):
         watch.violation("size", f"a send has filled a shard from {before} to {after}")
     if result == Refused(Refusal.FULL) and (fits or after != before):
         watch.violation("size", f"a send of {sent_bytes} bytes was refused at {before}, and left {after}")
-    if result is None and after.messages + len(evicted) != before.messages + len(command.messages):
+    if (
+        result is None
+        and settings.keeps_originals
+        and after.messages + len(evicted) != before.messages + len(command.messages)
+    ):
         watch.violation("size", f"a send of {len(command.messages)} messages has led from {before} to {after}")
     if evicted and not (settings.evicts and type(command) is Offer and command.may_evict):
         watch.violation("size", "a send has evicted messages, though it was not allowed to")
     if evicted and not exceeds(after.messages + 1, after.size_bytes + _bytes_of([evicted[-1].content])):
         watch.violation("size", f"a send has evicted {len(evicted)} messages at {before}, and fewer would have done")
+    return [message.message_id for message in evicted]

@@ -6,7 +6,7 @@ queue takes either twice, a receive shows a message that the ledger does not hav
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import zip_longest
 from math import inf
 
@@ -16,6 +16,7 @@ from shadowq.protocol import commands
 from shadowq.protocol.commands import Batch, Content, Entry, Items, Received, Refusal, Refused, Result, Sent, Statuses
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import NO_OPTIONS, PRIORITY_NORMAL, Course, TaskOptions
+from tests.simulation.history import MessageId
 from tests.simulation.tasks import promises
 from tests.simulation.tasks.ledger import RATE_SLACK_MS, Ledger, Message
 from tests.simulation.tasks.queues import BACKOFF_MS_MAX, SCHEDULE_EVERY_MS
@@ -29,8 +30,9 @@ def attributes_of(content: Content) -> dict[str, str]:
 
 
 class Audit:
-    def __init__(self, ledger: Ledger) -> None:
+    def __init__(self, ledger: Ledger, evictions: Mapping[OperationId, list[MessageId]]) -> None:
         self.ledger = ledger
+        self._evictions = evictions
         self.schedules: dict[str, int] = {}
         """The Unix time through which each schedule has run."""
         self._seen: set[OperationId] = set()
@@ -55,12 +57,13 @@ class Audit:
         match command, result:
             case commands.Send(), _:
                 self._send(name, command.messages, result)
+                self._evict(self._evictions.get(name, []))
             case commands.Recur(), _:
                 self._recur(name, command)
             case commands.Accept(), _:
                 self._accept(command)
             case commands.Receive(), Batch() as batch:
-                self._receive(batch)
+                self._receive(command, batch)
             case commands.Delete(), _:
                 self._delete(command, refusals)
             case commands.ChangeVisibility(), _:
@@ -210,9 +213,10 @@ class Audit:
 
     # --- consumers -------------------------------------------------------------------------------------------------
 
-    def _receive(self, batch: Batch) -> None:
+    def _receive(self, command: commands.Receive, batch: Batch) -> None:
         ledger = self.ledger
-        if not batch.messages and (owed := ledger.owed()):
+        # a receive for no messages only asks each shard whether it knows the attempt
+        if command.max_messages and not batch.messages and (owed := ledger.owed()):
             ledger.report("empty", f"a receive got nothing, though {owed[0]} was there")
         got = [(message, one) for one in batch.messages if (message := self._identify(one)) is not None]
         # a repeated receive gets the messages again that it has in flight
@@ -313,6 +317,14 @@ class Audit:
                 ledger.report("cancel", f"the answer is {refusal!r}, but {message} is one of {sorted(states)}")
             if message is not None and not refusal:
                 ledger.end(message, frozenset({"cancelled"}))
+
+    def _evict(self, victims: list[MessageId]) -> None:
+        """Whether the shard was full is checked in shards/sizes.py."""
+        ledger = self.ledger
+        for message in (ledger.messages[message_id(*identity)] for identity in victims):
+            if message.ends or message.in_flight_until_ms > ledger.now_ms:
+                ledger.report("size", f"{message} was evicted while it was in flight, or after its end")
+            ledger.end(message, frozenset({"dead-lettered"}))
 
     def _purge(self) -> None:
         ledger = self.ledger

@@ -13,8 +13,10 @@ from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import Course, WorkReport
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import EPOCH_MS
+from tests.simulation.backend import Backend
 from tests.simulation.clients import Client
 from tests.simulation.history import Op, SentMessage
+from tests.simulation.shards.backend import ShardsBackend
 from tests.simulation.tasks.queues import BACKOFF_MS_MAX, LIMITS, NOTICES, SCHEDULE, TaskPlan, draw_rules
 
 if TYPE_CHECKING:
@@ -133,7 +135,7 @@ class TaskClient(Client):
             changes["PausedSchedules"] = "beat" if self.random.random() < 0.2 else None
         if "CopyTo" in attributes:
             changes["KeepOriginals"] = "false" if self.random.random() < 0.1 else None
-        return changes
+        return changes | (super()._changes() if self.world.plan.asynchronous else {})
 
 
 class Closer(Client):
@@ -146,6 +148,7 @@ class Closer(Client):
         super().__init__(world, "closer")
         self._queue_name = tasks.queue
         self.calm_us = inf
+        self.backend = ShardsBackend if world.plan.shards else Backend
 
     def _think(self) -> None:
         self.world.loop.later(CLOSING_STEP_US, self._next)

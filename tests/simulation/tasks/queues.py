@@ -18,6 +18,7 @@ SCHEDULE = "Schedule.beat"
 SCHEDULE_EVERY_MS = 2_000
 BACKOFF_MS_MAX = 3_000
 LIMITS = {"MaxInFlight": (3, 12), "MaxInFlightPerGroup": (1, 3), "MaxRate": (4, 12), "MaxRatePerGroup": (1, 4)}
+TASK_SIZES = {"MaxMessagesPerShard": ("10", "30"), "MaxBytesPerShard": ("800", "2500")}
 FIFO_FEATURES = ("deadline", "after", "reply", "progress", "reports")
 STANDARD_FEATURES = (*FIFO_FEATURES, "priority", "delay", "unique", "tenants")
 
@@ -29,12 +30,23 @@ class TaskPlan(msgspec.Struct, frozen=True):
     queue: str
     features: tuple[str, ...]
     phase_us: int
+    barred: tuple[str, ...] = ()
+    """Attributes that the queue cannot have."""
 
 
 def draw_tasks(random: Random) -> TaskPlan:
     name, features = ("f0.fifo", FIFO_FEATURES) if random.random() < 0.3 else ("s0", STANDARD_FEATURES)
     chosen = tuple(feature for feature in features if random.random() < 0.8)
     return TaskPlan(name, chosen, random.choice((0, 0, 2_000_000, 5_000_000)))
+
+
+def for_shards(tasks: TaskPlan) -> TaskPlan:
+    """Without what needs one shard: see docs/shards.md."""
+    barred = ("MaxInFlight", "MaxRate", "StrictPriority")
+    if tasks.queue.endswith(".fifo"):
+        return msgspec.structs.replace(tasks, barred=barred)
+    features = tuple(feature for feature in tasks.features if feature != "after")
+    return msgspec.structs.replace(tasks, features=features, barred=(*barred, "StatusRetentionSeconds"))
 
 
 def draw_rules(random: Random, tasks: TaskPlan) -> dict[str, str | None]:
@@ -44,7 +56,7 @@ def draw_rules(random: Random, tasks: TaskPlan) -> dict[str, str | None]:
     rules["BackoffSeconds"], rules["BackoffMaxSeconds"] = random.choice(backoffs)
     if tasks.phase_us and "after" in tasks.features:
         rules["StatusRetentionSeconds"] = "4"
-    return rules
+    return {name: value for name, value in rules.items() if name not in tasks.barred}
 
 
 def draw_queues(random: Random, tasks: TaskPlan, factor: int) -> list[dict[str, Any]]:
@@ -74,7 +86,9 @@ def draw_queues(random: Random, tasks: TaskPlan, factor: int) -> list[dict[str, 
         {"name": name, "factor": factor, "attributes": {"FifoQueue": "true"} if name.endswith(".fifo") else {}}
         for name in (*names, tasks.queue)
     ]
-    queues[-1]["attributes"] |= {name: value for name, value in attributes.items() if value}
+    queues[-1]["attributes"] |= {
+        name: value for name, value in attributes.items() if value and name not in tasks.barred
+    }
     return queues
 
 

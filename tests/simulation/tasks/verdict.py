@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from itertools import pairwise
@@ -33,20 +34,27 @@ class Applied(NamedTuple):
     results: list[Result | None]
 
 
-def check_tasks(history: History, logs: Mapping[str, list[Applied]], prompt: bool, calm_us: float) -> list[Finding]:
-    """``logs``: by queue id. ``prompt``: see Ledger. ``calm_us``: from then on schedules must have caught up."""
-    ledgers = {facts.name: _audit(history, facts, logs[facts.queue], prompt, calm_us) for facts in history.queues}
-    if history.drained:
-        for ledger in ledgers.values():
-            _check_ends(ledger, ledgers)
-            _check_copies(ledger, ledgers)
-    found = [finding for ledger in ledgers.values() for finding in ledger.findings.items()]
+def check_tasks(
+    history: History, logs: Mapping[str, list[list[Applied]]], prompt: bool, calm_us: float
+) -> list[Finding]:
+    """``logs``: by queue id, that of each shard. Only the queue that clients work with has several.
+
+    ``prompt``: see Ledger. ``calm_us``: from then on schedules must have caught up.
+    """
+    ledgers = {one: [_audit(history, one, log, prompt, calm_us) for log in logs[one.queue]] for one in history.queues}
+    homes = {facts.name: shards[0] for facts, shards in ledgers.items()}
+    for facts, shards in ledgers.items() if history.drained else ():
+        _check_logged(history, facts, shards)
+        for ledger in shards:
+            _check_ends(ledger, homes)
+            _check_copies(ledger, homes)
+    found = [finding for shards in ledgers.values() for ledger in shards for finding in ledger.findings.items()]
     return found + check_holders(history) + check_resurrected(history)
 
 
 def _audit(history: History, facts: QueueFacts, log: list[Applied], prompt: bool, calm_us: float) -> Ledger:
     ledger = Ledger(facts.name, prompt)
-    audit, owes = Audit(ledger), [set[Message]()]
+    audit, owes = Audit(ledger, history.evictions), [set[Message]()]
     for at_us, entry, results in log:
         overdue_ms = entry.unix_ms - SCHEDULE_EVERY_MS - RUN_LATE_MS_MAX - history.skew_ms
         if at_us > calm_us and any(through_ms < overdue_ms for through_ms in audit.schedules.values()):
@@ -54,16 +62,21 @@ def _audit(history: History, facts: QueueFacts, log: list[Applied], prompt: bool
         audit.enter(entry, results)
         owes.append({one for one in ledger.owed() if not (facts.retention_ms or one.options.expires_unix_ms)})
     times_us = [applied.at_us for applied in log]
-    for op in history.of("receive", facts.queue):  # an owner answers most empty receives without an entry
+    # an owner answers most empty receives without an entry; a receive may pass over one of several shards
+    for op in () if history.sharded else history.of("receive", facts.queue):
         meanwhile = owes[bisect_left(times_us, op.invoked_us) : bisect_right(times_us, op.completed_us or 0) + 1]
         # a queue may be empty in the middle of an entry, unless a message stays through it
         if op.status == "ok" and not op.got and all(meanwhile) and all(a & b for a, b in pairwise(meanwhile)):
             ledger.report("empty", f"receive {op.number} got nothing, though messages were there all the time")
-    published = {message.id for message in ledger.published}
-    for op, identity, body in acknowledged(history):
-        if history.drained and op.queue == facts.queue and message_id(*identity) not in published:
-            ledger.report("lost", f"{body} was acknowledged by op {op.number}, and is not in the log")
     return ledger
+
+
+def _check_logged(history: History, facts: QueueFacts, shards: list[Ledger]) -> None:
+    published = Counter(message.id for ledger in shards for message in ledger.published)
+    for op, identity, body in acknowledged(history):
+        count = published[message_id(*identity)]
+        if op.queue == facts.queue and count != 1:
+            shards[0].report("duplicates" if count else "lost", f"{body} of op {op.number} is in {count} logs")
 
 
 def _check_ends(ledger: Ledger, ledgers: Mapping[str, Ledger]) -> None:
