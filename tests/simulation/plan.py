@@ -15,7 +15,7 @@ from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadow_nodes.storage.segments import BLOCK_BYTES
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
-from tests.simulation.flows.queues import ACTS, FlowPlan, draw_flow_queues, draw_flows
+from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows
 from tests.simulation.tasks.queues import (
     TASK_SIZES,
     TaskPlan,
@@ -464,29 +464,49 @@ def _with_mixed_tasks(plan: Plan, random: Random) -> Plan:
 
 def _with_flows(plan: Plan, profile: str, random: Random) -> Plan:
     """The same cluster with other queues and clients, and an operator. Many seeds keep only some faults."""
-    flows = draw_flows(random, profile, FLOWS_LOAD_US)
-    share = 0.1 if flows.large else random.choice((0.15, 0.4, 1))
+    flows = draw_flows(random, profile)
+    share = random.choice((0.15, 0.4, 1))
     faults = [fault for fault in plan.faults if fault.kind not in LOSING_KINDS and fault.at_us < FLOWS_LOAD_US]
     faults = [fault for fault in faults if fault.kind != "finish_upgrade" and random.random() < share]
-    bounds = plan.bounds
-    if flows.large:  # its bounds in bytes are those of production, to scale
-        bounds = {name: value for name, value in bounds.items() if "bytes" not in name} | {"expire_per_entry": 1_000}
-        times_us = range(flows.hoards_us + SECOND, FLOWS_LOAD_US, 2 * SECOND)
-        faults += [Fault(at_us, "node_crash", RESTART_US, random.getrandbits(32)) for at_us in times_us]
-    return msgspec.structs.replace(
+    plan = msgspec.structs.replace(
         plan,
         flows=flows,
         version=NEWEST,
         queues=draw_flow_queues(random, flows, min(2, plan.queues[-1]["factor"])),
-        bounds=bounds,
         weights={"send": 4, "receive": 6, "delete": 2, "recreate": 0},
-        faults=sorted(faults, key=_order),
-        chunk_bytes=max(plan.chunk_bytes, 2_000) * (10 if flows.large else 1),
-        clients=7 if flows.large else 5,
+        faults=faults,
+        chunk_bytes=max(plan.chunk_bytes, 2_000),
+        clients=5,
         think_us=150 * MS,
         latency_us=_near(plan),
         load_us=FLOWS_LOAD_US,
         timeouts_us=(3 * SECOND,),
+    )
+    return _with_payloads(plan, random) if flows.large else plan
+
+
+def _with_payloads(plan: Plan, random: Random) -> Plan:
+    """Bounds in bytes are those of production, to scale. Large messages travel one at a time, so all ways are short.
+
+    Faults begin when the hoard is there, and most are restarts of nodes.
+    """
+    load_us = HOARDS_US + 4 * SECOND
+    faults = [fault for fault in plan.faults if HOARDS_US < fault.at_us < load_us and random.random() < 0.2]
+    faults += [
+        Fault(at_us, "node_crash", RESTART_US, random.getrandbits(32))
+        for at_us in range(HOARDS_US + SECOND, load_us, SECOND)
+    ]
+    return msgspec.structs.replace(
+        plan,
+        bounds={name: value for name, value in plan.bounds.items() if "bytes" not in name}
+        | {"expire_per_entry": 1_000},
+        weights=plan.weights | {"send": 0},
+        faults=sorted(faults, key=_order),
+        chunk_bytes=20_000,
+        latency_us=_near(plan, MS),
+        fsync_us=min(plan.fsync_us, 500),
+        turn_us=min(plan.turn_us, 300),
+        load_us=load_us,
     )
 
 
@@ -573,8 +593,8 @@ def _share(plan: Plan, profile: str) -> Plan:
     )
 
 
-def _near(plan: Plan) -> dict[str, dict[str, int]]:
-    return {one: {other: min(us, NEAR_US) for other, us in ways.items()} for one, ways in plan.latency_us.items()}
+def _near(plan: Plan, most_us: int = NEAR_US) -> dict[str, dict[str, int]]:
+    return {one: {other: min(us, most_us) for other, us in ways.items()} for one, ways in plan.latency_us.items()}
 
 
 def _without_retention(attributes: dict[str, str]) -> dict[str, str]:

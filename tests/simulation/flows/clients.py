@@ -12,13 +12,16 @@ from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import EPOCH_MS
 from tests.simulation.clients import Client
 from tests.simulation.drain import Drainer
-from tests.simulation.flows.payloads import BODY_BYTES
+from tests.simulation.flows.payloads import BODY_BYTES, LIMIT_BYTES
 from tests.simulation.flows.queues import FlowPlan
 from tests.simulation.history import SentMessage
 from tests.simulation.tasks.queues import NOTICES
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
+
+HOARD_MESSAGES = 1.25 * LIMIT_BYTES / BODY_BYTES
+"""More than a node's memory can hold."""
 
 
 class FlowClient(Client):
@@ -34,14 +37,18 @@ class FlowClient(Client):
             self.batches = (1,)  # a call has no more than the largest body
 
     def _next(self) -> None:
-        if self.world.loop.now_us < self._hoards_until_us:
+        if self._hoards():
             self._send(self._flows.queue)
         else:
             super()._next()
 
+    def _hoards(self) -> bool:
+        return self._flows.large and self.world.working and self._bodies * self.world.plan.clients < HOARD_MESSAGES
+
     def _think(self) -> None:
-        if self.world.loop.now_us < self._hoards_until_us:
-            self.world.loop.later(self.random.uniform(0, 60 * MS), self._next)
+        waits_us = self._hoards_until_us - self.world.loop.now_us
+        if self._hoards() or waits_us > 0:
+            self.world.loop.later(20 * MS if self._hoards() else waits_us, self._next)
         else:
             super()._think()
 

@@ -139,6 +139,7 @@ class Operator(Client):
             return []
         count = messages_max if self._flows.large else self.random.choice((1, 5, messages_max))
         page = replica.machine.page(Browse(0, Cursor(), Filter(), count, contents), replica.shard_ms(node.now()))
+        node.core._pending.touch(replica)  # its cache of pages has changed
         self.found |= {(queue.home, one.message.key): one.message.message_id for one in page.found}
         return [one.message for one in page.found]
 

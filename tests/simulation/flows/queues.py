@@ -13,6 +13,7 @@ import msgspec
 
 from tests.simulation.tasks.queues import NOTICES
 
+HOARDS_US = 3_000_000
 ACTS = {
     "repairs": ("redrive", "redrive", "move", "move", "copy", "remove", "release", "restore"),
     "targets": ("drop", "drop", "replace", "recreate", "recreate", "redrive", "redrive", "move", "copy"),
@@ -36,10 +37,10 @@ def policy(target: str, receives: int) -> str:
     return json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": receives})
 
 
-def draw_flows(random: Random, profile: str, load_us: int) -> FlowPlan:
+def draw_flows(random: Random, profile: str) -> FlowPlan:
     ending, large = random.choice(("", ".fifo")), profile == "payloads"
     queue, targets = "f0.fifo" if ending else "s0", (f"d1{ending}", f"d2{ending}")
-    return FlowPlan(queue, targets, ACTS[profile], random.choice((0, 0.5, 1)), large, load_us // 2 if large else 0)
+    return FlowPlan(queue, targets, ACTS[profile], random.choice((0, 0.5, 1)), large, HOARDS_US if large else 0)
 
 
 def draw_flow_queues(random: Random, flows: FlowPlan, factor: int) -> list[dict[str, Any]]:
