@@ -296,6 +296,8 @@ class Travels:
         """A queue gets one copy or notice if it has existed all the time. No queue gets more."""
         report, origin = self._findings_of(shard), self._origins.get(shard)
         first, got = stay.arrivals[0], Counter(one.target for one in stay.passed_on)
+        if origin is not None and first.seq > origin.end_seq:
+            origin = None  # it came after the restore
         asked = Counter(one.content.task.reply_to for one in stay.arrivals if one.asks and one.content.task)
         for target, life in self._lives.items():
             twin = target if origin is None else origin.twins.get(target, "")
