@@ -22,7 +22,7 @@ SEEDS = {
     "mixed-tasks": (2, 30),
     "repairs": (2, 25),
     "targets": (2, 30),
-    "payloads": (2, 8),
+    "payloads": (1, 8),
     "bundles": (0, 15),
     "files": (3, 30),
 }
