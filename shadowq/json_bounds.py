@@ -10,6 +10,8 @@ from itertools import accumulate
 
 VALUES_MAX = 10_000
 DEPTH_MAX = 32
+DIGITS_MAX = 200_000
+"""Of all numbers together. An integer takes time by the square of its digits; Python reads up to 4,300."""
 _STEPS = {ord("["): 1, ord("{"): 1, ord("]"): -1, ord("}"): -1}
 _NO_BRACKETS = bytes(byte for byte in range(256) if byte not in _STEPS)
 
@@ -28,3 +30,5 @@ def check_json_bounds(text: bytes | str, values_max: int = VALUES_MAX, depth_max
         raise ValueError(f"JSON may be nested at most {depth_max} levels deep.")
     if values > values_max or len(parts) > quotes_max + 1:
         raise ValueError(f"JSON may have at most {values_max} values.")
+    if len(outside_strings) - len(outside_strings.translate(None, b"0123456789")) > DIGITS_MAX:
+        raise ValueError(f"The numbers in JSON may have at most {DIGITS_MAX} digits together.")

@@ -18,7 +18,7 @@ from distribution_manager.frontends.sqs import errors, models
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from shadowq.json_bounds import VALUES_MAX, check_json_bounds
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, KIB
 
 CONTENT_TYPE = "application/x-amz-json-1.0"
 TARGETS = {f"AmazonSQS.{name}": operation for name, operation in OPERATIONS.items()}
@@ -27,6 +27,7 @@ encode = msgspec.json.Encoder().encode
 
 NO_CHARACTER = "\uffff"
 """SQS refuses it in messages, as it does half a character."""
+_CHEAP_BYTES_MAX = 1_100 * KIB
 _find_half = re.compile("[\ud800-\udfff]").search
 
 
@@ -57,7 +58,8 @@ def decode_operation(target: str) -> ApiOperation:
 def decode_request(operation: ApiOperation, body: bytes) -> models.ApiRequest:
     """Raises SqsError. An empty body counts as an empty object."""
     try:
-        if len(body) > VALUES_MAX and body.count(b",") >= VALUES_MAX:  # without commas, a struct gets few values
+        # a short body with few commas is cheap to decode into a struct, whatever it has
+        if len(body) > VALUES_MAX and (len(body) > _CHEAP_BYTES_MAX or body.count(b",") >= VALUES_MAX):
             check_json_bounds(body)
         try:
             return operation.decode(body or b"{}")

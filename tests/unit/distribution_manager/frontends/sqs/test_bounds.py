@@ -47,6 +47,11 @@ def request_of(operation: str, body: bytes, **headers: str) -> HttpRequest:
         ("SendMessage", b'{"DelaySeconds":1.0,"a":[' + (b"[" * 20 + b"]" * 20 + b",") * 9_000 + b"1]}", "10000 values"),
         ("SendMessage", ('{"a":["\u2222",' + "[[]]," * 9_000 + "1]}").encode("utf-16"), "10000 values"),
         ("SendMessage", b'{"a":' + b"[" * 100_000, "32 levels"),
+        (
+            "SendMessageBatch",
+            b'{"Entries":[' + b'{"DelaySeconds":%b},' % (b"9" * 4_000) * 300 + b"{}]}",
+            "200000 digits",
+        ),
         ("ReceiveMessage", b"{" + b" " * 65_536 + b"}", "65536 bytes"),
         ("", b"Action=ReceiveMessage&a=" + b"a" * 65_536, "65536 bytes"),
         ("", b"Action=ListQueues&a=" + b"%" * 100_000, "2000 percent signs"),
