@@ -10,6 +10,7 @@ import json
 import os
 import signal
 import threading
+import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -22,6 +23,7 @@ from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.devcluster.commands import Commands
 from distribution_manager.devcluster.state import ClusterState, Member
 from distribution_manager.drills.workload import make_client
+from shadow_nodes.storage.data_directory import DATABASE, WAL
 from shadowq.protocol.limits import CHECKPOINT_LOG_BYTES_MAX, KIB, MIB
 from tests.integration.test_releases import needs_history
 from tests.releases import load_releases, python_of, unpack
@@ -52,6 +54,11 @@ class LimitedCommands(Commands):
             command += ["--memory-max", str(self.memory_max)]
         is_old = member.kind == "manager" or (member.kind == "node" and self.old_nodes)
         return [*self._python, *command[1:]] if is_old else command
+
+
+def size_bytes(data: Path) -> int:
+    """Of the database, which has the rows of the outbox. The contents of other messages are in the log."""
+    return sum((data / name).stat().st_size for name in (DATABASE, WAL))
 
 
 def anonymous_bytes(pid: int) -> int:
@@ -100,9 +107,12 @@ def receive_all(sqs: Any, url: str) -> dict[int, str]:
 
 
 def send(sqs: Any, url: str, body: str) -> None:
+    name = uuid.uuid4().hex
+    ids = {"MessageGroupId": name, "MessageDeduplicationId": name} if url.endswith(".fifo") else {}
+
     def is_sent() -> bool:
         with suppress(ClientError):
-            return bool(sqs.send_message(QueueUrl=url, MessageBody=body))
+            return bool(sqs.send_message(QueueUrl=url, MessageBody=body, **ids))
         return False
 
     wait_for(is_sent, within_s=120, what=f"a send to {url}")
@@ -120,6 +130,9 @@ def test_nodes_that_the_last_release_has_driven_into_a_crash_loop_start_again(tm
         def running() -> list[str]:
             return [name for name in nodes if cluster.pids[name]]
 
+        def have_saved() -> bool:
+            return all(size_bytes(cluster.data_dir / name) >= COUNT * MIB for name in nodes)
+
         def start(*, old: bool) -> None:
             cluster.kill(*running())
             commands.old_nodes = old
@@ -128,15 +141,18 @@ def test_nodes_that_the_last_release_has_driven_into_a_crash_loop_start_again(tm
 
         wait_for(lambda: version() == RELEASE.cluster_version, within_s=60, what="the release's version")
         sqs = make_client(cluster.endpoints[cluster.regions[0]], retries={"total_max_attempts": 1})
-        attributes = {"MaxMessagesPerShard": "10"} if saved else {}  # a full queue takes no dead letters
-        dead = sqs.create_queue(QueueName="dead", Attributes=attributes)["QueueUrl"]
+        # the dead letters of a FIFO queue wait in its outbox while their queue is missing
+        suffix, kind = (".fifo", {"FifoQueue": "true"}) if saved else ("", {})
+        dead = sqs.create_queue(QueueName=f"dead{suffix}", Attributes=kind)["QueueUrl"]
         arn = sqs.get_queue_attributes(QueueUrl=dead, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
         policy = json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})
-        jobs = sqs.create_queue(QueueName="jobs", Attributes={"RedrivePolicy": policy})["QueueUrl"]
+        jobs = sqs.create_queue(QueueName=f"jobs{suffix}", Attributes={**kind, "RedrivePolicy": policy})["QueueUrl"]
         for number in range(COUNT):
             send(sqs, jobs, f"{number} {FILLING}")
         for handle in receive_all(sqs, jobs).values():
             sqs.change_message_visibility(QueueUrl=jobs, ReceiptHandle=handle, VisibilityTimeout=0)
+        if saved:
+            sqs.delete_queue(QueueUrl=dead)
 
         with killing_above_the_limit(cluster, nodes):
             with suppress(ClientError):
@@ -149,6 +165,7 @@ def test_nodes_that_the_last_release_has_driven_into_a_crash_loop_start_again(tm
             if saved:
                 for _ in range(2 * CHECKPOINT_LOG_BYTES_MAX // MIB):
                     send(sqs, jobs, FILLING)
+                wait_for(have_saved, within_s=120, what="the outbox in all databases")
                 assert running() == nodes
                 start(old=False)
                 cluster.wait_ready(nodes, timeout_s=240)
@@ -161,6 +178,6 @@ def test_nodes_that_the_last_release_has_driven_into_a_crash_loop_start_again(tm
             commands.memory_max = 4 * COUNT * MIB
             start(old=True)
             cluster.wait_ready(nodes, timeout_s=240)
-            sqs.set_queue_attributes(QueueUrl=dead, Attributes={"MaxMessagesPerShard": str(2 * COUNT)})
+            sqs.create_queue(QueueName=f"dead{suffix}", Attributes=kind)
             assert sorted(receive_all(sqs, dead)) == list(range(COUNT))
         assert version() == RELEASE.cluster_version
