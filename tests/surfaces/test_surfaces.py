@@ -68,7 +68,7 @@ REMOVALS = {
     "terraform terraform variable package": ("terraform/variables.tf", 'variable "package"', 'variable "other"'),
     "chart .image": ("deploy/helm/shadowq/values.yaml", "\nimage:", "\nother:"),
     "python shadowq.watch_token": ("shadowq/__init__.py", ', "watch_token"]', "]"),
-    "proto shadowq.v1.Tasks.Cancel": ("shadowq/v1/tasks_pb2.py", r"\x06\x43\x61ncel\x12", r"\x06\x43\x61ncex\x12"),
+    "proto shadowq.v1.CancelRequest.task = 2": ("shadowq/v1/tasks_pb2.py", r"\x04task\x18\x02", r"\x04task\x18\x0f"),
 }
 
 
