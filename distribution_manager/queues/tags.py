@@ -14,15 +14,15 @@ from distribution_manager.queues.texts import find_invalid_character
 from shadowq.quoting import excerpt
 
 TAG_PREFIX = "shadowq:"
-"""The beginning of tags that set attributes, in any letter case. No other tag may begin so."""
+"""The beginning of tags that set attributes. No other tag may begin so."""
 TAGS_MAX = 50
 TAG_KEY_CHARACTERS_MAX = 128
 TAG_VALUE_CHARACTERS_MAX = 256
 
 
 def is_own_tag(key: str) -> bool:
-    """Whether the key begins with TAG_PREFIX, in any letter case."""
-    return key[: len(TAG_PREFIX)].lower() == TAG_PREFIX
+    """Whether the key sets an attribute, in any letter case, or is reserved. ShadowQ:Team is neither."""
+    return key.startswith(TAG_PREFIX) or key.lower() in meaning.TAGS
 
 
 def check_tag_count(count: int) -> None:

@@ -15,6 +15,7 @@ FOREIGN = frozenset(
         "_pb2.py",
         "file.py",
         "shop.py",
+        "sitecustomize.py",
         "submit.py",
         "test_jobs.py",
         "test_backend.py",

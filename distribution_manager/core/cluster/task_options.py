@@ -40,9 +40,12 @@ class InvalidOptionError(ValueError):
 
 
 def own_name(name: str) -> str:
-    """An attribute's name as ShadowQ knows it: one with the prefix in any letter case is in lower case."""
+    """An attribute's name as ShadowQ knows it: its own names count in any letter case.
+
+    Others such as ShadowQ.Origin belong to the sender, as in every release so far.
+    """
     lowered = name.lower()
-    return lowered if lowered.startswith(PREFIX) else name
+    return lowered if lowered in _OPTIONS or lowered in TOLD_TO_CONSUMERS else name
 
 
 def with_own_names(attributes: Iterable[tuple[str, str, T]]) -> list[tuple[str, str, T]]:

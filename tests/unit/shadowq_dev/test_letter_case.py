@@ -1,4 +1,4 @@
-"""Attributes that begin with ``shadowq.`` count in any letter case."""
+"""ShadowQ's message attributes count in any letter case."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_delay_is_obeyed_and_keeps_its_name(shadowq: ShadowQ, sqs: Any) -> Non
 
 def test_mistakes_are_refused(sqs: Any) -> None:
     for attributes, what in (
-        ({"ShadowQ.delay": "1"}, "no such attribute"),
+        ({"shadowq.Delay": "1"}, "no such attribute"),
         ({"ShadowQ.priority": "1", "shadowq.priority": "2"}, "given twice"),
         ({"ShadowQ.reply-to": "nowhere"}, "a queue that exists"),
     ):
@@ -53,3 +53,11 @@ def test_a_new_schedule_obeys_it_and_a_stored_one_keeps_its_meaning(sqs: Any) ->
     stored = sqs.get_queue_attributes(QueueUrl="jobs", AttributeNames=["All"])["Attributes"]["Schedule.daily"]
     assert json.loads(stored)["attributes"] == {"shadowq.delay-seconds": "5", "Own": "1"}
     assert decode_schedule(text.replace("Delay-Seconds", "unknown")).message("daily", 0, fifo=False).task is None
+
+
+def test_other_names_with_another_spelling_of_the_prefix_stay_the_sender_s(sqs: Any) -> None:
+    url = sqs.create_queue(QueueName="own")["QueueUrl"]
+    attributes = {"ShadowQ.Origin": {"DataType": "String", "StringValue": "mine"}}
+    sqs.send_message(QueueUrl=url, MessageBody="x", MessageAttributes=attributes)
+    (message,) = sqs.receive_message(QueueUrl=url, MessageAttributeNames=["All"])["Messages"]
+    assert message["MessageAttributes"] == attributes

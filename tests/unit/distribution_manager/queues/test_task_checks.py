@@ -68,8 +68,9 @@ async def test_own_tags_count_in_any_letter_case(queues: QueueService) -> None:
     assert await tagged({"shadowq:max-in-flight": "2"}) == {"MaxInFlight": "2"}
     assert await tagged({"shadowq:max-in-flight": None}) == {"MaxInFlight": "2"}
     assert await tagged({"ShadowQ:Max-In-Flight": None}) == {}
-    with pytest.raises(InvalidTagError, match="There is no tag ShadowQ:max-inflight"):
-        await tagged({"ShadowQ:max-inflight": "1"})
+    assert await tagged({"ShadowQ:Team": "billing"}) == {}, "former releases have accepted it"
+    with pytest.raises(InvalidTagError, match="There is no tag shadowq:Max-Inflight"):
+        await tagged({"shadowq:Max-Inflight": "1"})
     with pytest.raises(InvalidTagError, match="two spellings"):
         await tagged({"ShadowQ:max-rate": "1", "shadowq:max-rate": "2"})
 
