@@ -234,16 +234,22 @@ class MessageTable:
 
     def content(self, message: Message, *, read_ahead: bool = True) -> Content:
         """The message's content; read from its row if it is not in memory."""
+        if read_ahead and message.content is None:
+            self.read_ahead(message)
+        return message.content or self.read(message.key)
+
+    def read_ahead(self, message: Message) -> None:
+        """Brings its content and the following ones into memory, if it is in the window and there is room."""
         key = message.key
-        content = message.content or self._new.get(key) or self._writing.get(key)
-        if content is None and read_ahead and key in self.messages and self.contents_bytes < self._read_ahead_below:
-            self._read_ahead(key)
-            content = message.content
-        return content or decode_content(self._rows.read(Kind.CONTENT, key))
+        in_memory = message.content is not None or key in self._new or key in self._writing
+        if not in_memory and key in self.messages and self.contents_bytes < self._read_ahead_below:
+            self._read_from(key)
 
     def read(self, key: int) -> Content:
         """The content of a message that exists, or did at the last checkpoint. It changes nothing: for any thread."""
-        return self._new.get(key) or self._writing.get(key) or decode_content(self._rows.read(Kind.CONTENT, key))
+        message = self.messages.get(key)
+        content = (message and message.content) or self._new.get(key) or self._writing.get(key)
+        return content or decode_content(self._rows.read(Kind.CONTENT, key))
 
     def contents(self, messages: list[Message]) -> Iterator[Content]:
         """Reads several at a time, and keeps none."""
@@ -254,7 +260,7 @@ class MessageTable:
             for one in some:
                 yield decode_content(stored[one.key]) if one.key in stored else self.content(one, read_ahead=False)
 
-    def _read_ahead(self, first_key: int) -> None:
+    def _read_from(self, first_key: int) -> None:
         messages = self.messages
         keys = range(first_key, min(first_key + READ_AHEAD_KEYS, self.checkpoint_key))
         wanted = [key for key in keys if key in messages and messages[key].content is None]

@@ -197,14 +197,20 @@ def _row_value(message: OutboxMessage) -> bytes:
 
 
 def _read_content(rows: RowReader, number: int) -> Content:
+    return _content_in(rows.read(Kind.OUTBOX, number), number)
+
+
+def _content_in(row: bytes, number: int) -> Content:
     try:
-        return _decode_message(rows.read(Kind.OUTBOX, number)).content
+        return _decode_message(row).content
     except msgspec.MsgspecError as error:
         raise UnreadableError(f"row ({Kind.OUTBOX}, {number}) cannot be understood: {error}") from error
 
 
 def _read_moving(read_former: Callable[[], Content], rows: RowReader, number: int) -> Content:
     """One transaction deletes the former row and writes the new one. So if the first is gone, the second is there."""
+    if row := rows.read_ahead(Kind.OUTBOX, [number]).get(number):  # only this way is a missing row cheap
+        return _content_in(row, number)
     try:
         return read_former()
     except UnreadableError:

@@ -237,15 +237,16 @@ class State:
         return self.version > 2 and self.moved_bytes >= MOVED_PER_ENTRY_BYTES_MAX
 
     def _content_or_reference(self, message: Message, change: Callable[[Content], Content]) -> Content:
-        table, key = self.table, message.key
         content = self._small_or_stored(message, read_ahead=True)
         if type(content) is StoredContent:
-            return replace(content, read=lambda: change(table.read(key)))
+            return replace(content, read=lambda: change(content.read()))
         return change(content)
 
     def content_for_result(self, message: Message, *, read_ahead: bool = True) -> Content:
         """A StoredContent, if the content is large and the last checkpoint has it."""
-        content = self._small_or_stored(message, read_ahead=read_ahead)
+        if read_ahead:
+            self.table.read_ahead(message)
+        content = self._small_or_stored(message, read_ahead=False)
         if size_of(content) >= LARGE_BYTES:
             self.sessions.has_large_results = True
         return content
@@ -258,7 +259,7 @@ class State:
             size_bytes = size_of(content)  # a message of version 1 has no size
             if size_bytes < LARGE_BYTES or message.key >= table.checkpoint_key:
                 return content
-        return stored(message.group_id, size_bytes, partial(table.content, message))
+        return stored(message.group_id, size_bytes, partial(table.read, message.key))
 
     def past(self, message: Message) -> Past:
         """What happened to the message until now, here and in the queues before."""

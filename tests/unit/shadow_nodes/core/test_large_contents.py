@@ -320,6 +320,16 @@ def test_the_answers_of_one_turn_are_bounded_together(node: Node) -> None:
     assert node.ask(range(node.counter, node.counter + 1)).answers[0][2] is AnswerState.DONE
 
 
+def test_answers_and_digests_leave_no_contents_in_memory(node: Node) -> None:
+    """The node counts a shard's contents anew only when it has changed."""
+    node.fill(3)
+    node.do(Receive(10))
+    node.restart()
+    node.ask(range(node.counter, node.counter + 1))
+    node.replica.machine.digest()
+    assert node.replica.machine.contents_bytes == 0
+
+
 def test_a_replica_reads_no_contents_while_a_snapshot_replaces_its_rows(node: Node) -> None:
     node.fill(3)
     node.do(Receive(10), Redrive("task", 10, "other"))
