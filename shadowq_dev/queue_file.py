@@ -24,7 +24,6 @@ from shadowq.protocol.errors import ConfigError
 from shadowq.quoting import excerpt
 from shadowq.text_files import TextFileError, parse_toml, read_text, suggestion
 from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, log
-from shadowq_dev.elasticmq_file import read_elasticmq
 from shadowq_dev.home import home_in_arn
 
 ELASTICMQ: Final = (".conf", ".hocon")
@@ -35,6 +34,8 @@ def read_queue_file(path: Path) -> DeclaredQueues:
     """Logs a warning for each part of the file that has no effect. Raises ConfigError."""
     try:
         if path.suffix.lower() in ELASTICMQ:
+            from shadowq_dev.elasticmq_file import read_elasticmq  # noqa: PLC0415 - it loads a native library
+
             warn = partial(log.warning, "queues: %s: %s", path)
             queues = read_elasticmq(read_text(path, has_comments=True), path.parent, warn)
         else:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -156,6 +158,12 @@ def test_a_mistake_in_elasticmqs_file_is_named(tmp_path: Path, text: str, what: 
 def test_a_mistake_is_named(tmp_path: Path, text: str, what: str) -> None:
     with pytest.raises(ConfigError, match=f"^queues: .*{what}"):
         start(tmp_path, text)
+
+
+def test_only_a_file_of_elasticmq_loads_the_parser_of_hocon() -> None:
+    """It is a native library, and the fixture runs in the processes of other people's tests."""
+    modules = "shadowq_dev.testing, shadowq_dev.__main__, distribution_manager.manager_process, shadow_nodes.server"
+    subprocess.run([sys.executable, "-c", f"import sys; sys.modules['zig_hocon'] = None; import {modules}"], check=True)
 
 
 def test_a_missing_file(tmp_path: Path) -> None:
