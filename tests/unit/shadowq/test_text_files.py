@@ -173,6 +173,7 @@ def test_secrets_under_a_mark_are_shared_with_earlier_releases(tmp_path: Path) -
     cipher = SecretCipher.read(written(tmp_path / "key", KEY.encode("utf-8-sig")))
     during, after = cipher.seal("A", "s", 2), cipher.seal("A", "s", 3)
     assert open_with("\ufeff" + KEY, during) == open_with(KEY, after) == b"s"
+    assert open_with("\ufeff" + KEY, cipher.seal("A", "s")) == b"s", "as restores and keys create --etcd call it"
     with pytest.raises(InvalidTag):
         open_with(KEY, during)
     for reader in (cipher, SecretCipher([KEY])):
