@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from shadowq.quoting import abridged
-
-ERROR_CHARACTERS_MAX = 1_000
-"""Errors quote parameters and bodies, which may be long."""
+from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged
 
 
 def refusal(status: int, error: str) -> web.Response:

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn, TextIO
 
 from shadowq.logs import printable, printable_lines
+from shadowq.protocol.addresses import PORT_MAX
 
 DATA_DEFAULT: Final = Path(".shadowq")
 PROGRAMS: Final = {"dev": "shadowq_dev.__main__", "node": "shadow_nodes.__main__", "worker": "shadowq.worker.__main__"}
@@ -31,7 +32,6 @@ ATTENTION: Final = 3
 """The command worked, and has found what needs a person."""
 ERASE_LINE: Final = "\r\x1b[K"
 """On a terminal, the line may have a progress bar."""
-PORT_MAX: Final = 65_535
 _NOT_ASCII: Final = re.compile(r"[^\n -~]")
 _FORMULA: Final = re.compile(r"(?:^|(?<=;))(?= *[-=+@])")
 """Where one would begin. In many countries, spreadsheets divide cells at semicolons."""

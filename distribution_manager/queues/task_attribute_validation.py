@@ -21,12 +21,13 @@ from distribution_manager.core.cluster.task_attributes import (
     TASK_NUMBERS,
     subscribers_of,
 )
-from distribution_manager.core.cluster.task_options import QUOTED_CHARACTERS_MAX, own_name
+from distribution_manager.core.cluster.task_options import own_name
 from distribution_manager.queues import message_rules
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidMessageError
 from distribution_manager.queues.option_validation import with_options
 from distribution_manager.queues.texts import is_name, is_queue_name, is_xml_text, utf8_length
 from shadowq.protocol.tasks import NO_OPTIONS
+from shadowq.quoting import QUOTED_CHARACTERS_MAX
 
 TEXT_BYTES_MAX = 4_096
 SUBSCRIBERS_MAX = 20

@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import Any, TypeVar
 
 from shadowq.protocol.tasks import PRIORITY_HIGHEST, PRIORITY_LOWEST, TaskOptions
+from shadowq.quoting import QUOTED_CHARACTERS_MAX
 
 T = TypeVar("T")
 
@@ -26,7 +27,6 @@ SECONDS_MAX = 1_209_600
 """The longest retention period."""
 UNIX_SECONDS = range(10**9, 10**10)
 """The years 2001 to 2286. Other numbers are a duration or milliseconds, by mistake."""
-QUOTED_CHARACTERS_MAX = 200
 
 _NAME_RULE = "1 to 128 ASCII letters, digits or punctuation marks other than the comma"
 _is_name = re.compile(r"[!-+\--~]{1,128}").fullmatch
