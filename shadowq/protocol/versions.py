@@ -19,6 +19,8 @@ an upgrade is finished, the former release can read everything.
     3  release 0.3: a FIFO queue has 120,000 messages in flight, not 20,000. Dead letters do not close their FIFO
        groups, and get another target if their queue was deleted (Settle.instead).
        An entry moves MOVED_PER_ENTRY_BYTES_MAX to the outbox at most. Rows of sessions refer to the contents of tasks.
+       A digest has only the first contents of the outbox. Statements of policies may have any Resource, or none.
+       Secrets of access keys are encrypted without their passphrase's byte order mark.
 
 docs/design/versions.md has the rules for changes.
 """
