@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import gc
 import itertools
-import subprocess
 import sys
 import time
 from collections.abc import Iterable, Iterator
@@ -75,21 +74,8 @@ class Totals:
             + ", ".join(parts)
         )
 
-    def table(self, profile: str) -> str:
-        """A row for the table "What was run" in docs/simulation.md, and the number of faults of each kind."""
-        commit = subprocess.run(["git", "describe", "--always", "--dirty"], capture_output=True, text=True, check=False)
-        when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
-        counts = self.counts
-        kinds = ", ".join(f"{kind} {count:,}" for kind, count in sorted(self.faults.items()))
-        row = (
-            f"{when}, {commit.stdout.strip() or 'unknown'}{'' if profile == 'all' else f', {profile}'}",
-            f"{self.seeds:,}",
-            f"{self.simulated_s / 3600:.1f} h",
-            f"{counts.get('operations', 0):,}; {counts.get('takeovers', 0):,}; {sum(self.faults.values()):,}",
-            f"{self.cpu_s:,.0f} s",
-            str(len(self.failed) + self.unknown),
-        )
-        return f"| {' | '.join(row)} |\nfaults: {kinds}"
+    def kinds(self) -> str:
+        return "faults: " + ", ".join(f"{kind} {count:,}" for kind, count in sorted(self.faults.items()))
 
 
 def _seeds(arguments: argparse.Namespace) -> Iterable[int]:
@@ -137,7 +123,7 @@ def main() -> int:
         _show(totals, map(_run, work), arguments)
     print(totals.line())
     print(totals.per_hour())
-    print(totals.table(arguments.profile))
+    print(totals.kinds())
     return 1 if totals.failed else 0
 
 

@@ -80,6 +80,9 @@ def _cut(world: World) -> dict[ShardKey, int]:
         for shard, log in logs.items()
     }
     ends = {shard: max(0, len(log) - world.random.choice((0, 0, 1, 3))) for shard, log in logs.items()}
+    for shard, log in logs.items() if world.random.random() < 0.5 else ():  # targets have what is not settled yet
+        settles = [seq for seq, entry in log.items() if any(type(one.command) is Settle for one in entry.operations)]
+        ends[shard] = max(settles) - 1 if settles else ends[shard]
     return consistent_cut(ends, effects)
 
 
