@@ -20,9 +20,9 @@ SEEDS = {
     **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),
     "mixed-tasks": (2, 30),
-    "repairs": (2, 25),
+    "repairs": (1, 25),
     "targets": (2, 30),
-    "payloads": (1, 8),
+    "payloads": (2, 8),
     "bundles": (0, 15),
     "files": (3, 30),
 }

@@ -1,7 +1,12 @@
-"""Tests of two tools: shrinking a schedule of faults, and deliberate faults in the code."""
+"""Tests of three tools: shrinking a schedule of faults, counting payloads, and deliberate faults in the code."""
 
 from __future__ import annotations
 
+from collections import deque
+
+from shadow_nodes.storage.memory import MemoryStore
+from shadowq.protocol.commands import Content, OutboxMessage
+from tests.simulation.flows.payloads import BODY_BYTES, payload_bytes
 from tests.simulation.mutations import MUTATIONS, check
 from tests.simulation.plan import Fault
 from tests.simulation.shrink import fewest
@@ -11,6 +16,13 @@ def test_shrinking_finds_the_two_faults_that_matter() -> None:
     faults = [Fault(number, "resets", 1, number) for number in range(40)]
     found = fewest(faults, lambda some: {7, 23} <= {fault.at_us for fault in some})
     assert [fault.at_us for fault in found] == [7, 23]
+
+
+def test_each_payload_counts_once_wherever_it_is_held_except_in_a_store() -> None:
+    first, second, stored = (Content(letter * BODY_BYTES) for letter in "abc")
+    store = MemoryStore(stored.body)
+    outbox = deque([OutboxMessage(1, (1, 1, 0), first, 0, "target")])
+    assert payload_bytes([outbox, {1: first, 2: (second.body.encode(), "short")}, store]) == 2 * BODY_BYTES
 
 
 def test_every_mutation_still_finds_its_text() -> None:
