@@ -15,7 +15,7 @@ from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadow_nodes.storage.segments import BLOCK_BYTES
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
-from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows
+from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows, policy
 from tests.simulation.tasks.queues import (
     TASK_SIZES,
     TaskPlan,
@@ -451,7 +451,10 @@ def _with_mixed_tasks(plan: Plan, random: Random) -> Plan:
     if "size" in mixture:
         size = random.choice(sorted(TASK_SIZES))
         attributes[size] = random.choice(TASK_SIZES[size])
-        attributes |= {"OnFull": "dead-letter"} if "RedrivePolicy" in attributes and not fifo else {}
+        if not fifo and random.random() < 0.8:
+            if "RedrivePolicy" not in attributes:
+                plan.queues.insert(0, {**plan.queues[0], "name": "ds0", "attributes": {}})
+            attributes |= {"OnFull": "dead-letter", "RedrivePolicy": policy("ds0", 3)}
     if "async" in mixture:
         plan.asynchronous = True
         attributes["Acknowledge"] = "first"
