@@ -352,7 +352,7 @@ class WatchedMachine(Machine):
             return super()._execute(session, counter, command)
         before = sizes.held_by(state)
         result = super()._execute(session, counter, command)
-        if evicted := sizes.check_send(Watch.current, state, command, before, result):
+        if evicted := sizes.check_send(Watch.current, state, (session, counter), command, before, result):
             Watch.current.world.history.evictions[session, counter] = evicted
         return result
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import whole
-from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Result, Send
+from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Result, Send, Submit
 from tests.simulation.history import MessageId
 
 if TYPE_CHECKING:
@@ -35,8 +35,10 @@ def check_bytes(watch: Watch, state: State) -> None:
         watch.violation("size", f"a shard counts {state.table.held_bytes} bytes, and holds {found}")
 
 
-def check_send(watch: Watch, state: State, command: Send, before: Held, result: Result | None) -> list[MessageId]:
-    """Returns the messages that the send has evicted."""
+def check_send(
+    watch: Watch, state: State, send: tuple[int, int], command: Send, before: Held, result: Result | None
+) -> list[MessageId]:
+    """``send``: its (session, counter). Returns the messages that it has evicted."""
     settings, after = state.settings, held_by(state)
     sent_bytes = _bytes_of(command.messages)
 
@@ -48,7 +50,8 @@ def check_send(watch: Watch, state: State, command: Send, before: Held, result: 
 
     fits = not exceeds(before.messages + len(command.messages), before.size_bytes + sent_bytes)
     evicted = state.outbox.after(before.outbox_next - 1, after.outbox_next - before.outbox_next)
-    evicted = [whole(message) for message in evicted if not message.copy]
+    # a send also makes copies, and dead letters of its own tasks if their dependencies have failed
+    evicted = [whole(one) for one in evicted if not one.copy and one.message_id[:2] != send]
     watch.world.history.evicted.update(message.content.body for message in evicted)
     if exceeds(after.messages, after.size_bytes):
         watch.violation("size", f"a send has filled a shard from {before} to {after}")
@@ -60,7 +63,8 @@ def check_send(watch: Watch, state: State, command: Send, before: Held, result: 
         and after.messages + len(evicted) != before.messages + len(command.messages)
     ):
         watch.violation("size", f"a send of {len(command.messages)} messages has led from {before} to {after}")
-    if evicted and not (settings.evicts and type(command) is Offer and command.may_evict):
+    has_no_other_shard = type(command) is Submit or (type(command) is Offer and command.may_evict)
+    if evicted and not (settings.evicts and has_no_other_shard):
         watch.violation("size", "a send has evicted messages, though it was not allowed to")
     if evicted and not exceeds(after.messages + 1, after.size_bytes + _bytes_of([evicted[-1].content])):
         watch.violation("size", f"a send has evicted {len(evicted)} messages at {before}, and fewer would have done")
