@@ -153,6 +153,9 @@ class Watch:
             sizes.check_bytes(self, replica.machine._state)
         key = (replica.shard, replica.committed.seq)
         digest = replica.machine.digest()
+        for node in self.world.node_list:  # as a node does after a digest, which may read contents ahead
+            if node.alive and hasattr(node, "core") and node.core.replicas.get(replica.shard) is replica:
+                node.core._pending.touch(replica)
         if self.digests.setdefault(key, digest) != digest:
             self.violation("digest", f"{replica.shard}: digests differ at {replica.committed.seq}")
 
@@ -352,7 +355,7 @@ class WatchedMachine(Machine):
             return super()._execute(session, counter, command)
         before = sizes.held_by(state)
         result = super()._execute(session, counter, command)
-        if evicted := sizes.check_send(Watch.current, state, (session, counter), command, before, result):
+        if evicted := sizes.check_send(Watch.current, state, command, before, result, send=(session, counter)):
             Watch.current.world.history.evictions[session, counter] = evicted
         return result
 

@@ -36,7 +36,7 @@ def check_bytes(watch: Watch, state: State) -> None:
 
 
 def check_send(
-    watch: Watch, state: State, send: tuple[int, int], command: Send, before: Held, result: Result | None
+    watch: Watch, state: State, command: Send, before: Held, result: Result | None, *, send: tuple[int, int]
 ) -> list[MessageId]:
     """``send``: its (session, counter). Returns the messages that it has evicted."""
     settings, after = state.settings, held_by(state)
