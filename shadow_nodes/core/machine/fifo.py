@@ -51,7 +51,7 @@ def _batch_is_in_flight(group: Group, now_ms: int) -> bool:
 
 
 class FifoOrder(Order):
-    """``blocked``: how many messages of each group wait in the outbox.
+    """``blocked``: how many messages of each group wait in the outbox and close it: see outbox.py.
 
     It belongs to the outbox and survives a purge.
     """

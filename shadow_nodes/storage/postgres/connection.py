@@ -30,9 +30,9 @@ TRANSIENT_STATES = ("08", "25006", "25P03", "40", "53", "55P03", "57", "58")
 DISK_FULL, DATA_CORRUPTED = "53100", "XX001"
 
 Statement = tuple[str, Sequence[object]]
+"""SQL with $1, $2, ..., and their values."""
 Step = Statement | Callable[[], Iterable[Statement]]
 """A function makes its statements one by one, each when the one before is sent."""
-"""SQL with $1, $2, ..., and their values."""
 Rows = list[tuple[Any, ...]]
 
 
