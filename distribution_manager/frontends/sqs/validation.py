@@ -12,7 +12,6 @@ from typing import Protocol
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value
 from distribution_manager.frontends.sqs.models import AttributeValue, AttributeValues
-from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.queues.message_rules import (
     USER_ATTRIBUTE,
     VISIBILITY_MS_MAX,
@@ -29,6 +28,8 @@ from shadowq.quoting import excerpt
 DELAY_SECONDS_MAX = 900
 VISIBILITY_SECONDS_MAX = VISIBILITY_MS_MAX // 1000
 WAIT_SECONDS_MAX = WAIT_MS_MAX // 1000
+TRACE_ATTRIBUTE_BYTES_MAX = 4_096
+"""It does not count in a message's size, so a full bundle of these has to fit beside the bodies."""
 BATCH_ID_CHARACTERS_MAX = 80
 TRACE_HEADER = "AWSTraceHeader"
 
@@ -78,9 +79,9 @@ def trace_header(given: AttributeValues) -> str:
             f"The message system attribute '{TRACE_HEADER}' is reserved for AWS X-Ray trace header. "
             "The type must be 'String'."
         )
-    if len(attribute[2]) > TRACE_HEADER_CHARACTERS_MAX:
+    if utf8_length(attribute[2]) > TRACE_ATTRIBUTE_BYTES_MAX:
         raise invalid_parameter(
-            f"The message system attribute '{TRACE_HEADER}' has at most {TRACE_HEADER_CHARACTERS_MAX} characters."
+            f"The message system attribute '{TRACE_HEADER}' has at most {TRACE_ATTRIBUTE_BYTES_MAX} bytes."
         )
     return attribute[2]
 

@@ -117,7 +117,7 @@ async def test_smaller_bundles(sqs: Endpoint, name: str, text: str) -> None:
 async def test_a_trace_header_has_a_bound(sqs: Endpoint) -> None:
     """Otherwise a bundle, or the result of a receive, could be larger than any frame."""
     await sqs.queues.create_queue("q", {}, {})
-    headers = [{"AWSTraceHeader": {"DataType": "String", "StringValue": "x" * size}} for size in (1_024, 1_025)]
+    headers = [{"AWSTraceHeader": {"DataType": "String", "StringValue": "x" * size}} for size in (4_096, 4_097)]
     assert await statuses(*(sqs.send(MessageSystemAttributes=one) for one in headers)) == [200, 400]
 
 
