@@ -153,9 +153,6 @@ class Watch:
             sizes.check_bytes(self, replica.machine._state)
         key = (replica.shard, replica.committed.seq)
         digest = replica.machine.digest()
-        for node in self.world.node_list:  # as a node does after a digest, which may read contents ahead
-            if node.alive and hasattr(node, "core") and node.core.replicas.get(replica.shard) is replica:
-                node.core._pending.touch(replica)
         if self.digests.setdefault(key, digest) != digest:
             self.violation("digest", f"{replica.shard}: digests differ at {replica.committed.seq}")
 
