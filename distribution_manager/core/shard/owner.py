@@ -205,6 +205,7 @@ class ShardOwner:
         requests, self._arrived = self._arrived, []
         if isinstance(state, Leader):
             state.deposed = True
+            state.replication.close()
             requests = state.drain()
         self._env.report(ShardLost(self.shard, state.record))
         for request in requests:

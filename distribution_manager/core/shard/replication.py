@@ -24,6 +24,8 @@ from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap,
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
 """The window for a replica that is out of reach. If it needs older entries when it returns, it copies from a node."""
+AWAY_WINDOWS_BYTES_MAX = 128 * MIB
+"""The same for all shards of a manager together. A node that fails is a replica of thousands."""
 LEARNING_WINDOW_BYTES_MAX = 8 * MIB
 """The window for a replica that copies from another node. The copy ends a little before our newest entries."""
 
@@ -57,6 +59,8 @@ class Replication:
         self.clock_offset_ms = 0
         """The shard's time is the monotonic clock plus this."""
         self._env = env
+        self._away_bytes = 0
+        """This window's part of ``env.away_windows_bytes``."""
 
     # --- the log ---------------------------------------------------------------------------------------------------
 
@@ -83,10 +87,13 @@ class Replication:
         return self.window[index].position if 0 <= index < len(self.window) else None
 
     def _trim(self) -> None:
-        needed, bytes_max = self.commit_seq, WINDOW_BYTES_MAX
+        needed, bytes_max, one_is_away = self.commit_seq, WINDOW_BYTES_MAX, False
         for follower in self.followers.values():
             needed = min(needed, follower.matched)
             bytes_max = min(bytes_max, _KEPT_BYTES_MAX.get(follower.state, WINDOW_BYTES_MAX))
+            one_is_away |= follower.state is FollowerState.AWAY
+        if one_is_away:
+            bytes_max = min(bytes_max, AWAY_WINDOWS_BYTES_MAX - self._env.away_windows_bytes + self._away_bytes)
         window = self.window
         while window and window[0].position.seq <= self.commit_seq:
             if window[0].position.seq > needed and self.window_bytes <= bytes_max:
@@ -94,6 +101,16 @@ class Replication:
             entry = window.popleft()
             self.window_bytes -= len(entry.data)
             self.base = entry.position
+        if one_is_away or self._away_bytes:
+            self._count_away(self.window_bytes if one_is_away else 0)
+
+    def _count_away(self, size_bytes: int) -> None:
+        self._env.away_windows_bytes += size_bytes - self._away_bytes
+        self._away_bytes = size_bytes
+
+    def close(self) -> None:
+        """The owner has ended."""
+        self._count_away(0)
 
     # --- followers -------------------------------------------------------------------------------------------------
 
@@ -204,6 +221,8 @@ class Replication:
                 self._copy_from_another(follower)
                 return False
             follower.stream()
+        if self._away_bytes:  # an idle shard commits nothing that would trim it
+            self._trim()
         return follower.matched > self.commit_seq and self.advance()
 
     def advance(self) -> bool:

@@ -26,6 +26,7 @@ from distribution_manager.core.limits import (
     TIMERS_PER_TURN_MAX,
 )
 from distribution_manager.core.restored.shard_lists import ShardLists
+from distribution_manager.core.shard import replication
 from distribution_manager.core.timers import Timers
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
@@ -93,6 +94,24 @@ def test_a_node_that_returns_is_fenced_for_a_few_queues_at_a_time() -> None:
         world.run(HEARTBEAT_INTERVAL_MS)
         assert sum(isinstance(message, Fence) for _, _, message in world.sent) <= 2 * IDLE_OWNERS_TOLD_MAX
     assert all(leader.is_current_voter("c") for leader in world.managers["m1"].core.ownership.leaders())
+
+
+def test_what_all_owners_keep_for_a_dead_node_has_one_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replication, "AWAY_WINDOWS_BYTES_MAX", 100_000)
+    world = crowded()
+    manager = world.managers["m1"]
+    leaders = manager.core.ownership.leaders()
+    world.crash("c")
+    world.run(3_000)
+    for leader in leaders:
+        manager.input_now(manager.submit, leader.shard, Send([Content("x" * 10_000)]), 0, lambda *_: None)
+    world.run(1_000)
+    assert 80_000 < sum(leader.replication.window_bytes for leader in leaders) <= 100_000
+    next(owner for owner in manager.owners.values() if owner.state.replication.window_bytes).lose()
+    world.start("c")
+    world.run(20_000)
+    assert all(leader.is_current_voter("c") for leader in manager.core.ownership.leaders())
+    assert manager.core.env.away_windows_bytes == 0
 
 
 def test_a_link_that_breaks_for_a_moment_moves_no_primary() -> None:
