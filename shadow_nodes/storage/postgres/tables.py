@@ -146,7 +146,7 @@ def scan(read: Read, keys: KeyRange, rows_max: int = KEY_END, bytes_max: int = K
 
 def look_up(read: Read, shard: Shard, kind: int, keys: list[int], bytes_max: int) -> dict[int, bytes]:
     """The values of these keys, up to the one that reaches the bound. Raises CorruptError."""
-    floor = shard.keys(kind).first
+    floor = shard.floors.get(kind, KEY_MIN)  # an unfinished write may have committed the kind's first rows
     keys = [key for key in keys if floor <= key < KEY_END]  # a client's receipt handle may name any number
     if not keys:
         return {}

@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core.store_interface import LogEntry, ShardWrite, Store
+from shadow_nodes.core.store_interface import Checkpoint, LateRow, LogEntry, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.memory import MemoryStore
 from shadow_nodes.storage.postgres import connection, database
 from shadow_nodes.storage.postgres.connection import Connection, Statement, UnavailableError
 from shadow_nodes.storage.postgres.mark import MARK_FILE
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.node_messages import LOG_START
 from tests.postgres_server import PASSWORD, USER, PostgresServer
 from tests.unit.shadow_nodes.storage.postgres.site import DATABASE, Site
 from tests.unit.shadow_nodes.storage.stored import SHARDS, contents, write_some
@@ -63,6 +64,30 @@ def test_a_write_with_an_unknown_outcome_happens_once(
     append(store, 3)
     store.close()
     assert seqs(site.open()) == [1, 2, 3]
+
+
+@pytest.mark.usefixtures("no_housekeeping")
+def test_a_row_that_moves_to_a_new_kind_is_found_before_its_write_returns(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The answer to the commit is lost, so the late row is made again. Another thread may read at that time, too."""
+    store, run = site.open(), Connection.run
+    store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, RowChanges(puts=[(6, 1, b"content")])))])
+    found: list[bytes | None] = []
+
+    def make() -> bytes:
+        found.append(store.read_row(A, 6, 1) or store.read_row(A, 2, 1))
+        return b"content"
+
+    def break_once(self: Connection, statements: Sequence[Statement]) -> None:
+        monkeypatch.setattr(Connection, "run", run)
+        self.run(statements)
+        raise UnavailableError("no answer")
+
+    monkeypatch.setattr(Connection, "run", break_once)
+    changes = RowChanges(deletes=[(6, 1)], late=[LateRow(2, 1, make)])
+    store.write([ShardWrite(A, checkpoint=Checkpoint(LOG_START, changes))])
+    assert found == [b"content", b"content"]
 
 
 @pytest.mark.usefixtures("no_housekeeping")
