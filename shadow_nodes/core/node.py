@@ -19,7 +19,7 @@ from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
-from shadow_nodes.core.pending import TURN_RESULTS_BYTES_MAX, LinkId, Outgoing, Pending
+from shadow_nodes.core.pending import SMALL_RESULTS_BYTES_MAX, TURN_RESULTS_BYTES_MAX, LinkId, Outgoing, Pending
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.core.response_size import result_bytes
 from shadow_nodes.core.room_keeper import RoomKeeper
@@ -192,7 +192,7 @@ class NodeCore:
             self._refuse(link, message)
             return
         self._pending.unwritten_bytes += size_bytes
-        room_bytes = self._results_room_bytes()
+        room_bytes = max(SMALL_RESULTS_BYTES_MAX, self._results_room_bytes())
         results = EntryResults(room_bytes=room_bytes) if message.want_results else None
         before = replica.committed.seq
         answer = replica.append(message, now, results)

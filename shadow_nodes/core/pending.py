@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from shadow_nodes.core.replica import Replica
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import RESULTS_BYTES_MAX
+from shadowq.protocol.limits import KIB, RESULTS_BYTES_MAX
 from shadowq.protocol.node_messages import Appended, ToManager
 
 TURN_RESULTS_BYTES_MAX = 2 * RESULTS_BYTES_MAX
 """Results of all shards together."""
+SMALL_RESULTS_BYTES_MAX = 16 * KIB
+"""An Append always has room for so much. So queues with large messages do not keep the others waiting."""
 
 LinkId = int
 Outgoing = tuple[LinkId, ToManager]

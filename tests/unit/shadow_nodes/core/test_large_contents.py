@@ -48,6 +48,7 @@ from shadowq.protocol.node_messages import (
     Answered,
     AnswerState,
     Append,
+    Applied,
     Ask,
     Fence,
     Hello,
@@ -328,6 +329,17 @@ def test_answers_and_digests_leave_no_contents_in_memory(node: Node) -> None:
     node.ask(range(node.counter, node.counter + 1))
     node.replica.machine.digest()
     assert node.replica.machine.contents_bytes == 0
+
+
+def test_large_results_do_not_keep_a_small_one_out_of_their_turn(node: Node) -> None:
+    node.fill(3)
+    node.do(Receive(10))
+    other, operations = shard_key(8, 0), [Operation(0, 1, Send([Content("small")])), Operation(0, 2, Receive())]
+    entry = encode(Entry(1, 1, node.now_ms, [Session(1, 0)], operations))
+    small = [Fence(other, TOKEN), Append(other, TOKEN, LOG_START, [entry], 1, want_results=True)]
+    node.core.receive(1, [*[Ask(SHARD, TOKEN, [(1, node.counter)])] * 2, *small], node.now)
+    (applied,) = [message for _, message in node.core.take_sends() if isinstance(message, Applied)]
+    assert [one.content.body for *_, batch in applied.results for one in batch.messages] == ["small"]
 
 
 def test_a_replica_reads_no_contents_while_a_snapshot_replaces_its_rows(node: Node) -> None:
