@@ -6,6 +6,7 @@ longest time. If no request is large, it is the one that has held anything for t
 Invariant: after every report, all connections together hold at most ``bytes_max``.
 
 So whoever wants to keep an honest request out must send ``bytes_max`` in the time that the honest request takes.
+A second budget bounds the large answers that clients have not read yet, in the same way.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ from typing import Protocol
 
 SMALL_BYTES_MAX = 64 * 1024
 """Connections that hold more than this give way first."""
+
+_UNCHECKED_WARNING = "unfinished requests hold %d bytes: the oldest get status 503; see --unchecked-bytes-max"
 
 _log = logging.getLogger(__name__)
 
@@ -27,8 +30,9 @@ class Holder(Protocol):
 class ByteBudget:
     """``held``: what all connections hold now. ``gave_way``: how often a connection had to free what it held."""
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, warning: str = _UNCHECKED_WARNING) -> None:
         self.bytes_max = bytes_max
+        self._warning = warning
         self.held = 0
         self.gave_way = 0
         self._small: dict[Holder, int] = {}
@@ -57,8 +61,7 @@ class ByteBudget:
     def _make_room(self) -> None:
         if not self._full:
             self._full = True
-            text = "unfinished requests hold %d bytes: the oldest get status 503; see --unchecked-bytes-max"
-            _log.warning(text, self.bytes_max)
+            _log.warning(self._warning, self.bytes_max)
         self._making_room = True
         while self.held > self.bytes_max:
             group = self._large or self._small

@@ -15,6 +15,8 @@ import logging
 import math
 import socket
 from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
@@ -32,6 +34,8 @@ EXCHANGE_BYTES = 1024
 UNCOUNTED_BYTES_MAX = 4096
 """A connection may hold as much of requests, and as much of answers, before the budget for unchecked bytes counts it.
 Small requests that come in two parts are no slower for that."""
+ANSWER_PIECE_BYTES = 64 * 1024
+"""A larger answer is written in pieces, as the client reads. Over TLS, nobody could tell how much of it still waits."""
 REFUSALS_FROM = 400
 """The first status of those answers that clients get without a valid signature."""
 TLS_COPIES = 3
@@ -59,6 +63,15 @@ class _Exchange(NamedTuple):
     last: bool = False
 
 
+@dataclass(eq=False)
+class _LargeAnswer:
+    """All of it is in memory until ``rest`` is written. ``last``: the connection ends then."""
+
+    rest: memoryview
+    give_way: Callable[[], None]
+    last: bool = False
+
+
 class HttpConnection(asyncio.Protocol):
     """``transport``: None before the connection is made and after it is lost."""
 
@@ -81,6 +94,8 @@ class HttpConnection(asyncio.Protocol):
         """The last bytes cannot be parsed, nor can anything after them."""
         self.reading_paused = False
         self._writing_paused = False
+        self._answer: _LargeAnswer | None = None
+        """Writing is paused while there is one."""
         self._ending = False
         """The last answer is written. What still arrives is dropped."""
         self._last_status = 0
@@ -129,6 +144,7 @@ class HttpConnection(asyncio.Protocol):
         self._ending = True
         self._exchanges.clear()
         self._stop_reading()
+        self._forget_answer()
         if self._held:
             self._server.unchecked.report(self, 0)
         if self._clock is not None:
@@ -165,7 +181,8 @@ class HttpConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._writing_paused = True
-        self._due_in(self._server.bounds.idle_seconds)
+        if self._answer is None:  # its pieces share one deadline
+            self._due_in(self._server.bounds.idle_seconds)
         if self._last_status >= REFUSALS_FROM and self.transport is not None:
             self._refusals_unread = self.transport.get_write_buffer_size()
             self._loop.call_soon(self._report)  # not in the middle of a write: it may end the connection
@@ -173,6 +190,12 @@ class HttpConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._writing_paused = False
         self._refusals_unread = 0
+        if (answer := self._answer) is not None:
+            if not self._write_pieces(answer):
+                return
+            if answer.last:
+                self._end()
+                return
         if self._partial is not None and not self._refused:
             self._due_in(self._server.application.body_seconds_max)  # nothing was read in the meantime
         self._go_on()
@@ -320,7 +343,7 @@ class HttpConnection(asyncio.Protocol):
                 break
         if self._ending or self.transport is None:
             return
-        if self._continue and not self._refused and self._running is None and not self._exchanges:
+        if self._continue and not (self._refused or self._exchanges or self._answer) and self._running is None:
             self._continue = False
             self.transport.write(_CONTINUE)
         full = bool(self._unread) or len(self._exchanges) >= PIPELINED_MAX
@@ -378,17 +401,47 @@ class HttpConnection(asyncio.Protocol):
         self._last_status = response.status
         if self._most_at_a_time and response.status >= REFUSALS_FROM:
             stays = False  # a stranger's connection would keep the buffers for TLS
-        transport.write(response.encode(method, self._server.lines(version, stays=stays)))
+        data = response.encode(method, self._server.lines(version, stays=stays))
+        if len(data) <= ANSWER_PIECE_BYTES or response.status >= REFUSALS_FROM:
+            transport.write(data)
+        else:
+            self._begin_answer(data)
         if not stays:
             self._end()
         elif self._partial is None:
             self._due_in(self._server.bounds.idle_seconds)
+
+    def _begin_answer(self, data: bytes) -> None:
+        self._due_in(self._server.bounds.idle_seconds)
+        answer = self._answer = _LargeAnswer(memoryview(data), self.cut_off)
+        if not self._write_pieces(answer):
+            self._server.unread.report(answer, len(data))
+
+    def _write_pieces(self, answer: _LargeAnswer) -> bool:
+        """Returns whether all of it is written."""
+        transport = self.transport
+        while answer.rest:
+            if self._writing_paused or transport is None or transport.is_closing():
+                self._writing_paused = True
+                return False
+            piece, answer.rest = answer.rest[:ANSWER_PIECE_BYTES], answer.rest[ANSWER_PIECE_BYTES:]
+            transport.write(bytes(piece))  # a view would keep all of it
+        self._forget_answer()
+        return True
+
+    def _forget_answer(self) -> None:
+        answer, self._answer = self._answer, None
+        if answer is not None:
+            self._server.unread.report(answer, 0)
 
     def _end(self) -> None:
         """Closes the connection after the last answer. A client that is still sending may finish, for
         LINGER_SECONDS."""
         transport = self.transport
         if transport is None:
+            return
+        if self._answer is not None:
+            self._answer.last = True
             return
         self._ending = True
         if self._server.ending or not (self._broken or self._partial is not None):

@@ -22,6 +22,8 @@ from shadowq.protocol.limits import MIB
 
 CONNECTIONS_MAX_DEFAULT = 10_000
 UNCHECKED_BYTES_MAX_DEFAULT = 256 * MIB
+UNREAD_BYTES_MAX = 512 * MIB
+_UNREAD_WARNING = "answers that clients have not read hold %d bytes: the oldest connections are closed"
 
 
 class Cancellable(Protocol):
@@ -57,6 +59,7 @@ class ConnectionBounds:
     ``idle_seconds``: from an answer to the end of the next head; also how long a client may take to read an answer.
     ``unread_seconds``: how long a client may read nothing of an answer.
     ``unchecked_bytes_max``: of requests that are not complete or wait, of all connections together.
+    ``unread_bytes_max``: the same for large answers that clients have not read yet.
     """
 
     connections_max: int = CONNECTIONS_MAX_DEFAULT
@@ -64,10 +67,11 @@ class ConnectionBounds:
     idle_seconds: float = 75.0
     unread_seconds: float = 60.0
     unchecked_bytes_max: int = UNCHECKED_BYTES_MAX_DEFAULT
+    unread_bytes_max: int = UNREAD_BYTES_MAX
 
     def __post_init__(self) -> None:
         seconds = min(self.first_head_seconds, self.idle_seconds, self.unread_seconds)
-        if min(self.connections_max, seconds, self.unchecked_bytes_max) <= 0:
+        if min(self.connections_max, seconds, self.unchecked_bytes_max, self.unread_bytes_max) <= 0:
             raise ValueError("connection bounds: must be above 0")
 
 
@@ -83,6 +87,7 @@ class HttpServer:
         self.refused = 0
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(bounds.unchecked_bytes_max)
+        self.unread = ByteBudget(bounds.unread_bytes_max, _UNREAD_WARNING)
         self.ending = False
         self._waiting: list[tuple[HttpConnection, HttpRequest]] = []
         self._empty = asyncio.Event()

@@ -632,6 +632,32 @@ async def test_a_client_that_reads_answers_too_slowly_is_disconnected(start: Sta
     assert reader.at_eof() is False, "the client has not read all answers"
 
 
+@pytest.mark.parametrize("secure", [False, True], ids=["plain", "TLS"])
+async def test_large_answers_that_nobody_reads_share_one_bound(start: Start, certificate: Path, secure: bool) -> None:
+    body = bytes(range(256)) * (16 * MIB // 256)  # more than the kernel buffers
+
+    class Large(Echo):
+        async def handle(self, request: HttpRequest) -> HttpResponse:
+            small = await super().handle(request)
+            return HttpResponse(body, {}) if request.path == "/large" else small
+
+    options, trusting = tls(certificate) if secure else ({}, {})
+    large = Large()
+    started = await start(large, ConnectionBounds(unread_bytes_max=40 * MIB), **options)
+    readers = []
+    for number in range(1, 5):
+        reader, writer = await started.connect(**trusting)
+        writer.write(get("/large") + get("/next", "Expect: 100-continue\r\nContent-Length: 1\r\n"))
+        await reader.readexactly(1)
+        readers.append(reader)
+        assert large.seen == ["/large"] * number
+    await until(lambda: len(started.server.connections) == 2)
+    for reader in readers[2:]:
+        assert (await answer(reader))[2] == body
+        assert (await answer(reader, body=False))[0] == 100
+    assert started.server.unread.held == 0
+
+
 async def test_the_last_answer_has_its_own_timeout(start: Start) -> None:
     """The timeout for a request's head does not apply to it."""
 
