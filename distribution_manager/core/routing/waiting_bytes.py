@@ -1,13 +1,13 @@
 """The bytes of messages that wait in this manager for their commit. Without a quorum, they wait until their deadline.
 
-Invariant: one shard cannot take the room of all others.
+Invariant: a shard gets more only while it has no more than is free. So a few shards cannot take the room of all others.
 """
 
 from __future__ import annotations
 
 from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Accept, Send, ShardKey, weight_bytes
+from shadowq.protocol.commands import Accept, Content, Send, ShardKey, weight_bytes
 from shadowq.protocol.limits import KIB
 
 COUNTED_BYTES_MIN = 2 * KIB
@@ -23,17 +23,17 @@ class WaitingBytes:
         """Whether there is room for it. If so, call ``release`` when it is finished."""
         command = request.command
         if isinstance(command, Send):
-            size_bytes = weight_bytes(command.messages)
+            size_bytes = _memory_bytes(command.messages)
         elif type(command) is Accept:
-            size_bytes = weight_bytes([message.content for message in command.messages])
+            size_bytes = _memory_bytes([message.content for message in command.messages])
         else:
             return True
         if size_bytes < COUNTED_BYTES_MIN:
             return True
-        of_shard = self._by_shard.get(request.shard, 0) + size_bytes
-        if of_shard > WAITING_PER_SHARD_BYTES_MAX or self._total + size_bytes > WAITING_BYTES_MAX:
+        of_shard, free_bytes = self._by_shard.get(request.shard, 0), WAITING_BYTES_MAX - self._total
+        if of_shard + size_bytes > WAITING_PER_SHARD_BYTES_MAX or max(of_shard, size_bytes) > free_bytes:
             return False
-        self._by_shard[request.shard] = of_shard
+        self._by_shard[request.shard] = of_shard + size_bytes
         self._total += size_bytes
         request.admitted_bytes = size_bytes
         return True
@@ -43,3 +43,12 @@ class WaitingBytes:
             self._total -= request.admitted_bytes
             if left := self._by_shard.pop(request.shard) - request.admitted_bytes:
                 self._by_shard[request.shard] = left
+
+
+def _memory_bytes(contents: list[Content]) -> int:
+    """One character beyond ASCII can make Python take four bytes for each character of a body."""
+    size_bytes = weight_bytes(contents)
+    for content in contents:
+        if not content.body.isascii():
+            size_bytes += 3 * len(content.body)
+    return size_bytes

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from unittest.mock import Mock
+
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Forward, Reply, Verdict
@@ -12,10 +15,11 @@ from distribution_manager.core.limits import (
     CONFIRMED_RESULT_BYTES_MIN,
     LONG_POLL_SLICE_MS,
     SWEEP_INTERVAL_MS,
+    WAITING_PER_SHARD_BYTES_MAX,
 )
 from distribution_manager.core.routing import waiting_bytes
 from shadowq.protocol.commands import Batch, Content, Receive, Result, Send
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, OPERATION_HOLD_MS
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB, OPERATION_HOLD_MS
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import Answer, World
 
@@ -230,3 +234,21 @@ def test_sends_that_wait_for_a_quorum_are_bounded_in_bytes(
         world.run(100)
         assert [answers[0][0] for answers in waiting] == [Verdict.DONE, Verdict.DONE, Verdict.EXPIRED]
         assert small == [DONE]
+
+
+def admitted(waiting: waiting_bytes.WaitingBytes, shard: str, body: str) -> int:
+    """How many such sends find room."""
+    request = Mock(shard=shard, command=Send([Content(body)]))
+    return sum(waiting.admit(request) for _ in range(1_000))
+
+
+def test_shards_without_a_quorum_leave_room_for_the_sends_of_others() -> None:
+    waiting = waiting_bytes.WaitingBytes()
+    assert all(admitted(waiting, f"stuck {number}", "x" * MIB) for number in range(5))
+    assert admitted(waiting, "healthy", "x" * MIB)
+
+
+def test_waiting_sends_count_as_they_are_in_memory() -> None:
+    body = "\N{GRINNING FACE}".ljust(MIB - 3, "x")
+    count = admitted(waiting_bytes.WaitingBytes(), SHARD, body)
+    assert 0 < count * sys.getsizeof(body) <= WAITING_PER_SHARD_BYTES_MAX + MIB
