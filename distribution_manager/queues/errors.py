@@ -13,9 +13,11 @@ from distribution_manager.core.cluster.queue_transactions import (
 )
 from distribution_manager.core.cluster.records import UnreadableValueError
 from distribution_manager.core.cluster.redrive_tasks import NoSuchRedriveError, RedriveRunningError
+from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
 from distribution_manager.queues.results import REASONS, RefusalReason
 from shadowq.protocol.commands import Refusal
 from shadowq.protocol.errors import RejectedError
+from shadowq.protocol.limits import MIB
 from shadowq.quoting import excerpt
 
 __all__ = [
@@ -109,6 +111,11 @@ def refusal_error(refusal: Refusal, queue_name: str) -> RejectedError:
     """The error for a command that a shard refused."""
     if refusal is Refusal.SEALED:
         return NoSuchQueueError(queue_name)
+    if refusal is Refusal.WAITING_FULL:
+        return UnavailableError(
+            f"Too many messages wait in this manager for their commit: the limit is {WAITING_BYTES_MAX // MIB} MiB, "
+            f"and {WAITING_PER_SHARD_BYTES_MAX // MIB} MiB for one shard, or less while others wait. Try again later."
+        )
     reason = REASONS.get(refusal)
     if reason is None:  # SESSION_PASSED or NOT_UPGRADED: a new operation will succeed
         return UnavailableError(f"The operation was refused: {refusal.name}. Repeat it.")

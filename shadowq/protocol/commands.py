@@ -569,6 +569,8 @@ class Refusal(enum.IntEnum):
     """Offer: the shard takes no new messages."""
     FULL = 51
     """The messages would not fit into the shard's size."""
+    WAITING_FULL = 52
+    """Too many bytes wait in the client's own manager for their commit. It is never sent to another process."""
 
 
 class Refused(Value, frozen=True, tag=20):

@@ -25,7 +25,19 @@ from distribution_manager.core.limits import (
 )
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.waiting_bytes import WaitingBytes
-from shadowq.protocol.commands import Batch, Command, Receive, Result, ShardKey, Summary, Tick, Watch, weight_bytes
+from shadowq.protocol.commands import (
+    Batch,
+    Command,
+    Receive,
+    Refusal,
+    Refused,
+    Result,
+    ShardKey,
+    Summary,
+    Tick,
+    Watch,
+    weight_bytes,
+)
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
@@ -142,7 +154,7 @@ class Router:
         if self._waiting_bytes.admit(request):
             self._route(request)
         else:
-            request.finish(Verdict.EXPIRED)
+            request.finish(Verdict.DONE, Refused(Refusal.WAITING_FULL))
         return request
 
     def ended(self, request: _ClientRequest) -> None:

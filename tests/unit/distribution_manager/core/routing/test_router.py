@@ -18,7 +18,7 @@ from distribution_manager.core.limits import (
     WAITING_PER_SHARD_BYTES_MAX,
 )
 from distribution_manager.core.routing import waiting_bytes
-from shadowq.protocol.commands import Batch, Content, Receive, Result, Send
+from shadowq.protocol.commands import Batch, Content, Receive, Refusal, Refused, Result, Send
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB, OPERATION_HOLD_MS
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import Answer, World
@@ -232,7 +232,10 @@ def test_sends_that_wait_for_a_quorum_are_bounded_in_bytes(
         waiting = [world.submit(large, manager=name) for name in ("m1", "m1", second)]
         small = world.submit(SEND)
         world.run(100)
-        assert [answers[0][0] for answers in waiting] == [Verdict.DONE, Verdict.DONE, Verdict.EXPIRED]
+        refused = (
+            (Verdict.DONE, Refused(Refusal.WAITING_FULL), None) if second == "m1" else (Verdict.EXPIRED, None, None)
+        )
+        assert waiting == [[DONE], [DONE], [refused]]
         assert small == [DONE]
 
 
