@@ -23,6 +23,7 @@ from distribution_manager.frontends.http.messages import Headers, HttpRequest, H
 from distribution_manager.frontends.http.server import Cancellable, respond_after
 from distribution_manager.frontends.sqs.config import SqsConfig
 from shadowq.protocol.errors import ConfigError
+from shadowq.quoting import excerpt
 from shadowq_dev.clusters import Clusters
 from shadowq_dev.home import Home, caller_home, home_in_url, queue_home
 from shadowq_dev.messages_page import MESSAGES, as_page, question_of, queue_name_of
@@ -121,7 +122,7 @@ class Endpoint:
         except ValueError:
             seconds = -1.0
         if not 0 <= seconds <= SECONDS_MAX:
-            raise ValueError(f"seconds: {text!r} is not a number from 0 to {SECONDS_MAX}")
+            raise ValueError(f"seconds: {excerpt(text)!r} is not a number from 0 to {SECONDS_MAX}")
         await self._clusters.advance(round(seconds * 1000))
         return f"{seconds:g} seconds have passed"
 

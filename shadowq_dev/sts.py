@@ -7,10 +7,12 @@ Source: https://docs.aws.amazon.com/STS/latest/APIReference/API_GetCallerIdentit
 from __future__ import annotations
 
 import uuid
+from html import escape
 from typing import Final
-from urllib.parse import parse_qs
 
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
+from distribution_manager.frontends.sqs.errors import INVALID_ACTION, SqsError
+from distribution_manager.frontends.sqs.query_codec import parse_form
 
 NAMESPACE: Final = "https://sts.amazonaws.com/doc/2011-06-15/"
 SIGNED_FOR_STS: Final = "/sts/aws4_request"
@@ -23,11 +25,12 @@ def is_for_sts(request: HttpRequest) -> bool:
 
 def answer_sts(request: HttpRequest, account: str) -> HttpResponse:
     request_id = str(uuid.uuid4())
-    form = parse_qs(f"{request.query}&{request.body.decode(errors='replace')}")
-    if form.get("Action") == ["GetCallerIdentity"]:
+    try:
+        if parse_form(request.query, request.body).get("Action") != "GetCallerIdentity":
+            raise SqsError(INVALID_ACTION, "shadowq dev has only one action of STS: GetCallerIdentity.")
         status, payload = 200, _caller_identity(account, request_id)
-    else:
-        status, payload = 400, _invalid_action(request_id)
+    except SqsError as error:
+        status, payload = 400, _refusal(error, request_id)
     return HttpResponse(payload.encode(), {"Content-Type": "text/xml", "x-amzn-RequestId": request_id}, status)
 
 
@@ -40,9 +43,9 @@ def _caller_identity(account: str, request_id: str) -> str:
     )
 
 
-def _invalid_action(request_id: str) -> str:
+def _refusal(error: SqsError, request_id: str) -> str:
     return (
-        f'<ErrorResponse xmlns="{NAMESPACE}"><Error><Type>Sender</Type><Code>InvalidAction</Code>'
-        "<Message>shadowq dev has only one action of STS: GetCallerIdentity.</Message></Error>"
+        f'<ErrorResponse xmlns="{NAMESPACE}"><Error><Type>Sender</Type><Code>{error.kind.query_code}</Code>'
+        f"<Message>{escape(str(error))}</Message></Error>"
         f"<RequestId>{request_id}</RequestId></ErrorResponse>"
     )

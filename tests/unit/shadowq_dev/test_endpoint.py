@@ -47,6 +47,12 @@ def test_wrong_seconds(shadowq: ShadowQ, query: str) -> None:
     assert text.startswith("seconds: ")
 
 
+def test_long_seconds_are_not_repeated(shadowq: ShadowQ) -> None:
+    status, text = ask(shadowq, "POST", "/_shadowq/advance?seconds=" + "9" * 20_000)
+    assert status == 400
+    assert len(text) < 300
+
+
 def test_messages_as_localstack_gives_them(shadowq: ShadowQ) -> None:
     page = "/_aws/sqs/messages"
     with closing(boto3.client("sqs")) as sqs, closing(boto3.client("sqs", endpoint_url=shadowq.url + page)) as looks:
@@ -101,3 +107,10 @@ def test_sts_says_who_calls(shadowq: ShadowQ) -> None:
         assert caller == {"Account": account, "Arn": f"arn:aws:iam::{account}:root", "UserId": account}
         with pytest.raises(ClientError, match=r"\(InvalidAction\).* only one action of STS: GetCallerIdentity"):
             sts.get_session_token()
+
+
+def test_forms_for_sts_have_the_limits_of_those_for_sqs(shadowq: ShadowQ) -> None:
+    query = "Action=GetCallerIdentity" + "&a=b" * 2_000
+    status, text = ask(shadowq, "GET", f"/?{query}", Authorization="Credential=a/20300101/us-east-1/sts/aws4_request")
+    assert status == 400
+    assert "at most 2000 fields" in text
