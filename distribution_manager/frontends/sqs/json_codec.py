@@ -43,7 +43,8 @@ def is_json(request: HttpRequest) -> bool:
     if content_type.startswith("application/x-amz-json"):
         return True
     if content_type.startswith("application/x-www-form-urlencoded"):
-        return target in TARGETS and not (request.body[:1].isalpha() or "Action=" in request.query)
+        may_be_json = target in TARGETS or (target is not None and request.body.startswith(b"{"))
+        return may_be_json and not (request.body[:1].isalpha() or "Action=" in request.query)
     return target is not None
 
 

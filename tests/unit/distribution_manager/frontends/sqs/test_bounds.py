@@ -99,6 +99,7 @@ async def test_one_round_inflates_little(endpoint: SqsEndpoint) -> None:
         ("AmazonSQS.ListQueues", b"Action=ListQueues", b"<ListQueuesResult>"),
         ("AmazonSQS.ListQueues", b'{"a":"&Action=DeleteQueue&QueueUrl=q&"}', b'"QueueUrls"'),
         ("AmazonSQS.ListQueues", b"", b'"QueueUrls"'),
+        ("AmazonSQS.ListQueue", b"{}", b"X-Amz-Target: must be"),
     ],
 )
 async def test_a_form_may_have_a_target_and_json_never_becomes_a_form(
