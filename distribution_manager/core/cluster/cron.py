@@ -29,6 +29,11 @@ MACROS = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
+_DAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
+_NUMBERED = {f"{day}L": f"{number}L" for number, day in enumerate(_DAYS)} | {
+    f"{day}-SUN": f"{day}-7" for day in _DAYS[1:]
+}
+"""Terms with the names of days that cronsim reads only with numbers."""
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 - wall-clock times have no zone
 _SECOND = timedelta(seconds=1)
 
@@ -50,6 +55,8 @@ def _six_fields(expression: str) -> list[str]:
     fields = MACROS.get(expression.strip().lower(), expression).split()
     if fields and fields[0].startswith("@"):
         raise ValueError(f"The names for times are {', '.join(MACROS)}.")
+    if fields and fields[0].lower().startswith(("cron(", "rate(")):
+        raise ValueError("Write only the fields of a cron expression, without EventBridge's cron(...) or rate(...).")
     may_count_from_one = len(fields) > 5 and "?" in fields
     if len(fields) == 5 or (len(fields) == 6 and "?" in (fields[2], fields[4])):
         fields = ["0", *fields]
@@ -62,6 +69,7 @@ def _six_fields(expression: str) -> list[str]:
             "With a question mark, a day-of-week of 1 is Sunday for Quartz and EventBridge, but Monday for Spring: "
             "write the days' names (MON-FRI), or * instead of ? and 1 for Monday."
         )
+    fields[5] = ",".join(_NUMBERED.get(term, term) for term in fields[5].upper().split(","))
     return ["*" if field == "?" and place in (3, 5) else field for place, field in enumerate(fields[:6])]
 
 

@@ -94,6 +94,9 @@ def test_the_search_for_a_time_that_never_comes_ends(expression: str, monkeypatc
         ("0 12 ? * MON#2 *", "0 12 * * MON#2"),
         ("0 15 10 ? * MON-FRI", "15 10 * * 1-5"),
         ("0 15 10 L * ? *", "15 10 L * *"),
+        ("0 15 10 ? * FRIL", "15 10 * * 5L"),
+        ("0 12 ? * sat-sun *", "0 12 * * 6,0"),
+        ("0 12 * * WED,FRI-SUN", "0 12 * * 3,5,6,0"),
     ],
 )
 def test_other_systems_forms_mean_the_same(written: str, plain: str) -> None:
@@ -109,6 +112,7 @@ def test_other_systems_forms_mean_the_same(written: str, plain: str) -> None:
         ("0 12 * * ? 2027", "year"),
         ("0 0 12 ? * 2", "Sunday for Quartz"),
         ("0 12 ? * 2-6 *", "Sunday for Quartz"),
+        ("cron(0 12 * * ? *)", "without EventBridge's cron"),
         ("? 12 * * *", "Bad minute"),
     ],
 )
