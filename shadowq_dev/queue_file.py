@@ -17,8 +17,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from distribution_manager.core.cluster.schedules import SCHEDULE_PREFIX
 from distribution_manager.core.cluster.task_attributes import TASK_ATTRIBUTES, is_task_attribute
 from distribution_manager.queues.attribute_validation import SETTABLE
+from distribution_manager.queues.tags import is_own_tag
 from distribution_manager.queues.texts import is_queue_name
 from shadowq.protocol.errors import ConfigError
 from shadowq.quoting import excerpt
@@ -53,15 +55,20 @@ def read_queue_file(path: Path) -> DeclaredQueues:
 
 def _declared(name: str, table: Any) -> DeclaredQueue:
     if isinstance(table, dict) and "fifo" in table:
-        raise ValueError(f'[{name}.fifo] needs quotes: ["{name}.fifo"]')
+        raise ValueError(f'[{excerpt(name)}.fifo] needs quotes: ["{excerpt(name)}.fifo"]')
     tags = table.pop("tags", {}) if isinstance(table, dict) else None
     if not isinstance(tags, dict):
-        raise ValueError(f"{name} is not a table: write [{name}], and its attributes below")
+        raise ValueError(f"{excerpt(name)} is not a table: write [{excerpt(name)}], and its attributes below")
     home = home_in_arn(name)
     name = name.rpartition(":")[2] if home else name
     if not is_queue_name(name):
         raise ValueError(f"{excerpt(name)!r} is not a queue name: take letters, digits, - and _")
+    for tag, value in tags.items():
+        if isinstance(value, dict) and not is_own_tag(tag):
+            log.warning("queues: %s: the tag %s gets JSON: a name with a dot needs quotes", name, excerpt(tag))
     for attribute in table:
+        if f"{attribute}." == SCHEDULE_PREFIX:
+            raise ValueError(f'{name}: the name of a schedule has a dot, and needs quotes: "{SCHEDULE_PREFIX}nightly"')
         if attribute not in NAMES and not is_task_attribute(attribute):
             raise ValueError(f"{name}: Unknown Attribute {excerpt(attribute)}: {suggestion(attribute, NAMES)}")
     return DeclaredQueue(name, _texts(table), _texts(tags), home=home)

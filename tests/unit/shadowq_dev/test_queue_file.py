@@ -149,6 +149,7 @@ def test_a_mistake_in_elasticmqs_file_is_named(tmp_path: Path, text: str, what: 
         ("[orders.fifo]", r'\["orders.fifo"\]'),
         ('["my orders"]', "'my orders' is not a queue name"),
         ("[orders]\nVisibilityTimeout = -1", "orders: Invalid value for the parameter VisibilityTimeout"),
+        ('[orders]\nSchedule.daily = { cron = "@daily", body = "x" }', 'needs quotes: "Schedule.nightly"'),
         ("[orders]\nTimeout = 1", "orders: Unknown Attribute Timeout"),
         ("[orders]\nvisibility_timeout = 1", "did you mean VisibilityTimeout"),
         ("[orders]\nDelaySeconds = 00:00:05", "Invalid value for the parameter DelaySeconds"),
@@ -158,6 +159,13 @@ def test_a_mistake_in_elasticmqs_file_is_named(tmp_path: Path, text: str, what: 
 def test_a_mistake_is_named(tmp_path: Path, text: str, what: str) -> None:
     with pytest.raises(ConfigError, match=f"^queues: .*{what}"):
         start(tmp_path, text)
+
+
+def test_a_tag_with_a_dot_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    file = tmp_path / "queues.toml"
+    file.write_text('[orders]\ntags = { app.name = "shop", "shadowq:copy-to" = { audit = {} } }')
+    read_queue_file(file)
+    assert caplog.messages == ["queues: orders: the tag app gets JSON: a name with a dot needs quotes"]
 
 
 def test_only_a_file_of_elasticmq_loads_the_parser_of_hocon() -> None:
