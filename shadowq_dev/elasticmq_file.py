@@ -55,6 +55,10 @@ DEFAULTS: Final = {
     "node-address.port": "9324",
     "rest-sqs.bind-hostname": "0.0.0.0",
     "rest-sqs.bind-port": "9324",
+    "rest-stats.bind-hostname": "0.0.0.0",
+    "rest-stats.bind-port": "9325",
+    "aws.region": "elasticmq",
+    "aws.accountId": "000000000000",
 }
 """Those of ElasticMQ's defaults that files refer to."""
 

@@ -94,6 +94,11 @@ def test_values_of_a_queue() -> None:
     }
 
 
+def test_a_queue_may_refer_to_elasticmqs_defaults() -> None:
+    (queue,) = read_elasticmq('queues.jobs.tags.home = ${aws.region}":"${aws.accountId}', warn=pytest.fail)
+    assert queue.tags == {"home": "elasticmq:000000000000"}
+
+
 def test_a_usual_file_gives_no_warning() -> None:
     text = """
         include classpath("application.conf")
