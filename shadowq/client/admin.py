@@ -220,11 +220,12 @@ class AdminClient:
 
     def send_message(self, queue: str, job: str, message: Record, *, dry_run: bool = False) -> Record:
         """The same message with the same ``job`` is sent once, however often this is repeated."""
+        text = json.dumps(message, ensure_ascii=False)  # with escapes, 1 MiB could pass the limit on requests
         request = _Request(
             "POST",
             "/admin/messages/send",
             {"queue": queue, "job": job, "dry_run": int(dry_run)},
-            body=json.dumps(message).encode(),
+            body=text.encode(errors="backslashreplace"),
         )
         return self._ask(request, _json_object)
 

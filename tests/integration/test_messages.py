@@ -216,3 +216,9 @@ async def test_a_third_of_the_dead_letters_is_redriven_through_a_failover_and_a_
     left = [(int(one["body"].split()[0]), one["receives"]) for one in map(json.loads, exported.splitlines())]
     assert sorted(left) == [(n, 0) for n in range(count) if n % 3]
     faults.start_everything(cluster)
+
+
+def test_the_largest_message_may_be_beyond_ascii(sqs: Any, admin: AdminClient) -> None:
+    queue, body = Queue(sqs), "\u044f" * 2**19
+    admin.send_message(queue.name, "job", {"body": body})
+    assert bodies(queue.receive()) == [body]
