@@ -21,6 +21,7 @@ from distribution_manager.access.secret_encryption import SecretCipher, SecretCi
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.access.tokens import TokenChecker, UnauthenticatedError
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, UnreadableValueError
+from shadowq.quoting import excerpt
 from shadowq.text_files import TextFileError, read_json
 
 ACCESS_KEY_ID = re.compile(r"[A-Za-z0-9]{3,128}", re.ASCII)
@@ -30,6 +31,7 @@ SECRET_CHARACTERS_MIN = 16
 RATE_MAX = 10**9
 """A greater limit on requests counts as this one: a record may have a number that no float can hold."""
 
+_QUEUE_PATTERN = re.compile(r"[\w.*?-]+", re.ASCII)
 _log = logging.getLogger(__name__)
 
 
@@ -53,6 +55,11 @@ def check_record(record: AccessKeyRecord) -> None:
         raise InvalidKeyError("requests per second, connections: must not be negative")
     for grant in record.grants:
         _check_grant(grant)
+
+
+def is_queue_pattern(text: str) -> bool:
+    """False for what matches no queue's name, such as an ARN or a URL. Keys that have such a text stay valid."""
+    return _QUEUE_PATTERN.fullmatch(text) is not None
 
 
 def _check_grant(grant: Grant) -> None:
@@ -211,5 +218,7 @@ def read_keys_file(path: Path) -> Mapping[str, AccessKeyRecord]:
             raise InvalidKeyError(f"{path}: {record.access_key_id[:128]!r}: {error}") from None
         if record.access_key_id in keys:
             raise InvalidKeyError(f"{path}: {record.access_key_id!r} is there twice")
+        for pattern in (one for grant in record.grants for one in grant.queues if not is_queue_pattern(one)):
+            _log.warning("%s: %s: %r grants nothing: it is no queue name", path, record.access_key_id, excerpt(pattern))
         keys[record.access_key_id] = record
     return keys

@@ -63,7 +63,12 @@ def _grant(text: str) -> Record | None:
     actions, colon, queues = text.partition(":")
     if not colon:
         raise argparse.ArgumentTypeError(f"{text!r} is not ACTIONS:QUEUES")
-    return {"actions": actions.split(","), "queues": queues.split(",")}
+    from distribution_manager.access.keys import is_queue_pattern  # noqa: PLC0415 - slow, and only needed here
+
+    patterns = [pattern.strip() for pattern in queues.split(",")]
+    if not all(map(is_queue_pattern, patterns)):
+        raise argparse.ArgumentTypeError(f"{queues!r}: write names of queues, with * or ?, and no ARNs or URLs")
+    return {"actions": [action.strip() for action in actions.split(",")], "queues": patterns}
 
 
 def run_create(options: argparse.Namespace) -> int:

@@ -102,6 +102,19 @@ async def test_managers_with_a_keys_file_say_so(manager: MemoryManager) -> None:
     await server.close()
 
 
+async def test_grants_may_have_spaces_after_commas(manager: MemoryManager, address: str) -> None:
+    arguments = ["keys", "create", "me", "--allow", "SendMessage, GetQueue*: jobs, mail-*", "--manager", address]
+    assert await asyncio.to_thread(cli.main, arguments) == 0
+    ((grant,),) = (record.grants for record in manager.core.directory.access_keys.values())
+    assert (grant.actions, grant.queues) == (("SendMessage", "GetQueue*"), ("jobs", "mail-*"))
+
+
+def test_grants_name_no_arns(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        cli.main(["keys", "create", "me", "--allow", "SendMessage:arn:aws:sqs:*:*:jobs"])
+    assert "no ARNs or URLs" in capsys.readouterr().err
+
+
 def test_grants_need_both_parts(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         cli.main(["keys", "create", "me", "--allow", "SendMessage"])
