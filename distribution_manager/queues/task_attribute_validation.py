@@ -149,6 +149,15 @@ def _check_schedule(name: str, schedule: Schedule, queue: Mapping[str, str], uni
     with_options(content, queue, unix_ms, fifo=fifo)
 
 
+def check_for_version_2(name: str, text: str) -> None:
+    """A manager of release 0.2 would skip such a schedule's runs, and refuse changes of its queue."""
+    if name.startswith(SCHEDULE_PREFIX):
+        cron = decode_schedule(text).cron
+        if "@" in cron or "?" in cron or len(cron.split()) > 6:
+            reason = "Write five fields, or six with the seconds first, and * for ?, until an operator has run"
+            raise invalid(name, text, f"{reason}: shadowq upgrade --finish")
+
+
 def targets_of(name: str, text: str) -> list[str]:
     """The other queues that get messages because of this attribute."""
     if name == COPY_TO:

@@ -22,7 +22,12 @@ from distribution_manager.queues.option_validation import (
     invalid_option,
     with_options,
 )
-from distribution_manager.queues.task_attribute_validation import check_combination, invalid, targets_of
+from distribution_manager.queues.task_attribute_validation import (
+    check_combination,
+    check_for_version_2,
+    invalid,
+    targets_of,
+)
 from shadowq.protocol.commands import Content
 
 Asker = tuple[Principal, Mapping[str, str]]
@@ -76,6 +81,8 @@ class TaskChecks:
                 continue
             if self._driver.core.env.version == 1:
                 raise invalid(name, value, NEEDS_UPGRADE)
+            if self._driver.core.env.version == 2:
+                check_for_version_2(name, value)
             if name == COPY_TO or name.startswith(SCHEDULE_PREFIX):
                 await self._open(queue_name, "ReceiveMessage" if name == COPY_TO else "SendMessage", asker)
             for target in targets_of(name, value):

@@ -105,6 +105,20 @@ async def test_a_policy_that_the_last_release_cannot_read_waits_for_the_upgrade(
     assert "Policy" in (await queues.create_queue("q", policy, {})).attributes
 
 
+@pytest.mark.parametrize("cron", [" @Daily", "0 12 * * ?", "0 0 12 * * * *"])
+async def test_a_schedule_that_the_last_release_cannot_run_waits_for_the_upgrade(
+    queues: QueueService, cron: str
+) -> None:
+    schedule = {"Schedule.s": json.dumps({**DAILY, "cron": cron})}
+    queue = await queues.create_queue("q", {"Schedule.s": json.dumps({**DAILY, "cron": "0 0 12 * * *"})}, {})
+    with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
+        await queues.create_queue("new", schedule, {})
+    with pytest.raises(InvalidAttributeError, match="upgrade --finish"):
+        await queues.change_queue(queue, user(q="*"), schedule)
+    queues.driver.core.env.version = 3
+    await queues.change_queue(queue, user(q="*"), schedule)
+
+
 async def test_copies_schedules_and_notices_need_the_permissions_for_what_they_do(queues: QueueService) -> None:
     queue = await queues.create_queue("topic", {}, {})
     replying = json.dumps({**DAILY, "attributes": {"shadowq.reply-to": "other"}})
