@@ -146,6 +146,9 @@ def _check_schedule(name: str, schedule: Schedule, queue: Mapping[str, str], uni
     options = content.task or NO_OPTIONS
     if options.after or options.delay_until_unix_ms or options.expires_unix_ms:
         raise ValueError("shadowq.after, shadowq.delay-until and shadowq.expires-at fit only a single message.")
+    # another letter case is left only in what release 0.2 has stored, and asks for nothing there
+    obeyed = {attribute: value for attribute, value in schedule.attributes.items() if own_name(attribute) == attribute}
+    content = msgspec.structs.replace(schedule, attributes=obeyed).message(name, unix_ms, fifo=fifo)
     with_options(content, queue, unix_ms, fifo=fifo)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from distribution_manager.access.access_control import AccessControl, AccessDeniedError
 from distribution_manager.access.principals import Principal
@@ -117,6 +118,14 @@ async def test_a_schedule_that_the_last_release_cannot_run_waits_for_the_upgrade
         await queues.change_queue(queue, user(q="*"), schedule)
     queues.driver.core.env.version = 3
     await queues.change_queue(queue, user(q="*"), schedule)
+
+
+async def test_a_schedule_of_the_last_release_does_not_block_changes_of_its_queue(queues: QueueService) -> None:
+    schedule = {"Schedule.s": json.dumps({**DAILY, "attributes": {"ShadowQ.Priority": "urgent"}})}
+    queue = await queues.create_queue("q", {}, {})
+    with pytest.raises(InvalidAttributeError, match="from 1"):
+        await queues.change_queue(queue, user(q="*"), schedule)
+    await queues.change_queue(replace(queue, attributes=schedule), user(q="*"), {"VisibilityTimeout": "5"})
 
 
 async def test_copies_schedules_and_notices_need_the_permissions_for_what_they_do(queues: QueueService) -> None:
