@@ -66,6 +66,8 @@ def load_state(data_dir: Path) -> ClusterState | None:
         return msgspec.json.decode(path.read_bytes(), type=ClusterState)
     except FileNotFoundError:
         return None
+    except PermissionError as error:
+        raise ClusterError(f"{data_dir} is private: run the command as the user who owns it") from error
     except (OSError, msgspec.MsgspecError) as error:
         raise ClusterError(f"{path} cannot be read ({error}): repair it, or use another --data directory") from error
 
