@@ -53,7 +53,10 @@ def _outbox(queue: Record, before: Record, now: Record) -> Iterator[Finding]:
             f"{outbox['messages']} copies, notices or dead letters {'are stuck' if stuck else 'pile up'} on their way "
             f"to {first_names(outbox['targets'])}. At {OUTBOX_MESSAGES_MAX}, sends may be refused"
         )
-        remedy = "One target that is missing, full, slow or without a quorum holds up all: shadowq why TARGET"
+        remedy = (
+            "One target holds up all. Create a missing one again. "
+            "If it is full, slow or without a quorum: shadowq why TARGET"
+        )
         yield Finding("outbox", queue["name"], problem, remedy)
 
 
