@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from distribution_manager.core.cluster.cron import is_plain
 from distribution_manager.core.cluster.queue_attributes import DEFAULTS, region_names
 from distribution_manager.core.cluster.schedules import (
     PAUSED_SCHEDULES,
@@ -154,11 +155,9 @@ def _check_schedule(name: str, schedule: Schedule, queue: Mapping[str, str], uni
 
 def check_for_version_2(name: str, text: str) -> None:
     """A manager of release 0.2 would skip such a schedule's runs, and refuse changes of its queue."""
-    if name.startswith(SCHEDULE_PREFIX):
-        cron = decode_schedule(text).cron
-        if "@" in cron or "?" in cron or len(cron.split()) > 6:
-            reason = "Write five fields, or six with the seconds first, and * for ?, until an operator has run"
-            raise invalid(name, text, f"{reason}: shadowq upgrade --finish")
+    if name.startswith(SCHEDULE_PREFIX) and not is_plain(decode_schedule(text).cron):
+        reason = "Write five or six fields, with * for ? and with numbers for days, until an operator has run"
+        raise invalid(name, text, f"{reason}: shadowq upgrade --finish")
 
 
 def targets_of(name: str, text: str) -> list[str]:

@@ -106,7 +106,7 @@ async def test_a_policy_that_the_last_release_cannot_read_waits_for_the_upgrade(
     assert "Policy" in (await queues.create_queue("q", policy, {})).attributes
 
 
-@pytest.mark.parametrize("cron", [" @Daily", "0 12 * * ?", "0 0 12 * * * *"])
+@pytest.mark.parametrize("cron", [" @Daily", "0 12 * * ?", "0 0 12 * * * *", "0 9 * * SAT-SUN", "0 9 * * FRIL"])
 async def test_a_schedule_that_the_last_release_cannot_run_waits_for_the_upgrade(
     queues: QueueService, cron: str
 ) -> None:
