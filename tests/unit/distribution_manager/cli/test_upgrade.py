@@ -45,7 +45,7 @@ def finish(monkeypatch: pytest.MonkeyPatch) -> Any:
 def test_it_ends_when_all_shards_have_followed(finish: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert finish(7, 3, 0) == 0
     assert capsys.readouterr().out.startswith(
-        "the upgrade is finished: the cluster works at version 2\nrestart the nodes"
+        "the upgrade is finished: the cluster works at version 2\nif you come from release 0.1, restart the nodes"
     )
 
 
