@@ -12,6 +12,7 @@ from collections.abc import Callable
 from itertools import islice
 
 import msgspec
+from msgspec.structs import replace
 
 from shadow_nodes.core.census import Census
 from shadow_nodes.core.copies import Copies, SnapshotLoad
@@ -19,14 +20,21 @@ from shadow_nodes.core.losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
-from shadow_nodes.core.pending import SMALL_RESULTS_BYTES_MAX, TURN_RESULTS_BYTES_MAX, LinkId, Outgoing, Pending
+from shadow_nodes.core.pending import (
+    SMALL_RESULTS_BYTES_MAX,
+    TURN_OUTBOX_BYTES_MAX,
+    TURN_RESULTS_BYTES_MAX,
+    LinkId,
+    Outgoing,
+    Pending,
+)
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.core.response_size import result_bytes
 from shadow_nodes.core.room_keeper import RoomKeeper
 from shadow_nodes.core.store_aging import StoreAging
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
 from shadowq.now import Now
-from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.commands import ShardKey, weight_bytes
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import RESULTS_BYTES_MAX
 from shadowq.protocol.log_pages import LogPage
@@ -115,6 +123,8 @@ class NodeCore:
         self.room = RoomKeeper(self.replicas, self._pending, self.census)
         self._to_list: dict[LinkId, list[ShardKey]] = {}
         """For each ListShards that is being answered: the shards of its further pages."""
+        self._outbox_reads: dict[tuple[LinkId, ShardKey], Ask] = {}
+        """Those that found no room in their turn, the oldest first. So stuck outboxes cannot keep others waiting."""
         for record in store.read_records():
             self.replicas[record.shard] = Replica(record, store, config.log_retained_bytes, self.losses)
         self._pending.touched |= self.replicas
@@ -155,6 +165,7 @@ class NodeCore:
     def disconnected(self, link: LinkId) -> None:
         self._links.disconnected(link)
         self._to_list.pop(link, None)
+        self._outbox_reads = {key: ask for key, ask in self._outbox_reads.items() if key[0] != link}
 
     def tick(self, now: Now) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""
@@ -165,6 +176,7 @@ class NodeCore:
         self.copies.tick(now.monotonic_ms)
         for link in list(self._to_list):
             self._list_page(link, first=False)
+        self._read_outboxes(now)
 
     # --- messages --------------------------------------------------------------------------------------------------
 
@@ -176,6 +188,8 @@ class NodeCore:
         """
         if not self._links.heard(link, now):
             return
+        if self._outbox_reads:
+            self._read_outboxes(now)
         for message in messages:
             if isinstance(message, Append):
                 self._append(link, message, now)
@@ -247,10 +261,19 @@ class NodeCore:
         if replica is None:
             self._pending.sends.append((link, Stale(message.shard, message.token, NO_TOKEN)))
             return
+        if message.outbox_max and self._pending.outbox_room_bytes <= 0:
+            self._outbox_reads[link, message.shard] = replace(message, operations=[])
+            message = replace(message, outbox_max=0)
         answer = replica.answer(message, now, self._results_room_bytes())
         if isinstance(answer, Answered):
+            self._pending.outbox_room_bytes -= weight_bytes([one.content for one in answer.outbox])
             self._pending.results_room_bytes -= sum(result_bytes(result) for *_, result in answer.answers)
         self._pending.sends.append((link, answer))
+
+    def _read_outboxes(self, now: Now) -> None:
+        while self._outbox_reads and self._pending.outbox_room_bytes > 0:
+            link, _ = key = next(iter(self._outbox_reads))
+            self._ask(link, self._outbox_reads.pop(key), now)
 
     def _confirm(self, link: LinkId, message: Confirm, now: Now) -> None:
         refused = [
@@ -411,6 +434,7 @@ class NodeCore:
         """Messages that may be sent at once."""
         sends, self._pending.sends = self._pending.sends, []
         self._pending.results_room_bytes = TURN_RESULTS_BYTES_MAX
+        self._pending.outbox_room_bytes = TURN_OUTBOX_BYTES_MAX
         return sends
 
     def take_batch(self) -> NodeBatch:

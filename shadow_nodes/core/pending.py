@@ -12,6 +12,8 @@ from shadowq.protocol.node_messages import Appended, ToManager
 
 TURN_RESULTS_BYTES_MAX = 2 * RESULTS_BYTES_MAX
 """Results of all shards together."""
+TURN_OUTBOX_BYTES_MAX = RESULTS_BYTES_MAX
+"""Messages that are read from the outboxes of all shards together."""
 SMALL_RESULTS_BYTES_MAX = 16 * KIB
 """An Append always has room for so much. So queues with large messages do not keep the others waiting."""
 
@@ -26,6 +28,7 @@ class Pending:
         "dirty",
         "erased",
         "needs_write",
+        "outbox_room_bytes",
         "results_room_bytes",
         "sends",
         "touched",
@@ -37,6 +40,7 @@ class Pending:
         """Messages that may be sent at once."""
         self.results_room_bytes = TURN_RESULTS_BYTES_MAX
         """For further results in this turn's messages. Owners ask again for those that found none."""
+        self.outbox_room_bytes = TURN_OUTBOX_BYTES_MAX
         self.after_write: list[Outgoing] = []
         self.appended: dict[tuple[LinkId, ShardKey], Appended] = {}
         """The last one of each link and shard is enough."""

@@ -105,6 +105,12 @@ def weight_bytes(contents: list[Content]) -> int:
     return max(size_bytes, MESSAGE_WEIGHT_BYTES * len(contents))
 
 
+def memory_bytes(content: Content) -> int:
+    """What it takes in memory, about. One character beyond ASCII can make Python take four bytes for each."""
+    body = content.body
+    return (len(body) if body.isascii() else 4 * len(body)) + len(content.attributes)
+
+
 class OutboxMessage(Value, frozen=True):
     """A message on its way to another queue: a dead letter, a message being redriven, or a copy.
 

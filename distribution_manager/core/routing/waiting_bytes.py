@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Accept, Content, Send, ShardKey, weight_bytes
+from shadowq.protocol.commands import Accept, Send, ShardKey, memory_bytes
 from shadowq.protocol.limits import KIB
 
 COUNTED_BYTES_MIN = 2 * KIB
@@ -23,9 +23,9 @@ class WaitingBytes:
         """Whether there is room for it. If so, call ``release`` when it is finished."""
         command = request.command
         if isinstance(command, Send):
-            size_bytes = _memory_bytes(command.messages)
+            size_bytes = sum(map(memory_bytes, command.messages))
         elif type(command) is Accept:
-            size_bytes = _memory_bytes([message.content for message in command.messages])
+            size_bytes = sum(memory_bytes(message.content) for message in command.messages)
         else:
             return True
         if size_bytes < COUNTED_BYTES_MIN:
@@ -43,12 +43,3 @@ class WaitingBytes:
             self._total -= request.admitted_bytes
             if left := self._by_shard.pop(request.shard) - request.admitted_bytes:
                 self._by_shard[request.shard] = left
-
-
-def _memory_bytes(contents: list[Content]) -> int:
-    """One character beyond ASCII can make Python take four bytes for each character of a body."""
-    size_bytes = weight_bytes(contents)
-    for content in contents:
-        if not content.body.isascii():
-            size_bytes += 3 * len(content.body)
-    return size_bytes

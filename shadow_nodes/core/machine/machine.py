@@ -439,7 +439,7 @@ class Machine:
 
     @property
     def contents_bytes(self) -> int:
-        """What the contents and the index's pages in memory take, counting a character of a body as one byte."""
+        """What the contents and the index's pages in memory take."""
         state = self._state
         pages_bytes = PAGE_MEMORY_BYTES * state.index.pages.kept if state.task_mode else 0
         return state.table.contents_bytes + state.outbox.unwritten_bytes + pages_bytes
@@ -447,7 +447,7 @@ class Machine:
     def release_contents(self, bytes_max: int) -> int:
         """Releases contents that are in a checkpoint from memory, until at most ``bytes_max`` remain.
 
-        Returns how many bytes remain, counting a character of a body as one byte.
+        Returns how many bytes remain.
         """
         state = self._state
         left_bytes = bytes_max - state.table.release(bytes_max)

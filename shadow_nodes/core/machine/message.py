@@ -70,5 +70,5 @@ def counted_bytes(content: Content) -> int:
 
 
 def content_bytes(content: Content) -> int:
-    """The size of a content, as bounds on contents count it: a character counts as one byte."""
+    """The size of a content, as bounds on reading count it: a character counts as one byte."""
     return len(content.body) + len(content.attributes)

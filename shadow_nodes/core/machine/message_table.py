@@ -19,11 +19,11 @@ from typing import Any
 import msgspec
 from msgspec.structs import force_setattr
 
-from shadow_nodes.core.machine.message import FRESH, Delivery, Message, Past, content_bytes, counted_bytes
+from shadow_nodes.core.machine.message import FRESH, Delivery, Message, Past, counted_bytes
 from shadow_nodes.core.machine.order import Container
 from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import Kind, Page
-from shadowq.protocol.commands import Content
+from shadowq.protocol.commands import Content, memory_bytes
 from shadowq.protocol.limits import MIB
 
 _KEY = attrgetter("key")
@@ -147,7 +147,7 @@ class MessageTable:
         if content.sender_id:
             force_setattr(content, "sender_id", self._shared_sender(content.sender_id))
         self._new[key] = content
-        self.contents_bytes += len(content.body) + len(content.attributes)
+        self.contents_bytes += memory_bytes(content)
         size = counted_bytes(content) if self.counts_bytes else 0
         self.held_bytes += size
         return Message(key, content, session, counter, index, sent_ms, content.group_id, source, delivery, past, size)
@@ -160,8 +160,10 @@ class MessageTable:
             if content.sender_id == sender_id:
                 force_setattr(content, "sender_id", sender_id)
             size = len(content.body) + len(content.attributes)
-            contents_bytes += size
-            if not (self.counts_bytes and content.body.isascii()):
+            if self.counts_bytes and content.body.isascii():
+                contents_bytes += size
+            else:
+                contents_bytes += memory_bytes(content)
                 size = counted_bytes(content) if self.counts_bytes else 0
             held_bytes += size
             messages.append(
@@ -198,7 +200,7 @@ class MessageTable:
         if message.key < self.checkpoint_key:
             self.changed.add(message.key)
             if message.content is not None:
-                self.contents_bytes -= content_bytes(message.content)
+                self.contents_bytes -= memory_bytes(message.content)
 
     def _index_accepted(self, message: Message) -> None:
         heappush(self._accepted, message.sent_ms << _KEY_BITS | message.key)
@@ -219,7 +221,7 @@ class MessageTable:
         else:
             content = self._new.pop(key)
         if content is not None:
-            self.contents_bytes -= len(content.body) + len(content.attributes)
+            self.contents_bytes -= memory_bytes(content)
 
     def drop_from_tail(self, rows: Page) -> None:
         """As ``enter`` and then ``drop``, for messages that were taken out of the tail."""
@@ -230,7 +232,7 @@ class MessageTable:
         self.changed.difference_update(stored)
         if len(stored) < len(rows):
             new = [self._new.pop(key) for key, _ in rows if key >= self.checkpoint_key]
-            self.contents_bytes -= sum(map(content_bytes, new))
+            self.contents_bytes -= sum(map(memory_bytes, new))
 
     def content(self, message: Message, *, read_ahead: bool = True) -> Content:
         """The message's content; read from its row if it is not in memory."""
@@ -266,7 +268,7 @@ class MessageTable:
         wanted = [key for key in keys if key in messages and messages[key].content is None]
         for key, data in self._rows.read_ahead(Kind.CONTENT, wanted).items():
             content = messages[key].content = decode_content(data)
-            self.contents_bytes += content_bytes(content)
+            self.contents_bytes += memory_bytes(content)
             self._resident.append(key)
 
     def by_key(self) -> list[Message]:
@@ -383,7 +385,7 @@ class MessageTable:
         for key, content in self._new.items():
             message = self.messages.get(key)
             if message is None:
-                self.contents_bytes -= content_bytes(content)
+                self.contents_bytes -= memory_bytes(content)
             else:
                 message.content = content
                 self._resident.append(key)
@@ -418,7 +420,7 @@ class MessageTable:
         while self.contents_bytes > bytes_max and resident:
             message = self.messages.get(resident.pop())
             if message is not None and message.content is not None:
-                self.contents_bytes -= content_bytes(message.content)
+                self.contents_bytes -= memory_bytes(message.content)
                 message.content = None
         return self.contents_bytes
 

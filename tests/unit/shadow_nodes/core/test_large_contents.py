@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -77,6 +78,7 @@ def scaled_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
         (message_table, "READ_AHEAD_BELOW_BYTES"),
         (machine, "RESULTS_BYTES_MAX"),
         (node_module, "RESULTS_BYTES_MAX"),
+        (node_module, "TURN_OUTBOX_BYTES_MAX"),
         (node_module, "TURN_RESULTS_BYTES_MAX"),
         (replica_module, "CHECKPOINT_COPIED_BYTES_MAX"),
         (replica_module, "DELIVERED_FIRST_BYTES"),
@@ -319,6 +321,32 @@ def test_the_answers_of_one_turn_are_bounded_together(node: Node) -> None:
     sent_bytes = sum(len(encode(message)) for _, message in node.core.take_sends())
     assert sent_bytes < node_module.TURN_RESULTS_BYTES_MAX + 11 * BODY_BYTES
     assert node.ask(range(node.counter, node.counter + 1)).answers[0][2] is AnswerState.DONE
+
+
+def test_the_outbox_reads_of_one_turn_are_bounded_together_and_each_gets_its_turn(node: Node) -> None:
+    node.fill(3)
+    node.do(Redrive("task", 1, "other"))
+    links, served = range(2, 40), []
+    for link in links:
+        node.core.connected(link, Hello(OLDEST, "c", f"m{link}", 1, "r", NEWEST), node.now)
+    for _ in range(5):
+        for link in links:  # as owners do whose target is stuck
+            node.core.receive(link, [Ask(SHARD, TOKEN, [], 10)], node.now)
+        read = [link for link, sent in node.core.take_sends() if isinstance(sent, Answered) and sent.outbox]
+        assert len(read) * BODY_BYTES <= node_module.TURN_OUTBOX_BYTES_MAX
+        served += read
+    assert served[: len(links)] == list(links)
+
+
+def test_a_body_counts_what_it_takes_in_memory(node: Node) -> None:
+    """One wide character makes Python store all others as widely."""
+    body = "\N{GRINNING FACE}".ljust(BODY_BYTES, "x")
+    size_bytes = sys.getsizeof(body)
+    node.do(Upgrade(3), Send([Content(body)]), Send([Content(body)] * 2))
+    assert node.replica.machine.contents_bytes == pytest.approx(3 * size_bytes, rel=0.01)
+    node.do(Receive(1), Delete([(KEYS[0], 1)]))
+    node.checkpoint()
+    assert node.replica.machine.release_contents(0) == 0
 
 
 def test_answers_and_digests_leave_no_contents_in_memory(node: Node) -> None:
