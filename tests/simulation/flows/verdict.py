@@ -88,6 +88,8 @@ class Book:
         """The last entry in which a missed deadline dropped a task."""
         self.moved_to: set[str] = set()
         """The targets that an operator has named. "": each message's source."""
+        self.moves_returned = False
+        """Whether one of those was missing, or may be this queue. What comes back looks like a plain dead letter."""
         self._report = report
         self._settings = commands.Settings()
         self._seen: set[tuple[int, int]] = set()
@@ -126,8 +128,10 @@ class Book:
         match command:
             case commands.Redrive():
                 self.moved_to.add(command.target)
+                self.moves_returned |= not command.target
             case commands.Settle():
                 self.settled = max(self.settled, command.through)
+                self.moves_returned |= bool(command.instead) and command.missing in self.moved_to
             case commands.Configure(settings) if settings.version >= self._settings.version:
                 self._settings = settings
             case commands.Restore():
@@ -274,10 +278,13 @@ class Travels:
     def _check_ways(self, shard: ShardKey, stay: Stay) -> None:
         """Each dead letter has a cause of its own, and goes where a policy or an operator has sent it."""
         report, life = self._findings_of(shard), self._lives[shard]
-        dead = [one for one in self._lasting(stay.departures) if not one.message.redriven]
+        departures = stay.departures
+        if self._books[shard].moves_returned:
+            departures = [one for one in departures if one.target != shard or one.message.source]
+        dead = [one for one in self._lasting(departures) if not one.message.redriven]
         if len(dead) > len(stay.received) + sum(map(_may_expire, stay.arrivals)):
             report("loop", f"{stay} became a dead letter {len(dead)} times, and was received as {len(stay.received)}")
-        for one in stay.departures if shard not in self._origins else ():
+        for one in departures if shard not in self._origins else ():
             if one.message.redriven:
                 named = self._books[shard].moved_to
                 named = named | {self._first_queue()} if "" in named else named
