@@ -166,7 +166,10 @@ class Takeover:
         self._refused(outcome.found.get(shard_record_key(self.shard)))
 
     def _refused(self, found: KeyValue | None) -> None:
-        """The record has changed. If its owner is the same, or this process, the lock is tried again."""
+        """The record has changed. If its owner is this process, or still has the same lock, the lock is tried again.
+
+        An owner that has taken the lock anew is left alone: the reason for this takeover is older than that.
+        """
         if found is None or found.mod_revision == ABSENT:
             self.step = Step.LOST
             return
@@ -178,7 +181,8 @@ class Takeover:
             return
         if record.owner == self._env.me:  # an earlier attempt got the lock: the former owner's lease is of no account
             self._absent_keys = []
-        ours = record.owner in {self.record.owner, self._env.me}
+        unchanged = record.owner == self.record.owner and record.epoch <= self.record.epoch
+        ours = unchanged or record.owner == self._env.me
         self.record, self.revision, self._value = record, found.mod_revision, found.value
         if ours:
             self._begin_lock()

@@ -143,3 +143,20 @@ def test_of_two_logs_with_the_same_epoch_the_committed_one_is_chosen() -> None:
     takeover.retry()
     assert takeover.step is Step.DONE
     assert takeover.base == Position(7, 3, 111)
+
+
+def test_a_late_takeover_leaves_an_owner_alone_that_has_taken_the_lock_anew() -> None:
+    """Otherwise a manager that was offered a shard while it had no etcd takes it at any later time."""
+    world = World(managers=3)
+    world.ask(SEND)
+    world.run(50)
+    env = world.managers["m3"].core.env
+    outdated = env.directory.shards[SHARD]
+    for name in ("m2", "m1"):
+        world.managers[name].take(SHARD)
+        world.run(1_000)
+    before = world.record
+    assert before.owner == outdated[0].owner
+    takeover = Takeover(env, SHARD, *outdated, granted=False)
+    world.run(1_000)
+    assert (takeover.step, world.record) == (Step.LOST, before)
