@@ -21,6 +21,7 @@ an upgrade is finished, the former release can read everything.
        An entry moves MOVED_PER_ENTRY_BYTES_MAX to the outbox at most. Rows of sessions refer to the contents of tasks.
        A digest has only the first contents of the outbox. Statements of policies may have any Resource, or none.
        Secrets of access keys are encrypted without their passphrase's byte order mark.
+       Schedules may have cron expressions that cronsim does not read, such as @daily.
 
 docs/design/versions.md has the rules for changes.
 """
