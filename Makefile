@@ -26,7 +26,7 @@ PYTHON ?= $(firstword $(foreach python,python3 python3.14 python3.13 python3.12 
 # A distribution's Python is built with PGO, and up to a quarter quicker than pyenv's.
 BENCH_PYTHON ?= $(shell /usr/bin/python3 -c 'import ensurepip, tomllib' 2>/dev/null && echo /usr/bin/python3 || echo $(PYTHON))
 
-.PHONY: help up down status drill jepsen sim test test-quick test-cluster test-drills test-clients test-long test-postgresql postgresql test-terraform chart-programs test-chart test-deployment test-production lint lock proto format bench bench-quick bench-smoke bench-failover bench-placement release clean
+.PHONY: help up down status drill jepsen sim test test-quick test-cluster test-drills test-clients test-slow test-long test-postgresql postgresql test-terraform chart-programs test-chart test-deployment test-production lint lock proto format bench bench-quick bench-smoke bench-failover bench-placement release clean
 .PHONY: test-console console-libraries
 .PHONY: test-kafka test-s3 forecast bench-forecast
 
@@ -39,6 +39,7 @@ help:
 	@echo "make test      run all tests (COVERAGE=1, ARGS=...):"
 	@echo "               test-quick without clusters, test-cluster with real processes, test-drills with"
 	@echo "               failures under load, test-clients with SQS clients from PyPI and npm"
+	@echo "make test-slow        further drills, which CI runs too"
 	@echo "make test-long        longer drills with real processes"
 	@echo "make test-postgresql  all tests of the PostgreSQL store, and the drills with every node on it"
 	@echo "make test-kafka       the Kafka bridge, killed again and again (KAFKA=host:port for your own brokers)"
@@ -100,7 +101,10 @@ test-cluster: $(READY)
 
 # One after the other: drills depend on time, and put load on their clusters.
 test-drills: $(READY)
-	$(BIN)/pytest -m "cluster and not long" --durations=12 tests/drills $(ARGS)
+	$(BIN)/pytest -m "cluster and not long and not slow" --durations=12 tests/drills $(ARGS)
+
+test-slow: $(READY)
+	$(BIN)/pytest -m slow tests/drills $(ARGS)
 
 # Longer drills, which CI does not run. Some need Prometheus, Alertmanager or faketime.
 test-long: $(READY) postgresql

@@ -239,6 +239,7 @@ def test_two_releases(cluster: LocalCluster, patient: Patient, tmp_path: Path, d
         cluster.restart("node-c")
 
 
+@pytest.mark.slow
 def test_a_dead_link_between_two_regions_only(tmp_path: Path, diagnose: Diagnose) -> None:
     near, dead = RelayedLink(round_trip_ms=2), RelayedLink(round_trip_ms=3_600_000)
     links = {link_name(one, other): near for one in REGIONS for other in REGIONS if one < other}

@@ -115,6 +115,7 @@ def test_frozen_owner(cluster: LocalCluster, tmp_path: Path) -> None:
     drill(cluster, "frozen", fault, tmp_path)
 
 
+@pytest.mark.slow
 def test_killed_owner_and_primary(cluster: LocalCluster, tmp_path: Path) -> None:
     """Usually both are in the same region, so this is the loss of a region."""
 
@@ -141,6 +142,7 @@ def test_killed_cluster(cluster: LocalCluster, tmp_path: Path) -> None:
     drill(cluster, "everything", fault, tmp_path)
 
 
+@pytest.mark.slow
 def test_no_call_fails_during_a_promotion(cluster: LocalCluster, tmp_path: Path) -> None:
     def fault(queue: str) -> Collection[str]:
         for name in (queue, f"{queue}.fifo"):
@@ -153,6 +155,7 @@ def test_no_call_fails_during_a_promotion(cluster: LocalCluster, tmp_path: Path)
     drill(cluster, "promotion", fault, tmp_path)
 
 
+@pytest.mark.slow
 def test_damaged_store(cluster: LocalCluster, tmp_path: Path, databases: Databases | None) -> None:
     """The primary's node finds flipped bytes in its store. It starts with an empty store, and copies its replicas."""
     names: list[str] = []

@@ -38,6 +38,7 @@ def members(cluster: LocalCluster, queue: str) -> set[str]:
     return {status["primary"], *status["shadows"]}
 
 
+@pytest.mark.slow
 def test_a_replica_set_is_repaired_grows_and_shrinks_under_load(cluster: LocalCluster, tmp_path: Path) -> None:
     queues = ("work", "work.fifo")
     client = make_client(cluster.endpoints["us-east-1"])
