@@ -18,10 +18,10 @@ from contextlib import aclosing
 from pathlib import Path
 
 from benchmarks.measuring import python_build
-from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.core.cluster.transactions import Compare, Put, Transaction
+from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd
 
 CALLERS = (1, 16, 64)
 VALUE = bytes(200)

@@ -26,9 +26,9 @@ import uvloop
 
 from benchmarks.client import SqsClient, send_batch_body
 from benchmarks.measuring import Timings, cpu_seconds, python_build, resident_bytes, run_concurrently, table
-from distribution_manager.devcluster.cluster import LocalCluster
 from shadow_nodes.core.copies import LOG_KEPT_MS
 from shadowq.protocol.limits import STANDARD_WINDOW_MESSAGES
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 FILLERS = 16
 BATCH = 10

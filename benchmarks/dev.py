@@ -20,12 +20,12 @@ from statistics import median
 from benchmarks.client import SqsClient
 from benchmarks.measuring import MIB, cpu_seconds, python_build, resident_bytes, run_concurrently, table
 from benchmarks.spawning import HOST, end, installed_program, spawn
-from distribution_manager.devcluster.ports import free_ports
+from shadowq_tools.local_cluster.ports import free_ports
 
 BODY = "x" * 512
 POLL_SECONDS = 0.005
 PROJECT = Path(__file__).parents[1]
-PACKAGES = ("shadowq", "shadow_nodes", "distribution_manager", "shadowq_dev")
+PACKAGES = ("shadowq", "shadow_nodes", "distribution_manager", "shadowq_dev", "shadowq_tools")
 
 
 def commands(port: int) -> dict[str, list[str]]:

@@ -20,12 +20,12 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 
 from benchmarks.measuring import python_build
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.processes import ProcessState
-from distribution_manager.drills import faults
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import History, Recorder, operations
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import History, Recorder, operations
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.processes import ProcessState
 
 QUEUE = "failover"
 REPLICAS = 3

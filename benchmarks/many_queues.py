@@ -24,10 +24,10 @@ from benchmarks.client import CallError, SqsClient
 from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, python_build, resident_bytes
 from benchmarks.queues import BODY, each, print_rate, use_once
 from benchmarks.scrapes import compare
-from distribution_manager.devcluster import status
-from distribution_manager.devcluster.cluster import LocalCluster
 from shadowq.open_files import allow_open_files
 from shadowq.protocol.limits import MIB, SESSION_IDLE_MS
+from shadowq_tools.local_cluster import status
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 STEPS = ("create", "use", "listing", "status", "idle", "scrape", "consumers", "delete", "node", "manager", "restart")
 SAMPLE = 500

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 MIB = 1024 * 1024
 KINDS = ("manager", "node", "etcd")

@@ -15,7 +15,7 @@ from typing import Any
 from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for, wait_for_port
 from benchmarks.systems import REPLICAS, Caller
 from benchmarks.traffic import Regions
-from distribution_manager.devcluster.ports import free_ports
+from shadowq_tools.local_cluster.ports import free_ports
 
 
 class ReplicatedPeer(Spawned):

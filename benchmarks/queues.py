@@ -29,7 +29,7 @@ from benchmarks.measuring import (
     run_concurrently,
     table,
 )
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 CONCURRENCY = 64
 CREATE_CONCURRENCY = 32

@@ -22,9 +22,9 @@ import uvloop
 
 from benchmarks.client import SqsClient
 from benchmarks.measuring import by_kind, cpu_seconds, python_build, run_concurrently, table
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import ClusterState, Member
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.otlp_receiver import receiving
 from tests.releases import load_releases, python_of, unpack
 

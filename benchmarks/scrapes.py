@@ -24,7 +24,7 @@ import uvloop
 from benchmarks.client import SqsClient
 from benchmarks.measuring import Timings, python_build, run_concurrently, table
 from benchmarks.queues import BODY, each, print_rate, use_once
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 QUANTILES = (0.5, 0.99, 0.999)
 

@@ -19,9 +19,9 @@ import msgspec
 from benchmarks.client import SqsClient, send_batch_body
 from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for_port
 from benchmarks.traffic import Regions
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.plan import REGIONS_DEFAULT
-from distribution_manager.devcluster.ports import free_ports
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.postgres_server import ABSENT, NodeOptions, PostgresServer, options_for, programs
 
 REPLICAS = 3

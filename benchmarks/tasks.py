@@ -25,11 +25,11 @@ import uvloop
 from benchmarks.client import SqsClient, send_batch_body
 from benchmarks.depth import BATCH, FILLERS, MIB, Bench
 from benchmarks.measuring import by_kind, cpu_seconds, python_build, resident_bytes, run_concurrently, table
-from distribution_manager.devcluster.cluster import LocalCluster
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol import commands
 from shadowq.protocol.commands import Content
 from shadowq.protocol.tasks import STRICT_ADVANTAGE_MS, TaskOptions, TaskRules
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 CONSUMERS = 40
 WORK_MS = 4_000

@@ -28,8 +28,8 @@ from benchmarks.peers import Rabbit
 from benchmarks.queues import BODY
 from benchmarks.spawning import end, group, spawn, wait_for_port
 from benchmarks.worker_programs import QUEUE, celery_app
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.ports import LOOPBACK, free_ports
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.ports import LOOPBACK, free_ports
 
 SINGLE_TASKS = 200
 PAUSE_S = 0.01

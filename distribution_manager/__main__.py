@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from distribution_manager.cli import main
+from shadowq_tools.cli import main
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -1,7 +1,7 @@
 """All that former releases offered and that has a successor. It keeps working; docs/deprecated.md lists it.
 
-Model: each table gives the successor of a name. The code behind the names is in distribution_manager/deprecated/ and
-shadow_nodes/deprecated.py, since the two programs do not import each other.
+Model: each table gives the successor of a name. The code behind the names is in distribution_manager/deprecated/,
+shadowq_tools/deprecated/ and shadow_nodes/deprecated.py, since the programs do not import each other.
 """
 
 from __future__ import annotations
@@ -17,6 +17,17 @@ KEYS_OPTIONS: Final = {
     "--key-encryption-file": "shadowq manager --key-encryption-file",
 }
 """Of ``shadowq keys``."""
+
+MODULES: Final = {
+    "distribution_manager.backup.messages": "distribution_manager.admin.backup_messages",
+    "distribution_manager.backup": "shadowq_tools.backup",
+    "distribution_manager.bridge": "shadowq_tools.bridge",
+    "distribution_manager.cli": "shadowq_tools.cli",
+    "distribution_manager.coordination.embedded_etcd": "shadowq_tools.local_cluster.embedded_etcd",
+    "distribution_manager.devcluster": "shadowq_tools.local_cluster",
+    "distribution_manager.drills": "shadowq_tools.drills",
+}
+"""Each with all that is in it. The first that matches counts."""
 
 METRICS: Final = {
     "shadowq_owned_shards": "shadowq_queues_owned",

@@ -12,9 +12,9 @@ from typing import Any
 import boto3
 import pytest
 
-from distribution_manager.backup.repository import Repository
-from distribution_manager.backup.targets import DirectoryTarget
-from distribution_manager.cli import main
+from shadowq_tools.backup.repository import Repository
+from shadowq_tools.backup.targets import DirectoryTarget
+from shadowq_tools.cli import main
 
 KEY = b"0123456789abcdef" * 4
 

@@ -17,11 +17,11 @@ from typing import Any, Self
 
 import psycopg
 
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.ports import LOOPBACK, free_ports
-from distribution_manager.devcluster.processes import spawn
-from distribution_manager.devcluster.state import ClusterState, Member
 from shadow_nodes.storage.postgres.location import Location
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.ports import LOOPBACK, free_ports
+from shadowq_tools.local_cluster.processes import spawn
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.waiting import wait_for
 
 USER = "shadowq"

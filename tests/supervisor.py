@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 
 def run(cluster: LocalCluster, *arguments: str) -> subprocess.CompletedProcess[str]:

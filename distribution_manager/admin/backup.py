@@ -10,9 +10,7 @@ from http import HTTPStatus
 
 from aiohttp import web
 
-from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import refusal
-from distribution_manager.backup.messages import (
+from distribution_manager.admin.backup_messages import (
     CATALOG_PATH,
     COPY_PATH,
     LOG_BEGINS_LATER,
@@ -21,6 +19,8 @@ from distribution_manager.backup.messages import (
     Catalog,
     Mark,
 )
+from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.refusal import refusal
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.manager_messages import Verdict

@@ -19,8 +19,8 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from distribution_manager.admin.backup_messages import CATALOG_PATH, COPY_PATH, LOAD_PATH
 from distribution_manager.admin.refusal import refusal
-from distribution_manager.backup.messages import CATALOG_PATH, COPY_PATH, LOAD_PATH
 from distribution_manager.core.cluster.records import (
     ROLES,
     OperatorRecord,

@@ -19,8 +19,7 @@ from msgspec.structs import replace
 
 from distribution_manager.access.keys import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
-from distribution_manager.admin.refusal import refusal
-from distribution_manager.backup.messages import (
+from distribution_manager.admin.backup_messages import (
     ABORT_PATH,
     ACCESS_PATH,
     LOAD_PATH,
@@ -30,6 +29,7 @@ from distribution_manager.backup.messages import (
     LoadAnswer,
     decode,
 )
+from distribution_manager.admin.refusal import refusal
 from distribution_manager.core.cluster import records
 from distribution_manager.core.cluster.queue_attributes import decode_queue
 from distribution_manager.core.cluster.quorum import quorum

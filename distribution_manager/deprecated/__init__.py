@@ -1,1 +1,1 @@
-"""The code behind the deprecated names of managers and commands: see shadowq/deprecated.py."""
+"""The code behind the deprecated metrics and import paths of managers: see shadowq/deprecated.py."""

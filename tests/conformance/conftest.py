@@ -18,10 +18,10 @@ import botocore.session
 import pytest
 from botocore.config import Config
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import ClusterState, Member
-from distribution_manager.drills import faults
+from shadowq_tools.drills import faults
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.unit.distribution_manager.frontends.sqs.query_model import write_query_model
 
 OWNER_REGION, CLIENT_REGION = "us-east-1", "eu-west-1"

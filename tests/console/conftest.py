@@ -11,10 +11,10 @@ import boto3
 import pytest
 
 from distribution_manager.core.cluster.records import ROLES, token_digest
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.delayed_cluster import RelayedCluster
-from distribution_manager.devcluster.relay import links_on_a_line
-from distribution_manager.drills import faults
+from shadowq_tools.drills import faults
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
+from shadowq_tools.local_cluster.relay import links_on_a_line
 from tests.conformance.conftest import make_client
 from tests.console.visitor import AXE, NAMES, OTHER, PLACES_MS, Visitor, token
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.console.visitor import OTHER, Visitor, for_each
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(1_800)]

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from distribution_manager.core.cluster.records import token_digest
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import ClusterState, Member
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.console.test_in_a_browser import held
 from tests.console.visitor import HOME, PLACES_MS, Visitor, for_each, token
 from tests.deployment.conftest import make_certificate

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
 from shadowq.contrib.managers import Address, Managers
 from shadowq.contrib.queues import Queues
 from shadowq_dev.testing import ShadowQ
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
 from tests.certificates import certify, make_authority
 from tests.otlp_receiver import receiving
 from tests.waiting import wait_for

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.contrib.conftest import WAIT_S, Workers, is_empty, queues_at, url_of
 from tests.waiting import wait_for
 

@@ -17,8 +17,8 @@ from kombu.exceptions import OperationalError
 from opentelemetry.instrumentation.celery import CeleryInstrumentor
 from opentelemetry.sdk.trace import TracerProvider
 
-from distribution_manager.devcluster.cluster import LocalCluster
 from shadowq_dev.testing import ShadowQ
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.contrib.conftest import SENDER, WAIT_S, Workers, is_empty, one_trace, queues_at, url_of
 from tests.contrib.failures import fail_managers_and_a_worker
 from tests.waiting import wait_for

@@ -9,11 +9,11 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from distribution_manager.devcluster.ports import free_ports
 from shadowq.contrib.leases import Leases
 from shadowq.contrib.managers import Address
 from shadowq_dev.settings import ANY_PORT, Settings
 from shadowq_dev.testing import ShadowQ
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.contrib.conftest import WAIT_S, is_empty, queues_at
 from tests.waiting import wait_for
 

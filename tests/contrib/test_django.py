@@ -24,9 +24,9 @@ from django.test import override_settings
 from django.utils import timezone
 from django.views.debug import SafeExceptionReporterFilter
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.ports import free_ports
 from shadowq_dev.testing import ShadowQ
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.contrib.conftest import SENDER, WAIT_S, Workers, one_trace, queues_at, url_of
 from tests.contrib.failures import fail_managers_and_a_worker
 from tests.waiting import wait_for

@@ -11,9 +11,9 @@ from amqp.exceptions import NotFound, PreconditionFailed
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
-from distribution_manager.devcluster.ports import free_ports
 from shadowq.contrib.kombu.topology import EXPIRY_S_MIN, topic_matches
 from shadowq_dev.testing import ShadowQ
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.contrib.conftest import WAIT_S, queues_at
 from tests.waiting import wait_for
 

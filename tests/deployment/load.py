@@ -13,9 +13,9 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import RecordedCall, Recorder, operations, read_history
-from distribution_manager.drills.workload import ANY_KEY, Workload, WorkloadConfig, make_client
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import RecordedCall, Recorder, operations, read_history
+from shadowq_tools.drills.workload import ANY_KEY, Workload, WorkloadConfig, make_client
 
 QUEUES = ("orders", "steps.fifo")
 SEND_PAUSE_S = 0.3

@@ -25,11 +25,11 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError, ReadTimeoutError
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.ports import free_ports
-from distribution_manager.devcluster.state import ClusterState, Member
 from shadowq import Client, NewTask, Task, Worker, watch_token
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.ports import free_ports
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.certificates import certify, make_authority
 from tests.waiting import until, wait_for
 

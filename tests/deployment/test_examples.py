@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.ports import free_run
-from distribution_manager.devcluster.status import collect
 from shadowq.version import VERSION
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.ports import free_run
+from shadowq_tools.local_cluster.status import collect
 from tests.deployment.conftest import NEXT_VERSION, ROOT, wheel_name
 from tests.deployment.load import MANAGER_RESTARTS, under_load
 

@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.cli.program import build_parser
+from shadowq_tools.cli.program import build_parser
 from tests.deployment.empty_machines import ROOT, Machine, download, empty_machines
 
 pytestmark = pytest.mark.timeout(2400)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import ClusterState, Member
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.drills.databases import Databases
 from tests.postgres_server import ABSENT, programs
 

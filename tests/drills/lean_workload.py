@@ -1,6 +1,6 @@
 """A workload with little overhead, for high load from one process. Send rates are functions of time.
 
-Model: like distribution_manager/drills/workload.py, but with asyncio and the benchmarks' client, which never retries.
+Model: like shadowq_tools/drills/workload.py, but with asyncio and the benchmarks' client, which never retries.
 Messages are sent and deleted in batches, and each message of a batch is recorded like a call of its own.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from benchmarks.client import CallError, SqsClient
-from distribution_manager.drills.history import DRAINED, CallOutcome, ReceivedCopy, RecordedCall, Recorder
+from shadowq_tools.drills.history import DRAINED, CallOutcome, ReceivedCopy, RecordedCall, Recorder
 
 BATCH = 5
 STEP_S = 0.05

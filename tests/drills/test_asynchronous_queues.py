@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from distribution_manager.devcluster.delayed_cluster import RelayedCluster
-from distribution_manager.devcluster.relay import RelayedLink, link_name, links_on_a_line
-from distribution_manager.drills.workload import make_client
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
+from shadowq_tools.local_cluster.relay import RelayedLink, link_name, links_on_a_line
 from tests.backups import Place, shadowq
 from tests.waiting import wait_for
 

@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 
 from benchmarks.client import SqsClient
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.backups import Place, shadowq
 from tests.waiting import wait_for
 

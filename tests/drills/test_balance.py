@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.cli import main
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.ports import free_ports
-from distribution_manager.devcluster.processes import spawn
-from distribution_manager.devcluster.state import Member
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import Recorder
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.cli import main
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import Recorder
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.ports import free_ports
+from shadowq_tools.local_cluster.processes import spawn
+from shadowq_tools.local_cluster.state import Member
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(400)]

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.drills import faults
-from distribution_manager.drills.workload import make_client
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 

@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.cli import main
-from distribution_manager.devcluster.delayed_cluster import RelayedCluster
-from distribution_manager.devcluster.relay import links_on_a_line
-from distribution_manager.drills.workload import make_client
+from shadowq_tools.cli import main
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
+from shadowq_tools.local_cluster.relay import links_on_a_line
 from tests import waiting
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]

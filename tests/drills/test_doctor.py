@@ -22,19 +22,19 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from distribution_manager import cli
-from distribution_manager.cli.arguments import ATTENTION
-from distribution_manager.cli.diagnosis import BREAKS_MAX, REFUSALS_MAX
-from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd, find_etcd, free_ports
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.delayed_cluster import RelayedCluster
-from distribution_manager.devcluster.relay import RelayedLink, link_name
-from distribution_manager.devcluster.state import ClusterState, Member
-from distribution_manager.drills.history import Recorder
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
 from shadow_nodes.core.machine.late_deletes import LATE_APART_MS, LATE_DELETES_MIN
 from shadowq.protocol.limits import DELIVERIES_MAX
+from shadowq_tools import cli
+from shadowq_tools.cli.arguments import ATTENTION
+from shadowq_tools.cli.diagnosis import BREAKS_MAX, REFUSALS_MAX
+from shadowq_tools.drills.history import Recorder
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
+from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd, find_etcd, free_ports
+from shadowq_tools.local_cluster.relay import RelayedLink, link_name
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.drills.databases import Databases
 from tests.fake_clocks import LIBRARIES, FakeClocks
 from tests.releases import python_of, unpack

@@ -16,14 +16,14 @@ from typing import Any
 import pytest
 from pypdf import PdfReader
 
-from distribution_manager.cli import main
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.processes import ProcessState
-from distribution_manager.drills.report.signature import verify
-from distribution_manager.drills.scenario import included
-from distribution_manager.drills.workload import make_client
 from shadowq.drill_report import Report
+from shadowq_tools.cli import main
+from shadowq_tools.drills.report.signature import verify
+from shadowq_tools.drills.scenario import included
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.processes import ProcessState
 from tests.drills.fis_stand_in import fis_stand_in
 from tests.waiting import wait_for
 from tools.jepsen.check import check

@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.drills import faults
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import History, Recorder
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
 from shadow_nodes.storage.data_directory import SEGMENTS
 from shadow_nodes.storage.segments import BLOCK_BYTES
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import History, Recorder
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.drills.databases import Databases
 from tests.waiting import wait_for
 

@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.plan import REGIONS_DEFAULT
-from distribution_manager.drills import faults
-from distribution_manager.drills.workload import make_client
 from shadow_nodes.storage.reserve import RESERVE_FRACTION
 from shadowq.protocol.limits import KIB
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
 from tests.drills.databases import Databases
 from tests.small_disks import DISK_BYTES, small_disks
 from tests.waiting import wait_for

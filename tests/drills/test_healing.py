@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.drills import faults
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import Recorder
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import Recorder
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(400)]

@@ -19,12 +19,12 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import ClusterState, Member
-from distribution_manager.drills.workload import make_client
 from shadow_nodes.storage.data_directory import DATABASE, WAL
 from shadowq.protocol.limits import CHECKPOINT_LOG_BYTES_MAX, KIB, MIB
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.integration.test_releases import needs_history
 from tests.releases import load_releases, python_of, unpack
 from tests.waiting import wait_for

@@ -20,12 +20,12 @@ from urllib.request import urlopen
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.ports import LOOPBACK, free_ports
-from distribution_manager.drills import faults
-from distribution_manager.drills.history import Recorder
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.history import Recorder
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.ports import LOOPBACK, free_ports
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import wait_for
 

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.cli import main
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.delayed_cluster import RelayedCluster
-from distribution_manager.devcluster.relay import RelayedLink, link_name
-from distribution_manager.drills import faults
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import Recorder
-from distribution_manager.drills.workload import make_client
+from shadowq_tools.cli import main
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import Recorder
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
+from shadowq_tools.local_cluster.relay import RelayedLink, link_name
 from tests.drills.lean_workload import LeanWorkload, Rate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]

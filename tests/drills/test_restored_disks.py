@@ -11,16 +11,16 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager import cli
-from distribution_manager.cli.arguments import ATTENTION
-from distribution_manager.devcluster import status
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.drills import faults
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import Recorder
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
 from shadow_nodes.storage.data_directory import RUNNING
 from shadowq.protocol.limits import STORE_AGE_INTERVAL_MS
+from shadowq_tools import cli
+from shadowq_tools.cli.arguments import ATTENTION
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import Recorder
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster import status
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.drills.databases import Databases
 from tests.waiting import wait_for
 

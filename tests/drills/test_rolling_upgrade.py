@@ -8,15 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.processes import spawn
-from distribution_manager.devcluster.state import ClusterState, Member
-from distribution_manager.devcluster.status import collect
-from distribution_manager.drills import faults
-from distribution_manager.drills.checkers import check
-from distribution_manager.drills.history import Recorder
-from distribution_manager.drills.workload import Workload, WorkloadConfig, make_client
 from shadow_nodes.storage.data_directory import DATABASE
 from shadow_nodes.storage.opening import ALLOWED
 from shadow_nodes.storage.postgres.mark import MARK_FILE
@@ -25,6 +16,15 @@ from shadow_nodes.storage.tables import SEPARATE_LOG_VERSION
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.checkers import check
+from shadowq_tools.drills.history import Recorder
+from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.processes import spawn
+from shadowq_tools.local_cluster.state import ClusterState, Member
+from shadowq_tools.local_cluster.status import collect
 from tests.drills.databases import Databases
 from tests.integration.test_releases import needs_history, older_ones_long
 from tests.releases import Release, load_releases, python_of, unpack

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from distribution_manager.devcluster.delayed_cluster import RelayedCluster
-from distribution_manager.devcluster.relay import links_on_a_line
-from distribution_manager.drills import faults
-from distribution_manager.drills.history import History, RecordedCall, operations
+from shadowq_tools.drills import faults
+from shadowq_tools.drills.history import History, RecordedCall, operations
+from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
+from shadowq_tools.local_cluster.relay import links_on_a_line
 from tests.drills.test_failover import BEFORE_S, drill
 from tests.waiting import wait_for
 

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster import status
-from distribution_manager.devcluster.cluster import LocalCluster
 from shadowq import Client, NewTask, Task, Worker
 from shadowq.v1 import WATCHED_MAX
 from shadowq.worker import managers
+from shadowq_tools.local_cluster import status
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import until, wait_for
 
 pytestmark = pytest.mark.cluster

@@ -27,9 +27,9 @@ from botocore.exceptions import ClientError
 
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import ClusterState, Member
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.tasks.client import entry
 from tests.waiting import wait_for
 

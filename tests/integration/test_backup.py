@@ -16,14 +16,14 @@ import pytest
 from botocore.exceptions import ClientError
 from msgspec.structs import replace
 
-from distribution_manager.backup import shard_copier
-from distribution_manager.backup.messages import LOAD_PATH, PUBLISH_PATH
-from distribution_manager.backup.repository import chunk_name, writing
-from distribution_manager.backup.restore_plan import SHARDS_APART_MS_MAX
-from distribution_manager.backup.shard_copier import ShardCopier
-from distribution_manager.devcluster.cluster import LocalCluster
+from distribution_manager.admin.backup_messages import LOAD_PATH, PUBLISH_PATH
 from shadowq.client.admin import AdminClient
 from shadowq.protocol.commands import Accept, Settle, decode_entry
+from shadowq_tools.backup import shard_copier
+from shadowq_tools.backup.repository import chunk_name, writing
+from shadowq_tools.backup.restore_plan import SHARDS_APART_MS_MAX
+from shadowq_tools.backup.shard_copier import ShardCopier
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.backups import Place, s3_server, shadowq
 from tests.integration.test_redrive import ARN, client
 from tests.small_disks import small_disks

@@ -14,9 +14,9 @@ from pathlib import Path
 import boto3
 import pytest
 
-from distribution_manager.backup.bucket import BucketTarget
-from distribution_manager.backup.lock import Lock
-from distribution_manager.devcluster.ports import free_ports
+from shadowq_tools.backup.bucket import BucketTarget
+from shadowq_tools.backup.lock import Lock
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.backups import Place
 from tests.certificates import certify, make_authority
 from tests.integration import test_backup

@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.ports import free_run
-from distribution_manager.drills.workload import make_client
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.ports import free_run
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

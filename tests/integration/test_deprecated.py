@@ -10,17 +10,17 @@ from typing import cast
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from distribution_manager import cli
 from distribution_manager.access.secret_encryption import SecretCipher
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.cli.program import build_parser
 from distribution_manager.core.cluster.records import AccessKeyRecord, access_key_key, decode_record
-from distribution_manager.deprecated.keys_in_etcd import KeysInEtcd
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.state import load_state
 from distribution_manager.driver import ManagerDriver
 from shadowq.deprecated import KEYS_OPTIONS, METRICS
 from shadowq.protocol.commands import Content, Send
+from shadowq_tools import cli
+from shadowq_tools.cli.program import build_parser
+from shadowq_tools.deprecated.keys_in_etcd import KeysInEtcd
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.state import load_state
 from tests.releases import REPOSITORY
 from tests.unit.distribution_manager.admin.test_queue_metrics import Driver, World
 from tests.waiting import wait_for

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.plan import claim_ports, plan
-from distribution_manager.devcluster.processes import ProcessId, ProcessState, identify, send_signal, state_of
-from distribution_manager.devcluster.state import ClusterState, Member, load_state, save_state
 from shadowq.client.admin import ClusterError
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.plan import claim_ports, plan
+from shadowq_tools.local_cluster.processes import ProcessId, ProcessState, identify, send_signal, state_of
+from shadowq_tools.local_cluster.state import ClusterState, Member, load_state, save_state
 
 pytestmark = pytest.mark.cluster
 

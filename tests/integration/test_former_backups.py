@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.drills.report.signature import verify
-from distribution_manager.drills.workload import make_client
+from shadowq_tools.drills.report.signature import verify
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests import releases
 from tests.backups import Place
 from tests.integration.test_releases import needs_history

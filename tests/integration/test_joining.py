@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.ports import free_ports, free_run
-from distribution_manager.devcluster.state import SECRET_FILE
-from distribution_manager.drills.workload import make_client
 from shadowq.client.admin import ClusterError
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.ports import free_ports, free_run
+from shadowq_tools.local_cluster.state import SECRET_FILE
 from tests.dns_server import DnsThread
 from tests.supervisor import run
 from tests.waiting import wait_for

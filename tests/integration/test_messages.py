@@ -16,11 +16,11 @@ import pytest
 
 from benchmarks.client import SqsClient
 from benchmarks.measuring import run_concurrently
-from distribution_manager.cli.manager_options import admin_client
-from distribution_manager.cli.program import build_parser, main
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.drills import faults
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq_tools.cli.manager_options import admin_client
+from shadowq_tools.cli.program import build_parser, main
+from shadowq_tools.drills import faults
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.conformance.conftest import CLIENT_REGION, OWNER_REGION, make_client
 from tests.integration.test_operation_log import command
 from tests.tasks.client import Queue, bodies, entry

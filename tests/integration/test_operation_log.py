@@ -17,9 +17,9 @@ import boto3
 import pytest
 from botocore.config import Config
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import ClusterState, Member
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

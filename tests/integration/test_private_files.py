@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.backup.targets import DirectoryTarget
-from distribution_manager.devcluster.cluster import LocalCluster
 from shadow_nodes.core.store_interface import LogEntry, ShardWrite
 from shadow_nodes.storage.opening import allow_new_format, open_or_replace
 from shadowq.private_files import make_private_directory
 from shadowq_dev.storage import DiskStorage
+from shadowq_tools.backup.targets import DirectoryTarget
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 
 @pytest.fixture(autouse=True)

@@ -20,14 +20,14 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from distribution_manager.cli.arguments import ATTENTION
-from distribution_manager.coordination.embedded_etcd import find_etcd
 from distribution_manager.coordination.interface import key_prefix
-from distribution_manager.devcluster import status
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.devcluster.state import read_secret
 from shadowq.client.admin import ClusterError
+from shadowq_tools.cli.arguments import ATTENTION
+from shadowq_tools.local_cluster import status
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.embedded_etcd import find_etcd
+from shadowq_tools.local_cluster.state import read_secret
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 
 pytestmark = pytest.mark.cluster
 

@@ -13,7 +13,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

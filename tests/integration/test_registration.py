@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.coordination.embedded_etcd import find_etcd
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.embedded_etcd import find_etcd
 
 pytestmark = pytest.mark.cluster
 WAIT_S = 30.0

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.backup.restore_plan import SHARDS_APART_MS_MAX
-from distribution_manager.cli import main
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.backup.restore_plan import SHARDS_APART_MS_MAX
+from shadowq_tools.cli import main
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.backups import Place, shadowq
 from tests.integration.test_redrive import ARN, client
 from tests.waiting import wait_for

@@ -23,10 +23,10 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd
-from distribution_manager.devcluster.ports import free_run
 from shadowq.net.certificates import client_tls
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd
+from shadowq_tools.local_cluster.ports import free_run
 from tests.backups import Place, shadowq
 from tests.certificates import certify, make_authority
 from tests.waiting import wait_for

@@ -22,10 +22,10 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
-from distribution_manager.cli import main
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
-from distribution_manager.drills.workload import make_client
+from shadowq_tools.cli import main
+from shadowq_tools.drills.workload import make_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import wait_for
 

@@ -8,10 +8,10 @@ from urllib.request import urlopen
 
 import pytest
 
-from distribution_manager.devcluster import status
-from distribution_manager.devcluster.cluster import LocalCluster
 from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
+from shadowq_tools.local_cluster import status
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import wait_for
 
 pytestmark = pytest.mark.cluster

@@ -18,8 +18,8 @@ import pytest
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from distribution_manager.bridge.records import Record
-from distribution_manager.devcluster.ports import free_ports, is_free
+from shadowq_tools.bridge.records import Record
+from shadowq_tools.local_cluster.ports import free_ports, is_free
 from tests.waiting import wait_for
 
 INSTALLED = Path(__file__).parents[2] / ".brokers"

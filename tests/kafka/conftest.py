@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from distribution_manager.devcluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.kafka.brokers import NOIDA, TANSU, Broker, yours_or
 from tests.kafka.site import Site
 

@@ -13,9 +13,9 @@ from urllib.request import urlopen
 import boto3
 from prometheus_client.parser import text_string_to_metric_families
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.ports import free_ports
 from shadowq.protocol.bridging import QUEUE_PATH
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.kafka.brokers import WAIT_S, Broker
 from tests.waiting import wait_for
 
@@ -24,7 +24,7 @@ class Bridge:
     def __init__(self, arguments: list[str], log: Path, prelude: str) -> None:
         self.log = log
         self._metrics = f"127.0.0.1:{free_ports(1)[0]}"
-        program = f"{prelude}\nfrom distribution_manager.cli import main\nraise SystemExit(main())"
+        program = f"{prelude}\nfrom shadowq_tools.cli import main\nraise SystemExit(main())"
         command = [sys.executable, "-c", program, "bridge", "--json", "--metrics", self._metrics, *arguments]
         with log.open("w") as errors:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, start_new_session=True)

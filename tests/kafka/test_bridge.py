@@ -11,9 +11,9 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import NewPartitions, NewTopic
 
-from distribution_manager.bridge.records import Record
-from distribution_manager.cli import main
-from distribution_manager.devcluster.ports import free_ports
+from shadowq_tools.bridge.records import Record
+from shadowq_tools.cli import main
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.kafka.brokers import NOIDA, WAIT_S, Broker, started
 from tests.kafka.site import Site
 from tests.waiting import wait_for
@@ -247,7 +247,7 @@ def test_a_route_behind_a_stuck_dead_letter_is_down_and_shows_its_whole_lag(brok
         )
     assert site.sqs.receive_message(QueueUrl=site.url(queue), VisibilityTimeout=0)["Messages"]
     site.sqs.delete_queue(QueueUrl=site.url(dead))
-    impatient = "from distribution_manager.bridge import outbound; outbound.STUCK_S = 1"
+    impatient = "from shadowq_tools.bridge import outbound; outbound.STUCK_S = 1"
     bridge = site.bridge(broker, f"--out {queue}:{topic}", impatient)
     wait_for(lambda: "check that its dead-letter queue" in bridge.log.read_text(), WAIT_S, "the bridge says why")
     bridge.shows("lag", 3)

@@ -12,8 +12,8 @@ from random import Random
 import pytest
 
 from benchmarks.client import SqsClient
-from distribution_manager.bridge.records import Record
-from distribution_manager.cli import main
+from shadowq_tools.bridge.records import Record
+from shadowq_tools.cli import main
 from tests.kafka.brokers import WAIT_S, Broker
 from tests.kafka.site import Site
 from tests.waiting import wait_for

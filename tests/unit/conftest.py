@@ -1,12 +1,14 @@
-"""Fixtures for managers and nodes: a DNS server for the test, and a resolver that asks it."""
+"""Shared fixtures: a DNS server for the test, a resolver that asks it, and an empty home for commands."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 
 from shadowq.net.name_resolution import Resolver
+from shadowq_tools.cli.manager_options import CONTEXT_VARIABLE, VARIABLES
 from tests.dns_server import DnsServer
 
 
@@ -22,3 +24,13 @@ async def resolver(dns: DnsServer) -> AsyncIterator[Resolver]:
     resolver = Resolver([await dns.start()])
     yield resolver
     await resolver.close()
+
+
+@pytest.fixture(autouse=True)
+def home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """Commands see neither the contexts nor the variables of whoever runs the tests."""
+    for variable in (CONTEXT_VARIABLE, *VARIABLES.values()):
+        monkeypatch.delenv(variable, raising=False)
+    home = tmp_path / "home"
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(home))
+    return home

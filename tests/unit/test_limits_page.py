@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("distribution_manager", "shadow_nodes", "shadowq", "shadowq_dev")
+PACKAGES = ("distribution_manager", "shadow_nodes", "shadowq", "shadowq_dev", "shadowq_tools")
 ROW = re.compile(r"\|[^|]+\| ([\d,.]+) ?(\w*)[^|]*\|[^|]+\| `([\w.]+)\.(\w+)` \|")
 BYTES = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 SECONDS = {"ms": 0.001, "s": 1, "minutes": 60, "hour": 3_600, "hours": 3_600, "days": 86_400}

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.commands import Commands
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
 
 ADMIN, RECEIVER, SINGLE, SLOW, LEAVER = (
     (name, name.ljust(40, "x")) for name in ("admin", "receiver", "single", "slow", "leaver")

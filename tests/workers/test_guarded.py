@@ -19,10 +19,10 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 
-from distribution_manager.devcluster.cluster import LocalCluster
 from distribution_manager.frontends.grpc.orca_pb2 import LoadReport
 from shadowq import Client, ClientError, NewTask, Worker, watch_token
 from shadowq.v1 import tasks_pb2 as pb
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.deployment.conftest import make_certificate
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import until, wait_for

@@ -16,8 +16,8 @@ import tempfile
 from importlib.metadata import version
 from pathlib import Path
 
-from distribution_manager.devcluster.cluster import LocalCluster
-from distribution_manager.devcluster.ports import free_ports
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.ports import free_ports
 
 ONE_BY_ONE = "it expects three messages from one drain_events. kombu's version of it for Redis runs instead"
 ON_REDIS_TOO = "it has failed here with Redis as the broker, too"

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd, free_ports
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.transactions import Change, Put, Snapshot, Transaction
 from shadowq.protocol.errors import OutcomeUnknownError
+from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd, free_ports
 from tests.dns_server import DnsServer
 
 POLL_S = 0.01

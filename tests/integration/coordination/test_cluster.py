@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd
 from distribution_manager.coordination.etcd3_protobuf import etcd3, etcdrpc
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.transactions import Put, Transaction
+from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd
 
 if TYPE_CHECKING:
     from .conftest import Bench

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd, free_ports
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from shadowq.net import name_resolution
+from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd, free_ports
 
 if TYPE_CHECKING:
     from .conftest import Bench

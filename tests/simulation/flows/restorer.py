@@ -12,10 +12,7 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from distribution_manager.backup import restore
-from distribution_manager.backup.cut import consistent_cut
-from distribution_manager.backup.messages import LoadAnswer
-from distribution_manager.backup.new_records import renamed
+from distribution_manager.admin.backup_messages import LoadAnswer
 from distribution_manager.core.cluster import records
 from distribution_manager.core.cluster.records import QueueMetadata, Reservation, ShardRecord, encode_record
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
@@ -27,6 +24,9 @@ from shadowq.protocol.commands import Accept, Restore, Settle, ShardKey, encode
 from shadowq.protocol.copies import LogEntry
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.node_messages import Position
+from shadowq_tools.backup import restore
+from shadowq_tools.backup.cut import consistent_cut
+from shadowq_tools.backup.new_records import renamed
 from tests.cluster.loop import MS
 from tests.simulation.node_process import NodeProcess
 

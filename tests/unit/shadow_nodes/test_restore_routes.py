@@ -7,8 +7,7 @@ from pathlib import Path
 
 import aiohttp
 
-from distribution_manager.backup.messages import LoadAnswer, decode
-from distribution_manager.backup.restore import restore_entry
+from distribution_manager.admin.backup_messages import LoadAnswer, decode
 from shadow_nodes.load_meter import DiskSpace
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.memory import MemoryStore
@@ -17,6 +16,7 @@ from shadowq.protocol.commands import Restore, Upgrade, encode, shard_key
 from shadowq.protocol.copies import ApplyEntries, InstallRows, LogEntry, StageRows, StepAnswer
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Fence, Token
+from shadowq_tools.backup.restore import restore_entry
 from tests.unit.shadow_nodes.conftest import StartNode
 from tests.unit.shadow_nodes.core.machine.machine_driver import START_MS, Shard
 

@@ -15,16 +15,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from distribution_manager.access.keys import InvalidKeyError, read_keys_file
 from distribution_manager.access.secret_encryption import SecretCipher, _derived
-from distribution_manager.backup.errors import BackupError
-from distribution_manager.backup.key_file import read_spellings
-from distribution_manager.backup.repository import Repository, manifest_name, open_repository, read_key
-from distribution_manager.backup.targets import DirectoryTarget
-from distribution_manager.bridge import kafka
-from distribution_manager.cli.contexts import Contexts
 from distribution_manager.config import ManagerConfig
 from distribution_manager.core.cluster.records import AccessKeyRecord
-from distribution_manager.drills.report import signature
-from distribution_manager.drills.scenario import Scenario, read_toml
 from shadow_nodes.storage.postgres.location import Location
 from shadowq.client.admin import ClusterError
 from shadowq.net.certificates import client_tls
@@ -34,6 +26,14 @@ from shadowq.settings import read_settings
 from shadowq.text_files import FILE_BYTES_MAX, TextFileError, parse_json, parse_toml, read_json, read_text
 from shadowq_dev.queue_file import read_queue_file
 from shadowq_dev.settings import Settings
+from shadowq_tools.backup.errors import BackupError
+from shadowq_tools.backup.key_file import read_spellings
+from shadowq_tools.backup.repository import Repository, manifest_name, open_repository, read_key
+from shadowq_tools.backup.targets import DirectoryTarget
+from shadowq_tools.bridge import kafka
+from shadowq_tools.cli.contexts import Contexts
+from shadowq_tools.drills.report import signature
+from shadowq_tools.drills.scenario import Scenario, read_toml
 
 KEY = "0123456789abcdef" * 4
 RECORD = {"access_key_id": "AKIA1", "user": "app", "secret": KEY}

@@ -11,8 +11,8 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from distribution_manager.core.limits import SOURCES_CHECK_MS, TOMBSTONE_KEPT_MS
-from distribution_manager.drills.workload import make_client
 from shadowq_dev.testing import ShadowQ
+from shadowq_tools.drills.workload import make_client
 from tests.waiting import wait_for
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:"

@@ -16,8 +16,8 @@ from urllib.request import urlopen
 import boto3
 import pytest
 
-from distribution_manager.cli.arguments import FAILED, MISUSED
-from distribution_manager.devcluster.ports import free_ports
+from shadowq.terminal import FAILED, MISUSED
+from shadowq_tools.local_cluster.ports import free_ports
 from tests.waiting import wait_for
 
 COMMAND = (sys.executable, "-m", "distribution_manager", "dev")

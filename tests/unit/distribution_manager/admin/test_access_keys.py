@@ -10,13 +10,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from distribution_manager import cli
 from distribution_manager.access.secret_encryption import SecretCipher
 from distribution_manager.admin.access_keys import AccessKeysApi
-from distribution_manager.cli.arguments import FAILED
 from distribution_manager.core.cluster.records import AccessKeyRecord, encode_record
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.terminal import FAILED
+from shadowq_tools import cli
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 SECRET = "s3cr3t-s3cr3t-s3cr3t"

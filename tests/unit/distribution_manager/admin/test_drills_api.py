@@ -11,7 +11,7 @@ from distribution_manager.admin import drills_api
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster
 from shadowq.drill_report import DRILLS_PATH, Published, Report
-from tests.unit.distribution_manager.drills.made_up_drill import facts
+from tests.unit.shadowq_tools.drills.made_up_drill import facts
 
 
 async def test_reports_stay_and_the_oldest_drill_goes(monkeypatch: pytest.MonkeyPatch) -> None:

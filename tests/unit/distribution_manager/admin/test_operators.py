@@ -10,14 +10,14 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from distribution_manager import cli
 from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.cli.arguments import FAILED
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
+from shadowq.terminal import FAILED
+from shadowq_tools import cli
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 SECRET = "correct horse battery staple"

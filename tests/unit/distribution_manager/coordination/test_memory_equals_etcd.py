@@ -7,7 +7,6 @@ from contextlib import aclosing
 
 import pytest
 
-from distribution_manager.coordination.embedded_etcd import EmbeddedEtcd
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
@@ -22,6 +21,7 @@ from distribution_manager.core.cluster.transactions import (
     Snapshot,
     Transaction,
 )
+from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd
 
 KEYS = [f"k{i}" for i in range(4)]
 

@@ -1,0 +1,82 @@
+"""A target in an S3-compatible bucket. boto3 finds the credentials, as for all AWS tools. It is an extra."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+import boto3  # type: ignore[import-untyped]
+from botocore.config import Config  # type: ignore[import-untyped]
+from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError, SSLError  # type: ignore[import-untyped]
+
+from shadowq_tools.backup.errors import BackupError
+
+CONNECT_SECONDS_MAX = 10
+SILENCE_SECONDS_MAX = 30
+_CORRECT_CREDENTIALS = "correct the credentials"
+_GIVE_ROOM = "give the bucket more room or quota, at least until shadowq backup prune has run"
+"""Pruning has to write its lock."""
+_ADVICE = {
+    "InvalidAccessKeyId": _CORRECT_CREDENTIALS,
+    "SignatureDoesNotMatch": _CORRECT_CREDENTIALS,
+    "NoSuchBucket": "create the bucket, or correct its name",
+    "QuotaExceeded": _GIVE_ROOM,
+    "XMinioAdminBucketQuotaExceeded": _GIVE_ROOM,
+    "XMinioStorageFull": _GIVE_ROOM,
+}
+_CHECK_ACCESS = "check that the credentials may list the bucket, and get, put and delete its objects"
+_CHECK_TRUST = "check --s3-endpoint, or name the authority of its certificate in AWS_CA_BUNDLE"
+
+
+class BucketTarget:
+    def __init__(self, url: str, endpoint: str | None) -> None:
+        """``url``: ``s3://BUCKET`` or ``s3://BUCKET/PREFIX``."""
+        self._url = url.rstrip("/")
+        self._bucket, _, self._prefix = f"{self._url.removeprefix('s3://')}/".partition("/")
+        config = Config(
+            connect_timeout=CONNECT_SECONDS_MAX, read_timeout=SILENCE_SECONDS_MAX, retries={"mode": "standard"}
+        )
+        with self._explained("use"):
+            self._client = boto3.Session().client("s3", endpoint_url=endpoint, config=config)
+
+    def __str__(self) -> str:
+        return self._url
+
+    def put(self, name: str, data: bytes) -> None:
+        with self._explained("write to"):
+            self._client.put_object(Bucket=self._bucket, Key=self._prefix + name, Body=data)
+
+    def get(self, name: str) -> bytes | None:
+        with self._explained("read"), suppress(self._client.exceptions.NoSuchKey):
+            return bytes(self._client.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"].read())
+        return None
+
+    def remove(self, name: str) -> None:
+        with self._explained("remove from"):
+            self._client.delete_object(Bucket=self._bucket, Key=self._prefix + name)
+
+    def find(self, prefix: str) -> dict[str, float]:
+        paginator = self._client.get_paginator("list_objects_v2")
+        with self._explained("list"):
+            return {
+                item["Key"].removeprefix(self._prefix): item["LastModified"].timestamp()
+                for page in paginator.paginate(Bucket=self._bucket, Prefix=self._prefix + prefix)
+                for item in page.get("Contents", ())
+            }
+
+    @contextmanager
+    def _explained(self, verb: str) -> Iterator[None]:
+        try:
+            yield
+        except ClientError as error:
+            code = error.response.get("Error", {}).get("Code", "")
+            failed = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0) >= 500
+            advice = _ADVICE.get(code, "look at the bucket's server, and try again" if failed else _CHECK_ACCESS)
+            raise BackupError(f"cannot {verb} {self} (it answers {code}): {advice}") from error
+        except NoCredentialsError as error:
+            advice = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
+            raise BackupError(f"there are no credentials for {self}: {advice}") from error
+        except (BotoCoreError, ValueError, OSError) as error:
+            reason = " ".join(str(error).split())
+            advice = _CHECK_TRUST if isinstance(error, SSLError) else "check its name and --s3-endpoint"
+            raise BackupError(f"cannot {verb} {self} ({reason:.200}): {advice}") from error

@@ -1,0 +1,89 @@
+"""A backup's manifest: all that a restore needs, except the objects that it names.
+
+Invariant: a shard's log has no gap, from its first snapshot to ``last``. Its other snapshots lie in between.
+These structs are stored. Add only fields with defaults, or raise ``repository.FORMAT``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+
+from distribution_manager.admin.backup_messages import Access
+from distribution_manager.core.cluster.records import QueueMetadata
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.node_messages import LOG_START, Position
+
+
+class Snapshot(msgspec.Struct, frozen=True):
+    """``chunks``: objects with rows. ``taken_ms``: the checkpoint was made before this time."""
+
+    checkpoint: Position = LOG_START
+    chunks: list[str] = []
+    size_bytes: int = 0
+    taken_ms: int = 0
+
+
+class LogPiece(msgspec.Struct, frozen=True):
+    """An object with log entries. ``newest_ms``: the greatest Unix time among them."""
+
+    chunk: str
+    first_seq: int
+    last_seq: int
+    size_bytes: int
+    newest_ms: int
+
+
+class ShardCopy(msgspec.Struct, frozen=True):
+    """``cut_seq``: a restore of this backup ends with that entry. ``messages``: about how many it then has.
+
+    ``copied_ms``: when its owner was last asked. ``in_step``: it is a part of the backup's consistent cut.
+    """
+
+    snapshots: list[Snapshot]
+    log: list[LogPiece] = []
+    last: Position = LOG_START
+    cut_seq: int = 0
+    messages: int = 0
+    copied_ms: int = 0
+    in_step: bool = False
+
+    def pieces(self, after_seq: int, up_to_seq: int) -> list[LogPiece]:
+        """Those that have one of these entries."""
+        return [piece for piece in self.log if max(after_seq + 1, piece.first_seq) <= min(up_to_seq, piece.last_seq)]
+
+    def since_newest_snapshot(self) -> ShardCopy:
+        """What the next backup goes on from."""
+        newest = self.snapshots[-1]
+        return msgspec.structs.replace(self, snapshots=[newest], log=self.pieces(newest.checkpoint.seq, self.last.seq))
+
+    def chunks(self) -> Iterator[str]:
+        for snapshot in self.snapshots:
+            yield from snapshot.chunks
+        yield from (piece.chunk for piece in self.log)
+
+
+class Versioned(msgspec.Struct, frozen=True):
+    """What every release can read of a manifest: the cluster's version, and the release that wrote it."""
+
+    version: int
+    release: str
+
+
+class Manifest(Versioned, frozen=True):
+    """``unix_ms``: the backup has what was acknowledged before. ``warnings`` name the exceptions.
+
+    ``cut``: a random name of its cut.
+    """
+
+    number: int
+    unix_ms: int
+    cut: str
+    queues: list[QueueMetadata]
+    shards: dict[ShardKey, ShardCopy]
+    access: Access
+    warnings: list[str]
+
+    def chunks(self) -> set[str]:
+        return {chunk for copy in self.shards.values() for chunk in copy.chunks()}

@@ -1,0 +1,174 @@
+"""What a restore will bring back: which backup, which queues under which names, and each log up to which entry.
+
+Invariant: only the repository is read here. The same wish gives the same cut, whichever queues it names. So a restore
+may be interrupted and repeated, or be done queue by queue.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from distribution_manager.core.cluster.records import QueueMetadata
+from shadowq.now import utc_text
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
+from shadowq_tools.backup.cut import consistent_cut, effects_in, seq_at
+from shadowq_tools.backup.errors import BackupError, DamagedError
+from shadowq_tools.backup.manifest import LogPiece, Manifest, ShardCopy, Snapshot
+from shadowq_tools.backup.repository import Repository
+
+SHARDS_APART_MS_MAX = 2_000
+"""Each shard's Unix time may be wrong by a second. A snapshot must be older than the wanted time for all of them."""
+
+
+class Wish(NamedTuple):
+    """``backup``, ``at_ms``: with neither, the newest backup. ``queues``: patterns of names; none means all.
+
+    ``name``: the new name of the only queue. ``anywhere``: without what the queues say about their placement.
+    """
+
+    backup: int | None = None
+    at_ms: int | None = None
+    queues: tuple[str, ...] = ()
+    name: str = ""
+    suffix: str = ""
+    anywhere: bool = False
+    without_keys: bool = False
+
+    @property
+    def is_whole(self) -> bool:
+        return not (self.queues or self.name or self.suffix)
+
+
+class ShardPlan(NamedTuple):
+    """``cut``: see Restore. ``unix_ms``: the time to which the shard goes back."""
+
+    snapshot: Snapshot
+    log: list[LogPiece]
+    end_seq: int
+    cut: str
+    unix_ms: int
+
+    @property
+    def chunks(self) -> list[str]:
+        return self.snapshot.chunks + [piece.chunk for piece in self.log]
+
+
+class Plan(NamedTuple):
+    """``names``: the new name of each of ``queues``, by its former one."""
+
+    manifest: Manifest
+    cut: str
+    queues: list[QueueMetadata]
+    names: dict[str, str]
+    shards: dict[ShardKey, ShardPlan]
+    warnings: list[str]
+
+
+def make_plan(repository: Repository, wish: Wish) -> Plan:
+    """Raises BackupError."""
+    at_ms = wish.at_ms
+    if at_ms is None:
+        manifest, deleted = _numbered(repository, wish.backup), dict[str, str]()
+        cut, present = manifest.cut, manifest.queues
+        shards = {shard: _at_end(manifest, shard) for shard in manifest.shards}
+    else:
+        manifest, deleted = _first_after(repository, at_ms)
+        cut, present = f"{manifest.cut}@{at_ms}", [queue for queue in manifest.queues if queue.created_ms <= at_ms]
+        shards = _at_time(repository, manifest, at_ms, cut)
+    for pattern in wish.queues:
+        if not any(fnmatchcase(queue.name, pattern) for queue in present):
+            raise BackupError(deleted.get(pattern) or _where_else(repository, manifest.number, pattern))
+    queues = [queue for queue in present if _is_wanted(queue.name, wish)]
+    for queue in queues:
+        if not all(shard in shards for shard in queue.shard_keys):
+            raise BackupError(
+                f"no backup has the log of queue {queue.name} at that time: choose a backup with --backup "
+                f"({manifest.number} is the next one), or other queues with --queue"
+            )
+    warnings = manifest.warnings + [text for name, text in deleted.items() if _is_wanted(name, wish)]
+    return Plan(manifest, cut, queues, _names(queues, wish), shards, warnings)
+
+
+def _where_else(repository: Repository, number: int, pattern: str) -> str:
+    """A timer has often made more backups before somebody misses a deleted queue."""
+    lacks = f"backup {number} has no queue {pattern} at that time"
+    for earlier in (one for one in reversed(repository.numbers()) if one < number):
+        with suppress(DamagedError):
+            if any(fnmatchcase(queue.name, pattern) for queue in repository.manifest(earlier).queues):
+                return f"{lacks}: restore it with --backup {earlier}"
+    return f"{lacks}: see shadowq backup list --json"
+
+
+def _is_wanted(name: str, wish: Wish) -> bool:
+    return not wish.queues or any(fnmatchcase(name, pattern) for pattern in wish.queues)
+
+
+def _numbered(repository: Repository, number: int | None) -> Manifest:
+    numbers = repository.numbers()
+    if number is not None and number not in numbers:
+        raise BackupError(f"{repository.target} has no backup {number}: see shadowq backup list")
+    return repository.manifest(number or numbers[-1])
+
+
+def _first_after(repository: Repository, at_ms: int) -> tuple[Manifest, dict[str, str]]:
+    """The first backup after that time; and what to say of the queues that only the backup before it has."""
+    manifests = map(repository.manifest, reversed(repository.numbers()))
+    found = next(manifests)
+    if found.unix_ms < at_ms:
+        newest = f"the newest backup is of {utc_text(found.unix_ms)}, before that time"
+        raise BackupError(f"{newest}: run shadowq backup create first, or leave --at out")
+    for before in manifests:
+        if before.unix_ms < at_ms:
+            text = f"was deleted before backup {found.number}: restore it with --backup {before.number}"
+            gone = (queue.name for queue in before.queues if queue.shard(0) not in found.shards)
+            return found, {name: f"queue {name} {text}" for name in gone}
+        found = before
+    if all(queue.created_ms > at_ms for queue in found.queues):
+        raise BackupError(f"the oldest backup, of {utc_text(found.unix_ms)}, has no queue so old: correct --at")
+    return found, {}
+
+
+def _at_end(manifest: Manifest, shard: ShardKey) -> ShardPlan:
+    """A copy that is not in step with the others is a cut of its own."""
+    copy = manifest.shards[shard]
+    cut, unix_ms = (manifest.cut, manifest.unix_ms) if copy.in_step else (f"{manifest.cut} {shard}", copy.copied_ms)
+    return _shard_plan(copy, copy.snapshots[-1], copy.cut_seq, cut, unix_ms)
+
+
+def _at_time(repository: Repository, manifest: Manifest, at_ms: int, cut: str) -> dict[ShardKey, ShardPlan]:
+    """Of the shards whose copies reach over that time."""
+    ends, effects, snapshots = {}, {}, {}
+    for queue in manifest.queues:
+        for shard in queue.shard_keys:
+            copy = manifest.shards[shard]
+            older = [snapshot for snapshot in copy.snapshots if snapshot.taken_ms + SHARDS_APART_MS_MAX <= at_ms]
+            if queue.created_ms > at_ms:
+                ends[shard] = 0
+            elif older and (copy.in_step or at_ms <= copy.copied_ms):
+                snapshots[shard] = older[-1]
+                certain_seq = seq_at(repository, copy, older[-1].checkpoint.seq, at_ms - CLOCK_SKEW_MAX_MS)
+                ends[shard] = seq_at(repository, copy, certain_seq, at_ms)
+                effects[shard] = effects_in(repository, copy, certain_seq, ends[shard])
+    ends = consistent_cut(ends, effects)
+    return {
+        shard: _shard_plan(manifest.shards[shard], one, ends[shard], cut, at_ms) for shard, one in snapshots.items()
+    }
+
+
+def _shard_plan(copy: ShardCopy, snapshot: Snapshot, end_seq: int, cut: str, unix_ms: int) -> ShardPlan:
+    return ShardPlan(snapshot, copy.pieces(snapshot.checkpoint.seq, end_seq), end_seq, cut, unix_ms)
+
+
+def _names(queues: list[QueueMetadata], wish: Wish) -> dict[str, str]:
+    if wish.name and len(queues) != 1:
+        raise BackupError(f"--as names one queue, and {len(queues)} are chosen: narrow --queue, or use --suffix")
+    names = {}
+    for queue in queues:
+        ending = ".fifo" if queue.fifo else ""
+        name = names[queue.name] = wish.name or queue.name.removesuffix(ending) + wish.suffix + ending
+        if name.endswith(".fifo") != queue.fifo:
+            raise BackupError(f"{queue.name} cannot become {name}: end a name with .fifo only for a FIFO queue")
+    return names

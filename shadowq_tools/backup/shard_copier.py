@@ -1,0 +1,238 @@
+"""Brings the copy of one shard up to date: by the log after it, or else by a new snapshot.
+
+Model: the shard's owner says how far the log is committed, and which nodes have that (a mark). Any of them will do.
+Invariants: a former backup's copy is continued only if a node has its very last entry. So one copy never mixes two
+histories, although disks may have been set back since. Memory holds a few chunks, however deep the queue is.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+
+from msgspec.structs import replace
+
+from distribution_manager.admin.backup_messages import COPY_PATH, LOG_BEGINS_LATER, MARK_PATH, Mark, decode
+from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.net.copy_stream import (
+    BrokenStreamError,
+    SnapshotEnd,
+    SnapshotHead,
+    SnapshotRows,
+    read_part_from,
+    unpack_log,
+    unpack_snapshot,
+)
+from shadowq.protocol.commands import ShardKey, decode_entry
+from shadowq.protocol.copies import LogEntry, Row
+from shadowq.protocol.limits import CHECKPOINT_LOG_BYTES_MAX, KIB
+from shadowq.protocol.node_messages import LOG_START, Position
+from shadowq_tools.backup.manifest import LogPiece, ShardCopy, Snapshot
+from shadowq_tools.backup.repository import Writer
+from shadowq_tools.backup.work import Work
+
+CHUNK_BYTES = 512 * KIB
+"""On average."""
+CHUNK_BYTES_MAX = 4 * CHUNK_BYTES
+ROW_BYTES = 16
+"""What a row takes besides its value."""
+SMALL_PIECE_BYTES = 32 * KIB
+"""A smaller last piece is written again with the next entries. Or a quiet queue would get an object per backup."""
+LOG_BYTES_MIN = 2 * CHECKPOINT_LOG_BYTES_MAX
+"""A shorter log is not worth a new snapshot: the node's checkpoint may be half as far behind."""
+ATTEMPTS_MAX = 3
+RETRY_SECONDS = 1.0
+WRITE_POLLS_MAX = 100
+WRITE_POLL_SECONDS = 0.05
+"""A node sends an entry only once it has written it."""
+SNAPSHOTS_MAX = 2
+"""At a time. A node serves four, and repairs need some."""
+
+_snapshot_slots = threading.Semaphore(SNAPSHOTS_MAX)
+Read = Callable[[int], bytes]
+
+
+class _DeletedError(Exception):
+    """The queue is gone."""
+
+
+class ShardCopier:
+    """``copy``: what there is of the shard so far; None: nothing. A failure leaves it as it was.
+
+    ``from_start``: without a copy, try the whole log first. It lets a young queue be restored to any time.
+    """
+
+    def __init__(
+        self,
+        admin: AdminClient,
+        writer: Writer,
+        work: Work,
+        shard: ShardKey,
+        *,
+        copy: ShardCopy | None,
+        from_start: bool,
+    ) -> None:
+        self.shard = shard
+        self.copy = copy
+        self.deleted = False
+        self.failure = ""
+        self.took_snapshot = False
+        """In the last ``catch_up``."""
+        self._admin = admin
+        self._writer = writer
+        self._work = work
+        self._from_start = from_start
+        self._is_first = True
+        self._attempt = 0
+
+    def catch_up(self) -> None:
+        """Raises BackupError, and ClusterError if no manager answers. Other failures concern only this shard."""
+        self.took_snapshot = False
+        for attempt in range(0 if self.failure else ATTEMPTS_MAX):
+            self._work.advance()
+            time.sleep(attempt * RETRY_SECONDS)
+            self._attempt, self.failure = attempt, ""
+            try:
+                self.copy, self._is_first = self._caught_up(), False
+            except _DeletedError:
+                self.deleted = True
+            except (ClusterError, BrokenStreamError) as error:
+                self.failure = str(error)
+                continue
+            break
+        if self.failure:
+            self._admin.get("/healthz")
+        self._work.advance(1)
+
+    def _caught_up(self) -> ShardCopy:
+        mark = self._mark()
+        copy = self.copy or (ShardCopy([Snapshot()]) if self._from_start else None)
+        if copy is not None and self._is_first and not self._has_history(mark, copy.last):
+            copy = None
+        copy = copy and self._continued(copy, mark)
+        if copy is not None and not (self._is_first and _log_is_long(copy)):
+            return copy
+        node = mark.nodes[0]
+        with _snapshot_slots:
+            snapshot = self._admin.download(COPY_PATH, {"shard": self.shard, "node": node}, self._take_snapshot)
+        mark = self._mark()
+        mark = replace(mark, nodes=list(dict.fromkeys([node, *mark.nodes])))  # that one keeps its log for us
+        if snapshot.checkpoint != LOG_START:
+            snapshot, self.took_snapshot = replace(snapshot, taken_ms=mark.unix_ms), True
+        if copy is not None and snapshot.checkpoint.seq > copy.snapshots[-1].checkpoint.seq:
+            copy = self._continued(replace(copy, snapshots=[*copy.snapshots, snapshot]), mark)
+        copy = copy or self._continued(ShardCopy([snapshot], last=snapshot.checkpoint), mark)
+        if copy is None:
+            raise ClusterError(f"node {node} keeps no log after its snapshot, as if its disk were nearly full")
+        return copy
+
+    def _mark(self) -> Mark:
+        """Each attempt begins with another node."""
+        mark = decode(self._admin.get_bytes(f"{MARK_PATH}?shard={self.shard}"), Mark)
+        if mark.deleted:
+            raise _DeletedError
+        first = self._attempt % len(mark.nodes)
+        return replace(mark, nodes=mark.nodes[first:] + mark.nodes[:first])
+
+    # --- the log ---------------------------------------------------------------------------------------------------
+
+    def _has_history(self, mark: Mark, last: Position) -> bool:
+        if last == LOG_START:
+            return True
+        entries = self._log_after(mark, last.seq - 1) if last.seq <= mark.seq else None
+        return entries is not None and _position(entries[0]) == last
+
+    def _continued(self, copy: ShardCopy, mark: Mark) -> ShardCopy | None:
+        """The copy with the log up to the mark. None: no node has that part any more."""
+        log, last = list(copy.log), copy.last
+        while last.seq < mark.seq:
+            entries = self._log_after(mark, last.seq)
+            if entries is None:
+                return None
+            last = _position(entries[-1])
+            if log and log[-1].size_bytes < SMALL_PIECE_BYTES:
+                entries = self._writer.repository.entries(log.pop()) + entries
+            log += self._store_pieces(entries)
+        return replace(copy, log=log, last=last, messages=mark.messages, copied_ms=mark.unix_ms)
+
+    def _log_after(self, mark: Mark, seq: int) -> list[LogEntry] | None:
+        """At least one entry, and some megabytes at most. None: all logs begin later."""
+        for node in mark.nodes:
+            query = {"shard": self.shard, "node": node, "after": seq}
+            try:
+                for _ in range(WRITE_POLLS_MAX):
+                    if entries := self._admin.download(COPY_PATH, query, partial(_read_log, seq)):
+                        return entries
+                    time.sleep(WRITE_POLL_SECONDS)
+            except ClusterError as error:
+                if str(error) != LOG_BEGINS_LATER:
+                    raise
+            else:
+                raise ClusterError(f"node {node} does not write its log")
+        return None
+
+    def _store_pieces(self, entries: list[LogEntry]) -> Iterator[LogPiece]:
+        start = size_bytes = 0
+        for end, entry in enumerate(entries, 1):
+            size_bytes += len(entry.data)
+            if size_bytes >= CHUNK_BYTES or end == len(entries):
+                some = entries[start:end]
+                newest_ms = max(decode_entry(item.data).unix_ms for item in some)
+                yield LogPiece(self._writer.add(some), some[0].seq, entry.seq, size_bytes, newest_ms)
+                self._work.advance(0, size_bytes)
+                start, size_bytes = end, 0
+
+    # --- snapshots -------------------------------------------------------------------------------------------------
+
+    def _take_snapshot(self, read: Read) -> Snapshot:
+        head = unpack_snapshot(read_part_from(read))
+        if not isinstance(head, SnapshotHead) or head.shard != self.shard:
+            raise BrokenStreamError(f"not the head of a snapshot of {self.shard}")
+        chunks, total_bytes = [], 0
+        for rows, size_bytes in in_stable_chunks(_read_rows(read)):
+            chunks.append(self._writer.add(rows))
+            total_bytes += size_bytes
+            self._work.advance(0, size_bytes)
+        return Snapshot(head.checkpoint, chunks, total_bytes)
+
+
+def in_stable_chunks(rows: Iterable[Row]) -> Iterator[tuple[list[Row], int]]:
+    """Chunks with their sizes. A row's own key and size say whether it ends one, so changes elsewhere move no end."""
+    chunk: list[Row] = []
+    size_bytes = 0
+    for row in rows:
+        chunk.append(row)
+        row_bytes = ROW_BYTES + len(row[2])
+        size_bytes += row_bytes
+        scattered = ((row[1] + 1) * 0x9E3779B97F4A7C15) % (1 << 64)  # Fibonacci hashing
+        if scattered * CHUNK_BYTES >> 64 < row_bytes or size_bytes >= CHUNK_BYTES_MAX:
+            yield chunk, size_bytes
+            chunk, size_bytes = [], 0
+    if chunk:
+        yield chunk, size_bytes
+
+
+def _read_rows(read: Read) -> Iterator[Row]:
+    count = 0
+    while isinstance(part := unpack_snapshot(read_part_from(read)), SnapshotRows):
+        count += len(part.rows)
+        yield from part.rows
+    if part != SnapshotEnd(count):
+        raise BrokenStreamError(f"the snapshot does not end after its {count} rows")
+
+
+def _read_log(after_seq: int, read: Read) -> list[LogEntry]:
+    entries: list[LogEntry] = []
+    while part := unpack_log(read_part_from(read), after_seq + len(entries)):
+        entries += part
+    return entries
+
+
+def _log_is_long(copy: ShardCopy) -> bool:
+    return sum(piece.size_bytes for piece in copy.log) > max(LOG_BYTES_MIN, copy.snapshots[-1].size_bytes)
+
+
+def _position(entry: LogEntry) -> Position:
+    return Position(entry.epoch, entry.seq, entry.attempt)

@@ -1,0 +1,88 @@
+"""Checks backups, and removes old ones.
+
+Invariant: pruning keeps the newest backup, and the newest one without warnings or missing objects. It removes nothing
+unless it has read every manifest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from shadowq_tools.backup.errors import BackupError, DamagedError
+from shadowq_tools.backup.repository import Repository, chunk_name, manifest_name, writing
+from shadowq_tools.backup.work import Work
+
+DAY_MS = 86_400_000
+
+
+class Keep(NamedTuple):
+    """The ``last`` newest backups; and the newest of each of the last ``daily`` days (UTC) that have one."""
+
+    last: int
+    daily: int = 0
+
+
+def damaged_chunks(repository: Repository, chunks: Collection[str], work: Work) -> dict[str, str]:
+    """Reads all of them. Returns what is wrong with which."""
+    damaged: dict[str, str] = {}
+
+    def read(chunk: str) -> None:
+        try:
+            work.advance(1, len(repository.read(chunk_name(chunk))))
+        except DamagedError as error:
+            damaged[chunk] = str(error)
+
+    work.each("checking", len(chunks), chunks, read)
+    return damaged
+
+
+def check(repository: Repository, work: Work) -> dict[int, str]:
+    """For each backup, one thing that is wrong with it, or "". Backups that are pruned meanwhile are left out."""
+    problems: dict[int, str] = {}
+    damaged: dict[str, str] = {}
+    seen: set[str] = set()
+    for number in repository.numbers():
+        try:
+            chunks = repository.manifest(number).chunks()
+        except DamagedError as error:
+            problems[number] = str(error)
+            continue
+        damaged |= damaged_chunks(repository, chunks - seen, work)
+        seen |= chunks
+        problems[number] = min((damaged[chunk] for chunk in chunks & damaged.keys()), default="")
+    return {number: problems[number] for number in repository.numbers() if number in problems}
+
+
+def prune(repository: Repository, keep: Keep, work: Work, *, dry_run: bool = False) -> tuple[list[int], list[int]]:
+    """Returns the numbers of the backups that are kept, and of those that are removed."""
+    repository.numbers()  # a wrong place gets no lock
+    with writing(repository) as writer:
+        kept: list[int] = []
+        removed: list[int] = []
+        days: set[int] = set()
+        unused, has_complete = set(writer.stored), False
+        for place, number in enumerate(reversed(repository.numbers())):
+            try:
+                manifest = repository.manifest(number)
+            except DamagedError as error:
+                raise BackupError(f"{error}, so nothing is pruned: put a good copy there, or remove it") from error
+            day, chunks = manifest.unix_ms // DAY_MS, manifest.chunks()
+            complete = not manifest.warnings and chunks <= writer.stored
+            ends_day = day not in days and len(days) < keep.daily
+            if place < max(keep.last, 1) or ends_day or (complete and not has_complete):
+                kept.append(number)
+                unused -= chunks
+            else:
+                removed.append(number)
+            days.add(day)
+            has_complete |= complete
+
+        def remove(chunk: str) -> None:
+            work.advance(1)
+            writer.remove([chunk_name(chunk)])
+
+        if not dry_run:
+            writer.remove(map(manifest_name, sorted(removed)))
+            work.each("removing", len(unused), unused, remove)
+        return sorted(kept), sorted(removed)

@@ -1,0 +1,111 @@
+"""A route: one topic and one queue, in one direction, with a thread of its own.
+
+Model: a route works in sessions. A session begins by asking how far delivery has got, and ends at the first failure.
+Invariant: what a session delivers depends on nothing that an earlier one knew. So a failure is handled like a crash.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from threading import Event
+from typing import ClassVar, Final, TypeVar
+
+from confluent_kafka import KafkaException
+
+from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError, Record
+from shadowq.protocol import bridging
+from shadowq.protocol.commands import encode
+from shadowq.protocol.errors import ProtocolError
+from shadowq_tools.bridge import metrics
+from shadowq_tools.bridge.kafka import BridgeError, Kafka, reason_of
+
+IDLE_S: Final = 0.2
+"""How long a route waits before it looks at a queue again that is empty, or too deep."""
+MEASURE_INTERVAL_S: Final = 2.0
+PAUSE_S_MIN: Final = 0.5
+PAUSE_S_MAX: Final = 15.0
+"""The pause after a failure doubles up to this. It is short again after a session that lasted longer."""
+_PASSING: Final = (BridgeError, ClusterError, KafkaException, ProtocolError)
+
+T = TypeVar("T")
+log = logging.getLogger(__name__)
+
+
+class Route(ABC):
+    direction: ClassVar[str]
+
+    def __init__(self, topic: str, queue: str, kafka: Kafka, admin: AdminClient, stop: Event) -> None:
+        self.topic = topic
+        self.queue = queue
+        self.messages = 0
+        """How many this process has delivered."""
+        self._kafka = kafka
+        self._admin = admin
+        self._stop = stop
+        self._queue_id = ""
+        self._labels = (self.direction, topic, queue)
+        for metric in (metrics.MESSAGES, metrics.FAILURES, metrics.UP):
+            metric.labels(*self._labels)
+
+    def __str__(self) -> str:
+        ends = [f"topic {self.topic}", f"queue {self.queue}"]
+        return " to ".join(ends if self.direction == "in" else reversed(ends))
+
+    def check(self) -> None:
+        """Raises ClusterError or BridgeError unless both ends exist, and the bridge has its role."""
+        self._queue_id = self._look_at_queue()["id"]
+        self._post(bridging.IMPORT_PATH, [], list[bridging.Progress])
+        self._kafka.topic(self.topic)
+
+    def run(self) -> None:
+        """Until the bridge stops. Raises ConfigError if only a person can tell how to go on."""
+        pause_s = PAUSE_S_MIN
+        while not self._stop.is_set():
+            began_s = time.monotonic()
+            try:
+                self._queue_id = self._look_at_queue()["id"]
+                self._session()
+            except _PASSING as error:
+                log.warning("%s pauses: %s", str(self), reason_of(error))
+                metrics.UP.labels(*self._labels).set(0)
+                metrics.FAILURES.labels(*self._labels).inc()
+                pause_s = PAUSE_S_MIN if time.monotonic() - began_s > PAUSE_S_MAX else min(2 * pause_s, PAUSE_S_MAX)
+                self._stop.wait(random.uniform(pause_s / 2, pause_s))
+
+    def measure(self) -> None:
+        """Until the bridge stops. It has its own thread, since the lag matters most when the route is stuck."""
+        while not self._stop.wait(MEASURE_INTERVAL_S):
+            with suppress(*_PASSING):  # ``run`` reports them
+                metrics.LAG.labels(*self._labels).set(self._lag())
+                self._kafka.topic(self.topic)
+
+    @abstractmethod
+    def _session(self) -> None: ...
+
+    @abstractmethod
+    def _lag(self) -> int: ...
+
+    def _succeeded(self, messages: int = 0) -> None:
+        self.messages += messages
+        metrics.MESSAGES.labels(*self._labels).inc(messages)
+        metrics.UP.labels(*self._labels).set(1)
+
+    def _look_at_queue(self) -> Record:
+        return self._ask(lambda admin: admin.get(bridging.QUEUE_PATH, {"queue": self.queue}))
+
+    def _post(self, path: str, request: object, answer: type[T]) -> T:
+        query = {"queue": self.queue, "id": self._queue_id}
+        return bridging.decode(self._ask(lambda admin: admin.post_bytes(path, query, encode(request))), answer)
+
+    def _ask(self, question: Callable[[AdminClient], T]) -> T:
+        """A first manager that is frozen or cut off would make every request wait. So it loses its place."""
+        admin, began_s = self._admin, time.monotonic()
+        answer = question(admin)
+        if time.monotonic() - began_s > TIMEOUT_S / 4:
+            self._admin = admin.rotated()
+        return answer

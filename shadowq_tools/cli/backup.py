@@ -1,0 +1,227 @@
+"""``shadowq backup create|list|check|prune`` and ``shadowq restore``. The work is done in ``backup/``."""
+
+from __future__ import annotations
+
+import argparse
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from shadowq.client.admin import Record
+from shadowq.now import utc_text
+from shadowq.protocol.limits import MIB
+from shadowq.terminal import fail, notify
+from shadowq_tools.backup import upkeep
+from shadowq_tools.backup.create import create
+from shadowq_tools.backup.errors import BackupError, DamagedError
+from shadowq_tools.backup.key_file import read_spellings
+from shadowq_tools.backup.manifest import Manifest
+from shadowq_tools.backup.repository import Repository, open_repository
+from shadowq_tools.backup.restore import GO_ON, abort, restore
+from shadowq_tools.backup.restore_plan import Wish
+from shadowq_tools.backup.targets import DirectoryTarget
+from shadowq_tools.backup.work import Work
+from shadowq_tools.cli.arguments import ATTENTION, add_local_command, is_age, positive_number, print_result, time_ms
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.progress import ProgressBar
+from shadowq_tools.local_cluster.status import table
+
+
+def add_commands(commands: Any) -> None:
+    text = "save queues, messages and access keys in a directory or a bucket"
+    actions = commands.add_parser("backup", help=text, description=text).add_subparsers(metavar="ACTION", required=True)
+
+    new = add_local_command(actions, "create", run_create, "back the running cluster up; only changes are written")
+    _add_place(new)
+    new.add_argument("--full", action="store_true", help="copy everything anew, and mend damaged objects")
+    add_manager_options(new)
+
+    _add_upkeep(actions, "list", run_list, "show the backups")
+    _add_upkeep(actions, "check", run_check, "read all backups, and name the damaged ones")
+    prune = _add_upkeep(actions, "prune", run_prune, "remove old backups, and what only they need")
+    prune.add_argument("--keep-last", type=positive_number, required=True, metavar="N", help="keep the N newest")
+    prune.add_argument(
+        "--keep-daily", type=positive_number, default=0, metavar="N", help="also keep the last one of N days (UTC)"
+    )
+    prune.add_argument("--dry-run", action="store_true", help="only say what would be removed")
+
+    _add_restore(add_local_command(commands, "restore", run_restore, "bring queues back from a backup, as new queues"))
+
+
+def _add_restore(command: argparse.ArgumentParser) -> None:
+    _add_place(command, required=False)
+    when = command.add_mutually_exclusive_group()
+    when.add_argument("--backup", type=positive_number, metavar="N", help="its number (default: the newest)")
+    when.add_argument("--at", type=_moment, metavar="TIME", help="as at this time, such as 2026-01-31T12:00:00Z")
+    command.add_argument(
+        "--queue", action="append", default=[], metavar="NAME", help="only this queue; may be repeated, and have * or ?"
+    )
+    names = command.add_mutually_exclusive_group()
+    names.add_argument("--as", dest="name", default="", metavar="NAME", help="the new name of a single queue")
+    names.add_argument("--suffix", default="", metavar="TEXT", help="add this to each name, as in --suffix=-old")
+    command.add_argument("--anywhere", action="store_true", help="drop the queues' ShadowFactor and their regions")
+    command.add_argument("--without-keys", action="store_true", help="leave access keys and operators out")
+    instead = command.add_mutually_exclusive_group()
+    instead.add_argument("--dry-run", action="store_true", help="make all checks, and change nothing")
+    instead.add_argument("--abort", action="store_true", help="give up all queues whose restore is not finished")
+    add_manager_options(command)
+
+
+def _add_upkeep(
+    actions: Any, name: str, run: Callable[[argparse.Namespace], int], text: str
+) -> argparse.ArgumentParser:
+    """A command that needs no cluster."""
+    command: argparse.ArgumentParser = actions.add_parser(name, help=text, description=text)
+    command.set_defaults(run=run)
+    _add_place(command)
+    command.add_argument("--json", action="store_true", help="print the result as JSON")
+    return command
+
+
+def _add_place(command: argparse.ArgumentParser, *, required: bool = True) -> None:
+    command.add_argument(
+        "place", nargs=None if required else "?", metavar="PLACE", help="a directory, or s3://BUCKET/PREFIX"
+    )
+    command.add_argument(
+        "--key-file", type=Path, required=required, metavar="FILE", help="the backups' key, from openssl rand -hex 32"
+    )
+    command.add_argument("--s3-endpoint", metavar="URL", help="the bucket's server, if it is not Amazon's")
+
+
+def _repository(options: argparse.Namespace) -> Repository:
+    if not options.place or options.key_file is None:
+        raise BackupError("name the place of the backups, and their key with --key-file")
+    keys = read_spellings(options.key_file)
+    if not options.place.startswith("s3://"):
+        if "://" in options.place or options.s3_endpoint:
+            raise BackupError(f"{options.place} is no bucket: write s3://BUCKET/PREFIX, and its URL as --s3-endpoint")
+        return open_repository(DirectoryTarget(Path(options.place)), keys)
+    try:
+        from shadowq_tools.backup.bucket import BucketTarget  # noqa: PLC0415 - boto3 is an extra
+    except ImportError as error:
+        raise BackupError("buckets need boto3: install ShadowQ with its extra s3, or run pip install boto3") from error
+    return open_repository(BucketTarget(options.place, options.s3_endpoint), keys)
+
+
+@contextmanager
+def _working() -> Iterator[Work]:
+    """With a progress bar. SIGTERM counts as Ctrl-C, so that a stopped service leaves no lock."""
+    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        with ProgressBar() as bar:
+            yield Work(bar.show)
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+
+def _shown(manifest: Manifest) -> Record:
+    queues = {one.name: sum(manifest.shards[shard].messages for shard in one.shard_keys) for one in manifest.queues}
+    return {
+        "backup": manifest.number,
+        "time": utc_text(manifest.unix_ms),
+        "time_ms": manifest.unix_ms,
+        "queues": queues,
+        "messages": sum(queues.values()),
+        "access_keys": len(manifest.access.keys),
+        "warnings": manifest.warnings,
+    }
+
+
+def _warn(warnings: list[str]) -> int:
+    for warning in warnings:
+        notify(warning)
+    return ATTENTION if warnings else 0
+
+
+def _listed(items: list[int] | list[str]) -> str:
+    return ", ".join(map(str, items)) or "none"
+
+
+def run_create(options: argparse.Namespace) -> int:
+    options.goes_on = "the earlier backups are as they were"
+    with _working() as work:
+        manifest, written_bytes = create(admin_client(options), _repository(options), work, full=options.full)
+    shown = _shown(manifest) | {"written_bytes": written_bytes}
+    text = (
+        f"backup {manifest.number} of {shown['time']}: {len(manifest.queues):,} queues, about {shown['messages']:,} "
+        f"messages, {shown['access_keys']:,} access keys; {written_bytes / MIB:,.1f} MiB written and read back"
+    )
+    print_result(options, shown, text)
+    return _warn(manifest.warnings)
+
+
+def run_list(options: argparse.Namespace) -> int:
+    """A damaged manifest does not hide the others."""
+    repository, found, exit_status = _repository(options), [], 0
+    for number in repository.numbers():
+        try:
+            found.append(_shown(repository.manifest(number)))
+        except DamagedError as error:
+            exit_status = fail(f"{error}: put a good copy there, or remove it")
+    rows = [(one["backup"], one["time"], len(one["queues"]), one["messages"], len(one["warnings"])) for one in found]
+    print_result(options, found, table(("BACKUP", "TIME", "QUEUES", "MESSAGES", "WARNINGS"), rows, numbers_from=2))
+    return exit_status
+
+
+def run_check(options: argparse.Namespace) -> int:
+    with _working() as work:
+        problems = upkeep.check(_repository(options), work)
+    intact = [number for number, problem in problems.items() if not problem]
+    damaged = {number: problem for number, problem in problems.items() if problem}
+    print_result(options, {"intact": intact, "damaged": damaged}, f"intact backups: {_listed(intact)}")
+    if not damaged:
+        return 0
+    found = f"damaged backups: {_listed(list(damaged))} ({damaged[max(damaged)]})"
+    return fail(f"{found}: make a new one with shadowq backup create --full")
+
+
+def run_prune(options: argparse.Namespace) -> int:
+    options.goes_on = "the backups that are left are complete. Repeat the command to free the space"
+    keep = upkeep.Keep(options.keep_last, options.keep_daily)
+    with _working() as work:
+        kept, removed = upkeep.prune(_repository(options), keep, work, dry_run=options.dry_run)
+    text = f"{'would remove' if options.dry_run else 'removed'}: {_listed(removed)}\nkept: {_listed(kept)}"
+    print_result(options, {"kept": kept, "removed": removed, "dry_run": options.dry_run}, text)
+    return 0
+
+
+def run_restore(options: argparse.Namespace) -> int:
+    if options.abort:
+        if options.queue:
+            return fail("--abort gives up all unfinished queues: leave --queue out")
+        names = abort(admin_client(options))
+        print_result(options, {"aborted": names}, f"given up: {_listed(names)}")
+        return 0
+    repository, queues = _repository(options), tuple(options.queue)
+    wish = Wish(
+        options.backup, options.at, queues, options.name, options.suffix, options.anywhere, options.without_keys
+    )
+    options.goes_on = GO_ON
+    with _working() as work:
+        done = restore(admin_client(options), repository, wish, work, dry_run=options.dry_run)
+    number, time = done.plan.manifest.number, utc_text(options.at or done.plan.manifest.unix_ms)
+    lines = [f"{'would restore' if options.dry_run else 'restored'} from backup {number}, as of {time}:"]
+    lines += [f"  {name}" if count is None else f"  {name}: {count:,} messages" for name, count in done.queues.items()]
+    lines += [f"  {name}: unchanged, since it was restored before" for name in done.done_before]
+    lines += [f"  access keys and operators: {done.access_records}"] if done.access_records else []
+    shown = {
+        "backup": number,
+        "time": time,
+        "queues": done.queues,
+        "restored_before": done.done_before,
+        "access_records": done.access_records,
+        "warnings": done.plan.warnings,
+        "dry_run": options.dry_run,
+    }
+    print_result(options, shown, "\n".join(lines))
+    return _warn(done.plan.warnings)
+
+
+def _moment(text: str) -> int:
+    """An argument's type. An age would mean another time when an interrupted restore is repeated."""
+    unix_ms = time_ms(text)
+    if is_age(text):
+        raise argparse.ArgumentTypeError(f"a repeated command must mean the same time: write {utc_text(unix_ms)}")
+    return unix_ms

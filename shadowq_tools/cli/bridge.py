@@ -1,0 +1,111 @@
+"""``shadowq bridge``: carries records from Kafka's topics into queues, and messages from queues into topics."""
+
+from __future__ import annotations
+
+import argparse
+from graphlib import CycleError, TopologicalSorter
+from importlib.util import find_spec
+from pathlib import Path
+from threading import Event
+from typing import Any, Final
+
+from shadowq.logs import log_to_stderr
+from shadowq.protocol.addresses import Address, parse_address
+from shadowq.protocol.bridging import DIVERT_PATH, decode
+from shadowq.protocol.commands import encode
+from shadowq.protocol.errors import ConfigError
+from shadowq.terminal import fail
+from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+
+DEPTH_MAX_DEFAULT: Final = 100_000
+LOG_LINES_PER_SECOND: Final = 10
+
+Pair = tuple[str, str]
+
+
+def add_commands(commands: Any) -> None:
+    command = add_local_command(commands, "bridge", run_bridge, "connect Kafka's topics and queues, exactly once")
+    add = command.add_argument
+    either = command.add_mutually_exclusive_group(required=True).add_argument
+    either("--brokers", metavar="HOST:PORT,...", help="some of Kafka's brokers")
+    text = "run no bridge: make the messages that a dead one has left in QUEUE dead letters in the queue OTHER"
+    either("--divert", type=_pair, metavar="QUEUE:OTHER", help=text)
+    for option, ends in (("in", "TOPIC:QUEUE"), ("out", "QUEUE:TOPIC")):
+        text = "a route from the first into the second; may be repeated"
+        add(f"--{option}", dest=f"{option}bound", type=_pair, action="append", default=[], metavar=ends, help=text)
+    add("--kafka-settings", type=Path, metavar="FILE", help="lines of name=value for librdkafka, such as TLS and SASL")
+    text = f"read no records while their queue has so many messages (default: {DEPTH_MAX_DEFAULT})"
+    add("--depth-max", type=positive_number, default=DEPTH_MAX_DEFAULT, metavar="N", help=text)
+    text = "if a queue refuses a record, its partition waits (default), or the queue gets a note instead"
+    add("--refused", choices=("wait", "note"), default="wait", help=text)
+    text = "with another number than before, queues get their topics from the beginning again (default: 1)"
+    add("--generation", type=positive_number, default=1, metavar="N", help=text)
+    add("--metrics", type=_address, metavar="HOST:PORT", help="where Prometheus can read the bridge's metrics")
+    add_manager_options(command)
+
+
+def _pair(text: str) -> Pair:
+    names = text.split(":")
+    if len(names) != 2 or not all(names):
+        raise argparse.ArgumentTypeError(f"{text!r} is not two names with a colon between them")
+    return names[0], names[1]
+
+
+def _address(text: str) -> Address:
+    try:
+        return parse_address(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+
+
+def _check_routes(inbound: list[Pair], outbound: list[Pair]) -> None:
+    if not inbound and not outbound:
+        raise ConfigError("name a route: --in TOPIC:QUEUE or --out QUEUE:TOPIC")
+    if len(dict(outbound)) < len(outbound):
+        raise ConfigError("--out: a message leaves its queue once, so name each queue once")
+    graph: TopologicalSorter[str] = TopologicalSorter()
+    for topic, queue in inbound:
+        graph.add(f"queue {queue}", f"topic {topic}")
+    for queue, topic in outbound:
+        graph.add(f"topic {topic}", f"queue {queue}")
+    try:
+        graph.prepare()
+    except CycleError as error:
+        raise ConfigError(f"messages would go round for ever: {' to '.join(error.args[1])}") from error
+
+
+def _divert(options: argparse.Namespace) -> int:
+    if options.inbound or options.outbound:
+        raise ConfigError("--divert runs no bridge: remove --in and --out")
+    queue, target = options.divert
+    ids = decode(admin_client(options).post_bytes(DIVERT_PATH, {"queue": queue}, encode(target)), list[str])
+    text = f"{len(ids)} messages go to {target}. Kafka has all or none of a batch: see its records' sqs.message-id"
+    print_result(options, {"message_ids": ids}, text if ids else f"no messages of {queue} wait for a bridge")
+    return 0
+
+
+def run_bridge(options: argparse.Namespace) -> int:
+    if options.divert:
+        return _divert(options)
+    _check_routes(options.inbound, options.outbound)
+    if find_spec("confluent_kafka") is None:
+        return fail('the bridge needs the extra kafka: run pip install ".[kafka]" in a clone of ShadowQ')
+    from shadowq_tools.bridge import inbound, kafka, outbound, process  # noqa: PLC0415 - needs the extra
+
+    log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=not options.json)
+    settings = kafka.read_settings(options.kafka_settings) if options.kafka_settings else {}
+    brokers, admin, stop = kafka.Kafka(options.brokers, settings), admin_client(options), Event()
+    rules = inbound.InboundRules(options.depth_max, options.refused == "note", options.generation)
+    routes = [
+        *(inbound.Inbound(topic, queue, brokers, admin, stop, rules=rules) for topic, queue in options.inbound),
+        *(outbound.Outbound(topic, queue, brokers, admin, stop) for queue, topic in options.outbound),
+    ]
+    for route in routes:
+        route.check()
+    if options.metrics:
+        process.serve_metrics(options.metrics)
+    process.run_routes(routes, brokers, stop)
+    rows = [{name: getattr(route, name) for name in ("direction", "topic", "queue", "messages")} for route in routes]
+    print_result(options, rows, "\n".join(f"{route}: {route.messages} messages" for route in routes))
+    return 0

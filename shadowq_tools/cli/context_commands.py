@@ -1,0 +1,95 @@
+"""``shadowq context list|add|use|remove``: names for clusters. contexts.py has the file."""
+
+from __future__ import annotations
+
+import argparse
+import stat
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from shadowq.client.admin import ClusterError
+from shadowq_tools.cli.arguments import DATA_DEFAULT, print_result
+from shadowq_tools.cli.contexts import LOCAL, Context, load_contexts, save_contexts
+from shadowq_tools.cli.manager_options import ChosenCluster, add_place_options, given_settings
+from shadowq_tools.local_cluster.status import table
+
+
+def add_commands(commands: Any) -> None:
+    text = "name clusters, and choose the one that commands work on"
+    context = commands.add_parser("context", help=text, description=text)
+    actions = context.add_subparsers(metavar="ACTION", required=True)
+
+    show = actions.add_parser("list", help="list all contexts; * is the chosen one")
+    show.set_defaults(run=run_list)
+
+    add = actions.add_parser("add", help="add a context, or replace it")
+    add.set_defaults(run=run_add)
+    add.add_argument("name", metavar="NAME")
+    add.add_argument("--data", type=Path, metavar="DIR", help="instead of --manager: a local cluster's data directory")
+    add_place_options(add)
+
+    for name, run, text in (
+        ("use", run_use, "choose the context that commands work on"),
+        ("remove", run_remove, "remove a context; the files that it names stay"),
+    ):
+        action = actions.add_parser(name, help=text)
+        action.set_defaults(run=run)
+        action.add_argument("name", metavar="NAME")
+    for action in actions.choices.values():
+        action.add_argument("--json", action="store_true", help="print the result as JSON")
+
+
+def run_list(options: argparse.Namespace) -> int:
+    contexts = load_contexts()
+    rows = [
+        ("*" if name == contexts.current else "", name, context.manager or f"on this machine, in {context.data}")
+        for name, context in contexts.all.items()
+    ]
+    value = {"current": contexts.current, "contexts": msgspec.to_builtins(contexts.all)}
+    print_result(options, value, table(("", "CONTEXT", "CLUSTER"), rows))
+    return 0
+
+
+def run_add(options: argparse.Namespace) -> int:
+    name, settings = options.name, given_settings(options)
+    if name == LOCAL:
+        raise ClusterError(f"{LOCAL} is always the cluster in {DATA_DEFAULT}: choose another name")
+    if ("manager" in settings) == ("data" in settings):
+        raise ClusterError("a context names either a cluster's managers, with --manager, or --data")
+    cluster = ChosenCluster(settings)
+    if not cluster.is_local:
+        cluster.admin()  # reads all files, so that mistakes show now
+    for file in (options.secret_file, options.tls_key):
+        if file is not None and file.stat().st_mode & stat.S_IROTH:
+            raise ClusterError(f"everybody on this machine can read {file}: change that with chmod o= {file}")
+    values = {key: value if key == "manager" else str(Path(value).absolute()) for key, (value, _) in settings.items()}
+    contexts = load_contexts()
+    contexts.named[name] = Context(**values)
+    save_contexts(contexts)
+    print_result(options, {"added": name}, f"{name} is added. To work on it: shadowq context use {name}")
+    return 0
+
+
+def run_use(options: argparse.Namespace) -> int:
+    contexts = load_contexts()
+    contexts.find(options.name)
+    contexts.current = options.name
+    save_contexts(contexts)
+    print_result(options, {"current": options.name}, f"commands work on {options.name} now")
+    return 0
+
+
+def run_remove(options: argparse.Namespace) -> int:
+    contexts = load_contexts()
+    contexts.find(options.name)
+    if options.name == LOCAL:
+        raise ClusterError(f"{LOCAL} is always there: only other contexts can be removed")
+    del contexts.named[options.name]
+    if contexts.current == options.name:
+        contexts.current = LOCAL
+    save_contexts(contexts)
+    value = {"removed": options.name, "current": contexts.current}
+    print_result(options, value, f"{options.name} is removed; commands work on {contexts.current}")
+    return 0

@@ -1,0 +1,358 @@
+"""What is wrong with a cluster, and what to do: the judgement of ``shadowq doctor``.
+
+Model: a Look is what all managers report at one moment (admin/checkup.py), with the status of the queues as one of them
+knows it. Each function below looks for one kind of trouble. Two looks are compared, and a finding counts only if both
+have it. So what passes by itself, such as a replica that is behind for a moment, is no finding.
+Invariant: a healthy cluster has no findings, whatever its load. Each finding names a place, and a way out.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from statistics import median_low
+from typing import Final
+
+from shadowq.now import utc_text
+from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
+from shadowq_tools.cli import flow_diagnosis
+from shadowq_tools.cli.findings import Finding, Look
+from shadowq_tools.local_cluster.status import first_names
+
+CLOCK_OFF_MS_MAX: Final = 1_000
+CERTIFICATE_DAYS_MIN: Final = 14
+WRITES_MIN: Final = 3
+"""Fewer writes between two looks say nothing about a disk."""
+DAY_S: Final = 86_400
+BREAKS_MAX: Final = 3
+"""Of the links to one process, in ten minutes. An upgrade restarts a node twice."""
+USED_MAX: Final = 0.8
+"""The share of its open files, or of its connections, that a process may use."""
+REFUSALS_MAX: Final = 10
+"""With one error code, in a minute."""
+BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise look at its disk, its processor and the network."
+THROTTLED: Final = "RequestThrottled"
+REFUSALS: Final = {
+    "SignatureDoesNotMatch": "Give these clients the right secret of their access key, or set their clocks right.",
+    "InvalidClientTokenId": "Their access key is revoked or unknown: give them one that shadowq keys list shows.",
+    "AccessDenied": "Give them a key that allows it, or change the queue's Policy.",
+    THROTTLED: "They wait for the limit of their access key: slow them down, or give them a key with a higher one.",
+}
+"""What to do, by error code. Unsigned requests are left out: every port scanner sends them."""
+
+
+def diagnose(before: Look, now: Look) -> list[Finding]:
+    """The worst first."""
+    lasting = {(finding.kind, finding.where) for check in CHECKS for finding in check(before)}
+    slow = list(_slow_disks(before, now))
+    lasting -= {("behind", disk.where) for disk in slow}  # the cause says more than its effect
+    found = [finding for check in CHECKS for finding in check(now) if (finding.kind, finding.where) in lasting]
+    return [*found, *slow, *flow_diagnosis.troubles(before, now)]
+
+
+def limits(look: Look) -> list[Finding]:
+    """The limits that are reached, or nearly. Clients wait for them, and no round trip shows that."""
+    throttled = (finding for finding in _refused_clients(look) if finding.where == THROTTLED)
+    names = {queue["name"] for queue in look.status["queues"]}
+    full = (finding for finding in _full_queues(look) if finding.where in names)
+    return [*_room(look), *full, *_connections(look), *throttled]
+
+
+# --- processes and links -------------------------------------------------------------------------------------------
+
+
+def _silent_managers(look: Look) -> Iterator[Finding]:
+    reporting = {checkup["version"] for checkup in look.checkups.values()}
+    others = {row["name"]: row["version"] for row in look.status["managers"] if row.get("version")}
+    for where, why in look.silent.items():
+        if reporting and where in others and others[where] not in reporting:
+            problem = f"this manager runs release {others[where]}, and gives no report"
+            yield Finding("manager", where, problem, "It will, once it runs the same release as the others.")
+            continue
+        remedy = "Start it, or look into its log. If it is gone for good, take its address out of your context."
+        yield Finding("manager", where, f"this manager gives no report: {why}", remedy)
+
+
+def _etcd(look: Look) -> Iterator[Finding]:
+    if look.checkups and not any(any(checkup["etcd"].values()) for checkup in look.checkups.values()):
+        remedy = (
+            "Bring a majority of its members back. Messages flow meanwhile, but no queue can be created and no owner "
+            "replaced: restart no manager."
+        )
+        yield Finding("etcd", "etcd", "it has no quorum, or does not answer any manager", remedy)
+        return
+    unheard = defaultdict(list)
+    for manager, checkup in sorted(look.checkups.items()):
+        for endpoint, serves in checkup["etcd"].items():
+            if not serves:
+                unheard[endpoint].append(manager)
+    for endpoint, managers in unheard.items():
+        remedy = "Start it, or look at its network. etcd works as long as a majority of its members does."
+        yield Finding("etcd-member", endpoint, f"this member of etcd does not answer {first_names(managers)}", remedy)
+
+
+def _full_etcd(look: Look) -> Iterator[Finding]:
+    if any(checkup["etcd_full"] for checkup in look.checkups.values()):
+        problem = "it has reached its quota and takes no writes: no queue can be created, and no owner replaced"
+        remedy = (
+            "Restart no manager. Make room with etcdctl compact and etcdctl defrag, or raise quota-backend-bytes. "
+            "Then: etcdctl alarm disarm"
+        )
+        yield Finding("etcd-full", "etcd", problem, remedy)
+
+
+def _unsaved_usage(look: Look) -> Iterator[Finding]:
+    """An etcd that is away or full has a finding of its own."""
+    for manager, checkup in sorted(look.checkups.items()):
+        if checkup.get("usage_problem") and any(checkup["etcd"].values()) and not checkup["etcd_full"]:
+            remedy = "Mend that before you restart this manager: the counts wait in its memory. See docs/usage.md."
+            yield Finding("usage", manager, f"usage is not saved: {checkup['usage_problem']}", remedy)
+
+
+def _nodes_away(look: Look) -> Iterator[Finding]:
+    for name, rows in look.nodes.items():
+        if not any(row["linked"] for row in rows):
+            remedy = f"Start it, or look into its log. If it is gone for good: shadowq evacuate {name}"
+            yield Finding("node", name, "no manager has a link to this node", remedy)
+
+
+def _unsteady(look: Look) -> Iterator[Finding]:
+    """A process in a crash loop may be up at every look. Most managers must agree: one may have the fault itself."""
+    breaks = defaultdict(list)
+    for checkup in look.checkups.values():
+        for peer in (*checkup["nodes"], *checkup["managers"]):
+            breaks[peer["name"]].append(peer["breaks"])
+    for name, counts in breaks.items():
+        if (count := median_low(counts)) > BREAKS_MAX:
+            problem = f"it restarts or loses its network again and again: {count} times in the last ten minutes"
+            remedy = "Look into its log, and into the kernel's: a process that is killed for its memory logs nothing."
+            yield Finding("unsteady", name, problem, remedy)
+
+
+def _links(look: Look) -> Iterator[Finding]:
+    """Links that are down though both ends work: most often a firewall or a route between two regions."""
+    down = defaultdict(list)
+    for manager, checkup in sorted(look.checkups.items()):
+        for node in checkup["nodes"]:
+            if not node["linked"] and any(row["linked"] for row in look.nodes[node["name"]]):
+                down[_pair(checkup["region"], node["region"])].append(f"{manager} to {node['name']}")
+        for other in checkup["managers"]:
+            if not other["linked"] and other["name"] in look.checkups:
+                region = look.checkups[other["name"]]["region"]
+                down[_pair(checkup["region"], region)].append(f"{manager} to {other['name']}")
+    for regions, links in down.items():
+        remedy = "Both ends work. Look at routes and firewalls between them: each must reach the other's link address."
+        yield Finding("link", regions, f"no link from {first_names(links)}", remedy)
+
+
+def _pair(one: str, other: str) -> str:
+    return " - ".join(sorted({one, other}))
+
+
+def _clocks(look: Look) -> Iterator[Finding]:
+    clocks = {name: [checkup["clock_off_ms"]] for name, checkup in look.checkups.items()}
+    clocks |= {name: [row["clock_off_ms"] for row in rows if row["linked"]] for name, rows in look.nodes.items()}
+    for name, offsets in clocks.items():
+        known = [offset for offset in offsets if offset is not None]
+        off_ms = min(known, key=abs, default=0)
+        if abs(off_ms) > CLOCK_OFF_MS_MAX:
+            direction = "ahead of" if off_ms > 0 else "behind"
+            problem = f"its clock is {abs(off_ms) / 1000:.0f} s {direction} most others"
+            yield Finding("clock", name, problem, "Set it right, and let NTP keep it so. ShadowQ goes on meanwhile.")
+
+
+def _releases(look: Look) -> Iterator[Finding]:
+    found = defaultdict(list)
+    for process in (*look.status["managers"], *look.status["nodes"]):
+        if process.get("version"):
+            found[process["version"]].append(process["name"])
+    if len(found) > 1:
+        problem = "; ".join(f"{version} on {first_names(names)}" for version, names in sorted(found.items()))
+        remedy = "If no upgrade is under way, somebody forgot some of them: shadowq upgrade says how to go on."
+        yield Finding("releases", "cluster", f"several releases run: {problem}", remedy)
+
+
+# --- machines ------------------------------------------------------------------------------------------------------
+
+
+def _room(look: Look) -> Iterator[Finding]:
+    for node in look.status["nodes"]:
+        if node.get("short_of"):
+            remedy = "Receive and delete messages, or give it more. Sends work again by themselves."
+            problem = f"has nearly no {node['short_of']} left: its queues refuse sends if a quorum is so"
+            yield Finding("room", node["name"], problem, remedy)
+
+
+def _shared_databases(look: Look) -> Iterator[Finding]:
+    """Nodes of one region may share a server: they never hold the same shard."""
+    servers: defaultdict[str, dict[str, str]] = defaultdict(dict)
+    for name, process in sorted(look.vitals.items()):
+        if "database_server" in process:
+            servers[process["database_server"]][name] = process["region"]
+    for nodes in servers.values():
+        if len(regions := sorted(set(nodes.values()))) > 1:
+            problem = f"{first_names(list(nodes))} use the same database server, so their replicas fail together"
+            remedy = "Give each region a server of its own: docs/postgresql.md says how to move a node."
+            yield Finding("shared-database", " - ".join(regions), problem, remedy)
+
+
+def _connections(look: Look) -> Iterator[Finding]:
+    bounds = (("open_files", "its limit (LimitNOFILE, ulimit -n)"), ("connections", "--connections-max"))
+    for name, process in look.vitals.items():
+        for what, setting in bounds:
+            used, most = process.get(what, 0), process.get(f"{what}_max", 0)
+            if 0 < most * USED_MAX < used:
+                problem = f"has {used} of at most {most} {what.replace('_', ' ')}: beyond that, nobody can connect"
+                remedy = f"Look for a client that leaks connections (ss -tn on that machine), or raise {setting}."
+                yield Finding(what.replace("_", "-"), name, problem, remedy)
+
+
+def _slow_disks(before: Look, now: Look) -> Iterator[Finding]:
+    """Nearly all writes have to be slow. Where the processor is too busy many are, but some are fast."""
+    for name, process in now.vitals.items():
+        earlier = before.vitals.get(name, process)
+        writes, fast = (process[count] - earlier[count] for count in ("writes", "fast_writes"))
+        if writes >= WRITES_MIN and fast <= writes / 10:
+            problem = f"its disk is slow: {writes - fast} of {writes} writes took longer than 0.25 s"
+            remedy = f"Look for what else uses this disk, or give it a faster one. Until then: shadowq drain {name}"
+            yield Finding("slow-disk", name, problem, remedy)
+
+
+def _certificates(look: Look) -> Iterator[Finding]:
+    for name, process in look.vitals.items():
+        for file, end_s in process["certificates"].items():
+            if end_s - look.unix_s < CERTIFICATE_DAYS_MIN * DAY_S:
+                verb = "ended" if end_s < look.unix_s else "ends"
+                remedy = "Replace the file: the process reads it again by itself, and no link breaks."
+                yield Finding("certificate", name, f"{file} {verb} at {utc_text(int(end_s) * 1000)}", remedy)
+        if process["files_refused"]:
+            problem = "a changed secret, certificate or keys file is not valid, and the former one is still in use"
+            yield Finding("file", name, problem, "Its log says which file, and why. Correct that file.")
+
+
+# --- queues --------------------------------------------------------------------------------------------------------
+
+
+def _decisions(look: Look) -> Iterator[Finding]:
+    for item in look.status["unreadable"]:
+        yield Finding("etcd-key", item["key"], item["reason"], "A manager's log has the commands that put it right.")
+    if look.status.get("set_back"):  # managers of release 0.1 report neither this nor the next
+        problem = f"{first_names(look.status['set_back'])}: these queues wait, since most of their disks were set back"
+        yield Finding("set-back", "queues", problem, "Bring newer disks back, or decide: shadowq restored")
+    if look.status.get("unlisted"):
+        problem = f"nodes hold {look.status['unlisted']} queues that etcd lacks"
+        yield Finding("unlisted", "queues", problem, "To see them and put them back: shadowq restored")
+
+
+def _replicas(look: Look) -> Iterator[Finding]:
+    """One finding for all queues with the same trouble at the same node."""
+    stopped, lacking, behind, aside = [], [], defaultdict(list), defaultdict(list)
+    away: set[str] = set()
+    for queue in look.status["queues"]:
+        for shard in queue["shards"]:
+            replicas, missing = shard["replicas"], shard["missing"]
+            if missing > (len(replicas) - 1) // 2:
+                stopped.append(queue["name"])
+            elif missing:
+                lacking.append(queue["name"])
+            for replica in replicas:
+                if replica["state"] == "unreachable":
+                    away.add(replica["node"])
+                elif replica["state"] == "quarantined":
+                    aside[replica["node"]].append(queue["name"])
+                elif (replica["lag"] or 0) >= LAG_MAX:
+                    behind[replica["node"]].append(queue["name"])
+    nodes = f" ({first_names(sorted(away))})" if away else ""
+    if stopped:
+        remedy = f"Bring their nodes back{nodes}. Nothing that was acknowledged is lost."
+        yield Finding("no-quorum", "queues", f"{_queues(stopped)} cannot be used: most replicas are away", remedy)
+    if lacking:
+        remedy = f"Bring the nodes back that are away{nodes}. If that takes long, others take their place."
+        verb = "lack" if len(set(lacking)) > 1 else "lacks"
+        yield Finding("replica-away", "queues", f"{_queues(lacking)} {verb} a replica", remedy)
+    for node, queues in aside.items():
+        remedy = "Its log says why. Copy its data directory before you do anything: docs/operating.md says what to do."
+        yield Finding("quarantined", node, f"has set its replica of {_queues(queues)} aside", remedy)
+    for node, queues in behind.items():
+        yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", BEHIND_REMEDY)
+
+
+def _late_nodes(look: Look) -> Iterator[Finding]:
+    """A node that is far behind cannot say so: on its link, the question waits behind the entries."""
+    reporting, late = set(), defaultdict(list)
+    for queue in look.status["queues"]:
+        for shard in queue["shards"]:
+            for replica in shard["replicas"]:
+                if replica["state"] != "unreachable":
+                    reporting.add(replica["node"])
+                elif any(other["applied_seq"] for other in shard["replicas"]):
+                    late[replica["node"]].append(queue["name"])
+    for node in look.status["nodes"]:
+        name = node["name"]
+        if name in late and name not in reporting and node.get("state") == "up":
+            problem = f"is behind in {_queues(late[name])}: it has a link, but reports no replica in time"
+            yield Finding("behind", name, problem, BEHIND_REMEDY)
+
+
+def _consumers(look: Look) -> Iterator[Finding]:
+    """What all replicas in reach agree on."""
+    waiting = []
+    for queue in look.status["queues"]:
+        for shard in queue["shards"]:
+            reports = [replica for replica in shard["replicas"] if "waited" in replica]
+            deliveries = min((replica["deliveries"] for replica in reports), default=0)
+            if deliveries >= DELIVERIES_MAX:
+                problem = f"consumers seem to fail at a message: it was received {deliveries} times, and never deleted"
+                remedy = f"To see which one: shadowq log {queue['name']} --since 15m. A RedrivePolicy puts it aside."
+                yield Finding("poison", queue["name"], problem, remedy)
+            if min((replica["waited"] for replica in reports), default=0) >= WAITED_MAX:
+                waiting.append(queue["name"])
+    if waiting:
+        problem = f"{_queues(waiting)}: the oldest messages will soon be deleted, since their retention period ends"
+        remedy = "Start consumers, or raise MessageRetentionPeriod. If nobody needs the messages, purge the queue."
+        yield Finding("starving", "queues", problem, remedy)
+
+
+def _dead_letter_queues(look: Look) -> Iterator[Finding]:
+    sources = defaultdict(list)
+    for queue in look.status["queues"]:
+        if missing := queue.get("missing_dead_letter_queue"):
+            sources[missing].append(queue["name"])
+    for name, queues in sources.items():
+        problem = f"this dead-letter queue of {_queues(queues)} does not exist: failed messages cannot be put aside"
+        yield Finding("dead-letter-queue", name, problem, "Create it again, or change the RedrivePolicy.")
+
+
+def _refused_clients(look: Look) -> Iterator[Finding]:
+    refused: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for checkup in look.checkups.values():
+        for row in checkup["refused"]:
+            refused[row["code"]][row["client"]] += row["requests"]
+    for code, remedy in REFUSALS.items():
+        if (count := refused[code].total()) > REFUSALS_MAX:
+            clients = [client for client, _ in refused[code].most_common()]
+            problem = f"{count} requests from {first_names(clients)} were refused in the last minute"
+            yield Finding("refused", code, problem, f"{remedy} To see them: shadowq log --errors --client {clients[0]}")
+
+
+def _full_queues(look: Look) -> Iterator[Finding]:
+    refused: Counter[str] = Counter()
+    for checkup in look.checkups.values():
+        refused.update(checkup.get("full_queues", {}))
+    for name, count in refused.most_common():
+        problem = f"this queue has reached its size: {count} sends were refused in the last minute"
+        remedy = f"Start consumers, or raise --size, --bytes or --max of: shadowq shards {name}"
+        yield Finding("queue-full", name, problem, remedy)
+
+
+def _queues(names: list[str]) -> str:
+    """A queue may be among the ``names`` once for each shard."""
+    names = list(dict.fromkeys(names))
+    return f"{len(names)} queues ({first_names(names)})" if len(names) > 1 else f"queue {names[0]}"
+
+
+CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
+    *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
+    *(_room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
+    *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
+)

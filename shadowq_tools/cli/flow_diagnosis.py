@@ -1,0 +1,73 @@
+"""Why a queue's messages do not get where they should, or get there twice. A part of diagnosis.py.
+
+Invariant: a trouble counts only if both looks have it. A queue at a limit of its own is healthy: only ``shadowq why``
+names that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from distribution_manager.core.limits import OUTBOX_MESSAGES_MAX
+from shadowq.client.admin import Record
+from shadowq.protocol.commands import OUTSIDE
+from shadowq_tools.cli.findings import Finding, Look
+from shadowq_tools.local_cluster.status import first_names
+
+
+def troubles(before: Look, now: Look) -> Iterator[Finding]:
+    earlier = {queue["name"]: queue for queue in before.status["queues"]}
+    for queue in now.status["queues"]:
+        if queue["name"] in earlier:
+            yield from _subscribers(earlier[queue["name"]], queue)
+            shards = list(zip(_reports(earlier[queue["name"]]), _reports(queue), strict=False))
+            for check in (_outbox, _late_deletes):
+                yield from [finding for reports in shards for finding in check(queue, *reports)][:1]
+
+
+def own_limits(queue: Record) -> Iterator[Finding]:
+    if count := sum(report.get("limited", 0) for report in _reports(queue)):
+        limits = ", ".join(f"{name}={value}" for name, value in queue["limits"].items())
+        problem = f"{count} messages cannot be received now, and the queue has {limits}"
+        yield Finding("queue-limit", queue["name"], problem, "If they wait too long, raise the limit.")
+
+
+def _reports(queue: Record) -> Iterator[Record]:
+    """For each shard, the report of the replica that has applied most."""
+    for shard in queue["shards"]:
+        reports: list[Record] = [replica for replica in shard["replicas"] if "outbox" in replica]
+        yield max(reports, key=lambda replica: replica["applied_seq"], default={})
+
+
+def _outbox(queue: Record, before: Record, now: Record) -> Iterator[Finding]:
+    earlier, outbox = before.get("outbox"), now.get("outbox")
+    if not (earlier and outbox):
+        return
+    stuck = earlier["first"] == outbox["first"]
+    if stuck and OUTSIDE in outbox["targets"]:
+        problem = f"a bridge has taken messages, and does not finish with them: {outbox['messages']} wait"
+        for_good = f"If it is gone for good: shadowq bridge --divert {queue['name']}:OTHER-QUEUE"
+        yield Finding("bridge", queue["name"], problem, f"Start the bridge again, or look into its log. {for_good}")
+    elif stuck or min(earlier["messages"], outbox["messages"]) > OUTBOX_MESSAGES_MAX / 2:
+        problem = (
+            f"{outbox['messages']} copies, notices or dead letters {'are stuck' if stuck else 'pile up'} on their way "
+            f"to {first_names(outbox['targets'])}. At {OUTBOX_MESSAGES_MAX}, sends may be refused"
+        )
+        remedy = (
+            "One target holds up all. Create a missing one again. "
+            "If it is full, slow or without a quorum: shadowq why TARGET"
+        )
+        yield Finding("outbox", queue["name"], problem, remedy)
+
+
+def _subscribers(before: Record, queue: Record) -> Iterator[Finding]:
+    if before.get("missing_subscribers") and (missing := queue.get("missing_subscribers")):
+        problem = f"its CopyTo names queues that do not exist, so their copies are dropped: {first_names(missing)}"
+        yield Finding("subscriber", queue["name"], problem, "Create them again, or take them out of CopyTo.")
+
+
+def _late_deletes(queue: Record, before: Record, now: Record) -> Iterator[Finding]:
+    if before.get("late_deletes") and now.get("late_deletes"):
+        problem = "work is done twice: consumers often delete a message only after another one has received it"
+        remedy = "Raise the VisibilityTimeout, or let consumers extend it with ChangeMessageVisibility."
+        yield Finding("visibility-timeout", queue["name"], problem, remedy)

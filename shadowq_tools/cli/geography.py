@@ -1,0 +1,113 @@
+"""``shadowq latency|explain``: the network latency between regions, and why a queue's replicas are where they are."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from distribution_manager.core.placement.placement import FAILOVER_SHARE
+from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.local_cluster.status import table
+
+Report = dict[str, Any]
+
+
+def add_commands(commands: Any) -> None:
+    latency = add_local_command(commands, "latency", run_latency, "show the measured latency between regions")
+    latency.add_argument("--all", action="store_true", help="also show every link between two processes")
+
+    explain = add_local_command(commands, "explain", run_explain, "show why a queue's replicas are where they are")
+    explain.add_argument("queue", metavar="QUEUE")
+    explain.add_argument("--shard", type=whole_number, metavar="N", help="which shard, if the queue has several")
+    for command in (latency, explain):
+        add_manager_options(command)
+
+
+def run_latency(options: argparse.Namespace) -> int:
+    report = admin_client(options).get("/admin/latency")
+    print_result(options, report, latency_text(report, with_links=options.all))
+    return 0
+
+
+def run_explain(options: argparse.Namespace) -> int:
+    query = {"queue": options.queue} | ({} if options.shard is None else {"shard": str(options.shard)})
+    report = admin_client(options).get("/admin/explain", query)
+    print_result(options, report, explain_text(report))
+    return 0
+
+
+# --- latency -------------------------------------------------------------------------------------------------------
+
+
+def latency_text(report: Report, *, with_links: bool) -> str:
+    regions = report["regions"]
+    pairs = {tuple(pair["regions"]): pair for pair in report["pairs"]}
+    cells = {
+        (one, other): _ms(pair.get("round_trip_ms"))
+        for names, pair in pairs.items()
+        for one, other in (names, names[::-1])
+    }
+    matrix = [[region, *(cells.get((region, other), "-") for other in regions)] for region in regions]
+    details = [[*pair["regions"], *_measures(pair), pair["links"]] for pair in report["pairs"]]
+    blocks = [
+        f"round trips in ms, as {report['manager']} knows them",
+        table(["", *regions], matrix),
+        table(["REGION", "REGION", "ROUND TRIP", "JITTER", "LOSS", "COUNTS AS", "AGE", "LINKS"], details),
+    ]
+    if with_links:
+        links = [
+            [link["manager"], f"{link['peer_kind']} {link['peer']}", *_measures(link)]
+            for link in sorted(report["ways"], key=lambda link: (link["manager"], link["peer_kind"], link["peer"]))
+        ]
+        blocks.append(table(["FROM", "TO", "ROUND TRIP", "JITTER", "LOSS", "COUNTS AS", "AGE"], links))
+    return "\n\n".join(blocks)
+
+
+def _measures(row: Report) -> list[str]:
+    if "round_trip_ms" not in row:
+        return ["not measured", "", "", "", ""]
+    times = [_ms(row["round_trip_ms"]), _ms(row["jitter_ms"])]
+    return [*times, f"{row['loss'] * 100:.1f} %", _ms(row["counts_ms"]), f"{row['age_s']:.0f} s"]
+
+
+def _ms(value: float | None) -> str:
+    return "?" if value is None else f"{value:.1f}"
+
+
+# --- explain -------------------------------------------------------------------------------------------------------
+
+
+def explain_text(report: Report) -> str:
+    clients = ", ".join(f"{region} {share:.0%}" for region, share in sorted(report["clients"].items()))
+    lines = [f"clients, by {report['clients_from']}: {clients}"]
+    if report["allowed_regions"]:
+        lines.append(f"AllowedRegions: {', '.join(report['allowed_regions'])}")
+    if report["preferred_primary_region"]:
+        lines.append(f"PreferredPrimaryRegion: {report['preferred_primary_region']}")
+    if report["problem"]:
+        lines.append(report["problem"])
+    header = ["", "RANK", "PRIMARY", "SHADOWS", "CLIENTS", "QUORUM", "FAILOVER", "LOAD", "SCORE", ""]
+    blocks = ["\n".join(lines), table(header, [_candidate(row) for row in report["candidates"]])]
+    blocks.append(
+        f"{report['candidates_in_all']} candidates in all; * is the current replica set; times in ms; the lowest SCORE "
+        f"is best: CLIENTS + QUORUM + {FAILOVER_SHARE:.0%} of FAILOVER + LOAD"
+    )
+    if report["not_candidates"]:
+        rows = [[item["node"], item["region"], item["why"]] for item in report["not_candidates"]]
+        blocks.append(table(["NOT CHOSEN", "REGION", "WHY"], rows))
+    return "\n\n".join(blocks)
+
+
+def _candidate(row: Report) -> list[str]:
+    notes = [f"{node}: {why}" for node, why in row["unfit"].items()]
+    if not row["preferred"]:
+        notes.append("not the preferred region")
+    return [
+        "*" if row["current"] else "",
+        str(row["rank"] or "-"),
+        row["primary"],
+        ",".join(row["shadows"]) or "-",
+        *(_ms(row[name]) for name in ("clients_ms", "quorum_ms", "failover_ms", "load_ms", "score_ms")),
+        "; ".join(notes),
+    ]

@@ -1,0 +1,130 @@
+"""``shadowq keys create|list|revoke``: the clients' access keys. The managers keep them in etcd.
+
+Invariant: a secret is printed only once, by ``create``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import string
+import time
+from collections.abc import Callable
+from typing import Any
+
+from shadowq.client.admin import ClusterError, Record
+from shadowq.terminal import FAILED, fail, notify
+from shadowq_tools.cli.arguments import add_local_command, print_result
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.deprecated.keys_options import add_deprecated_options, keys_in_etcd
+
+ID_PREFIX = "SQKA"
+ID_CHARACTERS = 16
+SECRET_BYTES = 30
+"""40 characters, as AWS's secrets have."""
+
+
+def add_commands(commands: Any) -> None:
+    keys = commands.add_parser("keys", help="access keys of clients", description="Access keys of clients.")
+    actions = keys.add_subparsers(metavar="ACTION", required=True)
+
+    create = _action(actions, "create", run_create, "create an access key; its secret is shown only once")
+    create.add_argument("user", metavar="USER", help="the key's user: the last part of arn:aws:iam::ACCOUNT:user/USER")
+    create.add_argument(
+        "--allow",
+        action="append",
+        type=_grant,
+        metavar="ACTIONS:QUEUES",
+        help="e.g. 'SendMessage,GetQueue*:orders-*'; may be repeated (default: everything, '*:*'; '' for nothing)",
+    )
+    create.add_argument("--account", default="", metavar="X", help="12 digits (default: the managers' own)")
+    create.add_argument(
+        "--requests-per-second", type=int, default=0, metavar="N", help="limit at each manager (default: the manager's)"
+    )
+    create.add_argument(
+        "--connections-max", type=int, default=0, metavar="N", help="limit at each manager (default: the manager's)"
+    )
+
+    _action(actions, "list", run_list, "show access keys, without their secrets")
+
+    revoke = _action(actions, "revoke", run_revoke, "delete access keys; managers refuse them at once")
+    revoke.add_argument("ids", metavar="ID", nargs="+", help="access key ids, as list shows them")
+
+
+def _action(actions: Any, name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
+    parser = add_local_command(actions, name, run, text)
+    add_manager_options(parser)
+    add_deprecated_options(parser)
+    return parser
+
+
+def _grant(text: str) -> Record | None:
+    if not text:
+        return None
+    actions, colon, queues = text.partition(":")
+    if not colon:
+        raise argparse.ArgumentTypeError(f"{text!r} is not ACTIONS:QUEUES")
+    from distribution_manager.access.keys import is_queue_pattern  # noqa: PLC0415 - slow, and only needed here
+
+    patterns = [pattern.strip() for pattern in queues.split(",")]
+    if not all(map(is_queue_pattern, patterns)):
+        raise argparse.ArgumentTypeError(f"{queues!r}: write names of queues, with * or ?, and no ARNs or URLs")
+    return {"actions": [action.strip() for action in actions.split(",")], "queues": patterns}
+
+
+def run_create(options: argparse.Namespace) -> int:
+    access_key_id = ID_PREFIX + "".join(
+        secrets.choice(string.ascii_uppercase + string.digits) for _ in range(ID_CHARACTERS)
+    )
+    secret = secrets.token_urlsafe(SECRET_BYTES)
+    key = {
+        "access_key_id": access_key_id,
+        "user": options.user,
+        "secret": secret,
+        "account": options.account,
+        "requests_per_second": options.requests_per_second,
+        "connections_max": options.connections_max,
+        "created_ms": time.time_ns() // 1_000_000,
+    }
+    if options.allow is not None:
+        key["grants"] = [grant for grant in options.allow if grant is not None]
+    if not (keys_in_etcd(options) or admin_client(options)).create_access_key(key)["encrypted"]:
+        notify(
+            "WARNING: the secret is stored in etcd UNENCRYPTED: anyone who can read etcd, or a backup of it, can use "
+            "this key. Give --key-encryption-file to every manager, and create another key."
+        )
+    # with --json in the names of AWS's credential_process, so that an SDK could read it
+    value = {"Version": 1, "AccessKeyId": access_key_id, "SecretAccessKey": secret}
+    print_result(options, value, f"aws_access_key_id = {access_key_id}\naws_secret_access_key = {secret}")
+    notify("this is the only time that the secret is shown")
+    return 0
+
+
+def run_list(options: argparse.Namespace) -> int:
+    """Shows all keys that can be read. If one cannot, names it on standard error and fails."""
+    found = (keys_in_etcd(options) or admin_client(options)).access_keys()
+    print_result(options, found["keys"], "\n".join(map(_line, found["keys"])) or "there are no access keys")
+    for reason in found["unreadable"]:
+        fail(f"{reason}: correct it with etcdctl, or revoke the key and create another")
+    return FAILED if found["unreadable"] else 0
+
+
+def _line(key: Record) -> str:
+    grants = " ".join(f"{','.join(grant['actions'])}:{','.join(grant['queues'])}" for grant in key["grants"])
+    account = f" account {key['account']}" if key["account"] else ""
+    encrypted = "" if key["encrypted"] else " UNENCRYPTED"
+    return f"{key['access_key_id']}  {key['user']:<20} {key['created']}  {grants or 'nothing'}{account}{encrypted}"
+
+
+def run_revoke(options: argparse.Namespace) -> int:
+    """A key that cannot be revoked does not save the others."""
+    admin, exit_status, revoked = keys_in_etcd(options) or admin_client(options), 0, []
+    for access_key_id in options.ids:
+        try:
+            admin.revoke_access_key(access_key_id)
+        except ClusterError as error:
+            exit_status = fail(str(error))
+        else:
+            revoked.append(access_key_id)
+    print_result(options, {"revoked": revoked}, f"revoked: {', '.join(revoked) or 'none'}")
+    return exit_status

@@ -1,0 +1,64 @@
+"""``shadowq restart|kill|freeze|resume|forget``: commands on single processes of a local cluster."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from shadowq.terminal import notify
+from shadowq_tools.cli.arguments import add_local_command, print_result
+from shadowq_tools.cli.local_cluster import add_wait_option
+from shadowq_tools.cli.manager_options import add_manager_options, add_process_command, admin_client
+from shadowq_tools.local_cluster.cluster import LocalCluster
+
+
+def add_commands(commands: Any) -> None:
+    for name, run, text in (
+        ("restart", run_restart, "start processes again; those that run are stopped first"),
+        ("kill", run_kill, "kill processes (SIGKILL), to try a failure"),
+        ("freeze", run_freeze, "suspend processes (SIGSTOP), to try a failure"),
+        ("resume", run_resume, "let frozen processes continue (SIGCONT)"),
+    ):
+        command = add_process_command(commands, name, run, text)
+        command.add_argument("names", metavar="NAME", nargs="+", help="as status shows it, e.g. node-us-east-1")
+        if name == "restart":
+            add_wait_option(command)
+
+    forget = add_local_command(commands, "forget", run_forget, "remove the record of a node that will not return")
+    forget.add_argument("node", metavar="NODE", help="a stopped node that holds no replicas any more")
+    add_manager_options(forget)
+
+
+def run_restart(options: argparse.Namespace) -> int:
+    cluster = LocalCluster.attach(options.data)
+    names = [cluster.member(name).name for name in options.names]
+    cluster.on_long_wait = notify
+    for name in names:
+        cluster.restart(name, options.wait_s)
+    pids = {name: cluster.pids[name] for name in names}
+    print_result(options, {"restarted": pids}, "\n".join(f"{name} is ready, process {pids[name]}" for name in pids))
+    return 0
+
+
+def run_kill(options: argparse.Namespace) -> int:
+    LocalCluster.attach(options.data).kill(*options.names)
+    print_result(options, {"killed": options.names}, "")
+    return 0
+
+
+def run_freeze(options: argparse.Namespace) -> int:
+    LocalCluster.attach(options.data).freeze(*options.names)
+    print_result(options, {"frozen": options.names}, "")
+    return 0
+
+
+def run_resume(options: argparse.Namespace) -> int:
+    LocalCluster.attach(options.data).resume(*options.names)
+    print_result(options, {"resumed": options.names}, "")
+    return 0
+
+
+def run_forget(options: argparse.Namespace) -> int:
+    admin_client(options).forget(options.node)
+    print_result(options, {"forgotten": options.node}, f"{options.node} is forgotten")
+    return 0

@@ -1,0 +1,219 @@
+"""``shadowq messages``: look at a queue's messages without receiving them, and act on those that match.
+
+Model: the command asks for one step after the other (queues/browser.py). So Ctrl-C stops the work within a second.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import secrets
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final
+
+from shadowq.client.admin import ClusterError, Record
+from shadowq.terminal import notify, say
+from shadowq.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
+from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.operation_log import all_logs, operation_line
+from shadowq_tools.cli.progress import ProgressBar
+
+PAGE_MESSAGES: Final = 1_000
+BODY_CHARACTERS_SHOWN: Final = 60
+ACTS: Final = {
+    "copy": ("copied", "copy the messages that match to another queue"),
+    "move": ("moved", "move the messages that match to another queue"),
+    "redrive": ("redriven", "move the dead letters that match back to the queues that they came from"),
+    "release": ("released", "make the messages that match visible now, also if a consumer has them"),
+    "delete": ("deleted", "delete the messages that match"),
+}
+LEFT_OUT: Final = {
+    "in_flight": "are in flight, and stay",
+    "without_source": "have no queue to go back to, and stay",
+    "gone": "had just left the queue",
+}
+
+
+def add_commands(commands: Any) -> None:
+    text = "look at a queue's messages without receiving them; send, copy, move, redrive, release or delete some"
+    verbs = commands.add_parser("messages", help=text, description=text).add_subparsers(metavar="VERB", required=True)
+
+    listing = _with_filters(_command(verbs, "list", run_list, "list the messages that match, the oldest first"))
+    listing.add_argument("--limit", type=positive_number, default=20, metavar="N", help="at most so many (default: 20)")
+    listing.add_argument("--cursor", default="0", help="go on where a list has ended")
+    show = _command(verbs, "show", run_show, "show one message, and what the queue's log says about it")
+    show.add_argument("id", metavar="ID")
+    for command in (listing, show):
+        command.add_argument("--bodies", action="store_true", help="print bodies and attributes too")
+    _with_filters(_command(verbs, "export", run_export, "print all messages that match, one line of JSON each"))
+
+    send = _command(verbs, "send", run_send, "send a message")
+    send.add_argument("body", metavar="BODY", help="- reads it from standard input")
+    send.add_argument("--group", default="", metavar="ID", help="its MessageGroupId")
+    send.add_argument("--attribute", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="repeatable")
+    send.add_argument("--dry-run", action="store_true", help="only check the message")
+    send.add_argument("--resume", metavar="JOB", help="repeat a send that has failed: the message arrives once")
+
+    for verb, (_, text) in ACTS.items():
+        act = _with_filters(_command(verbs, verb, run_act, text))
+        act.set_defaults(verb=verb, to=None)
+        if verb in {"copy", "move"}:
+            act.add_argument("--to", required=True, metavar="TARGET", help="an existing queue, of the same kind")
+        act.add_argument("--all", action="store_true", help="needed if there is no filter")
+        act.add_argument("--dry-run", action="store_true", help="only count the messages")
+        act.add_argument("--resume", metavar="PLACE", help="go on where the same command was interrupted")
+
+
+def _command(verbs: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
+    command = add_local_command(verbs, name, run, text)
+    command.add_argument("queue", metavar="QUEUE")
+    add_manager_options(command)
+    return command
+
+
+def _with_filters(command: argparse.ArgumentParser) -> argparse.ArgumentParser:
+    add = command.add_argument_group("filters", "a message has to match all that are given").add_argument
+    add("--id", help="its message id")
+    add("--body", metavar="TEXT", help="its body has this text")
+    add("--attribute", type=_pair, action="append", metavar="NAME=VALUE", help="VALUE may end with *; repeatable")
+    add("--group", metavar="ID", help="its MessageGroupId")
+    add("--source", metavar="QUEUE", help="it is a dead letter of this queue")
+    add("--state", choices=["waiting", "delayed", "blocked", "in-flight"], help="blocked: it waits for other messages")
+    add("--older-than", dest="until_ms", type=time_ms, metavar="AGE", help="such as 15m, 2h, 1d; or a time")
+    add("--newer-than", dest="since_ms", type=time_ms, metavar="AGE", help="the same")
+    return command
+
+
+def _pair(text: str) -> tuple[str, str]:
+    name, _, value = text.partition("=")
+    if not (name and value):
+        raise argparse.ArgumentTypeError(f"{text!r} is not NAME=VALUE")
+    return name, value
+
+
+def _filters(options: argparse.Namespace) -> Record:
+    """Empty values are passed on, and refused: a shell variable that is not set must not match everything."""
+    names = ("id", "body", "group", "source", "state", "since_ms", "until_ms")
+    query = {name: getattr(options, name) for name in names if getattr(options, name) is not None}
+    if pairs := options.attribute:
+        query["attributes"] = json.dumps({name: [text for of, text in pairs if of == name] for name, _ in pairs})
+    return query | ({"bodies": "1"} if "body" in query or "attributes" in query else {})
+
+
+# --- looking -------------------------------------------------------------------------------------------------------
+
+
+def _matches(options: argparse.Namespace, query: Record, limit: int) -> Iterator[Record]:
+    """Leaves the place at which to go on in ``query["cursor"]``: None at the queue's end."""
+    client, examined, held = admin_client(options), 0, 0
+    query.setdefault("cursor", "0")
+    while limit and query["cursor"]:
+        with ProgressBar() as bar:
+            if examined:
+                bar.show(examined, held, f"{examined:,} examined")
+            page = client.get("/admin/messages", {**query, "queue": options.queue, "limit": min(limit, PAGE_MESSAGES)})
+        query["cursor"], examined, limit = page["cursor"], examined + page["examined"], limit - len(page["messages"])
+        held = page["held"]
+        yield from page["messages"]
+
+
+def run_list(options: argparse.Namespace) -> int:
+    query = _filters(options) | {"cursor": options.cursor} | ({"bodies": "1"} if options.bodies else {})
+    messages = list(_matches(options, query, options.limit))
+    print_result(options, {"messages": messages, "cursor": query["cursor"]}, "\n".join(map(_line, messages)))
+    if not options.json and (query["cursor"] or not messages):
+        notify(f"there may be more: add --cursor {query['cursor']}" if messages else "no message matches")
+    return 0
+
+
+def _line(message: Record) -> str:
+    """Texts of clients are printed as JSON strings, so that they cannot steer the terminal."""
+    parts = [message["id"], message["sent"], f"{message['state']:<9}", f"receives {message['receives']}"]
+    parts += [f"{name} {message[name]}" for name in ("group", "source") if message[name]]
+    return "  ".join([*parts, json.dumps(message["body"][:BODY_CHARACTERS_SHOWN])] if "body" in message else parts)
+
+
+def run_export(options: argparse.Namespace) -> int:
+    for message in _matches(options, _filters(options) | {"bodies": "1"}, sys.maxsize):
+        say(json.dumps(message), flush=False)
+    return 0
+
+
+def run_show(options: argparse.Namespace) -> int:
+    bodies = {"bodies": "1"} if options.bodies else {}
+    message = next(_matches(options, {"id": options.id} | bodies, 1), None)
+    query = {"message": options.id} | bodies
+    known = {message["shard"]: query | {"number": message["number"]}} if message else {}
+    records = list(all_logs(admin_client(options), options.queue, lambda shard: known.get(shard, query)))
+    history = [record for record in records if record["type"] == "operation"]
+    if gaps := [record for record in records if record["type"] == "failed" or record.get("begins", 0) > 1]:
+        reason = gaps[-1].get("text", "the oldest part of the log is no longer kept")
+        notify(f"the history may be incomplete: {reason}")
+    if message is None and not history:
+        raise ClusterError(f"neither {options.queue} nor its log has a message {options.id}")
+    fields = [f"{name:<11} {json.dumps(value)}" for name, value in (message or {}).items() if value is not None]
+    lines = [*(fields or ["It is not in the queue any more."]), "", *map(operation_line, history)]
+    print_result(options, {"message": message, "history": history}, "\n".join(lines))
+    return 0
+
+
+# --- acting --------------------------------------------------------------------------------------------------------
+
+
+def run_send(options: argparse.Namespace) -> int:
+    body = _body_from_stdin() if options.body == "-" else options.body
+    message = {"body": body, "group": options.group, "attributes": dict(options.attribute)}
+    job, client = options.resume or secrets.token_hex(8), admin_client(options)
+    try:
+        sent = client.send_message(options.queue, job, message, dry_run=options.dry_run)
+    except (KeyboardInterrupt, ClusterError) as error:
+        again = f"To try again without sending it twice, add --resume {job}"
+        raise ClusterError(f"{str(error).rstrip('.') or 'interrupted'}. {again}") from error
+    print_result(options, sent, "the message would be sent" if options.dry_run else sent["id"])
+    return 0
+
+
+def _body_from_stdin() -> str:
+    """Without a byte order mark; its line ends stay. Raises ClusterError."""
+    source = "the body on standard input"
+    try:
+        return decode(within_limit(sys.stdin.buffer.read(FILE_BYTES_MAX + 1), source), source)
+    except TextFileError as error:
+        raise ClusterError(str(error)) from error
+
+
+def run_act(options: argparse.Namespace) -> int:
+    query, client = _filters(options), admin_client(options)
+    if not (query or options.all):
+        raise ClusterError(f"give a filter such as --id, or --all to {options.verb} every message of {options.queue}")
+    job, _, cursor = (options.resume or f"{secrets.token_hex(8)}:0").partition(":")
+    query |= {"queue": options.queue, "act": options.verb, "job": job, "dry_run": int(options.dry_run)}
+    query |= {} if options.to is None else {"to": options.to}
+    counts, held, told = Counter[str](), 0, {""}
+    with ProgressBar() as bar:
+        while cursor is not None:
+            try:
+                step = client.act_on_messages(query | {"cursor": cursor})
+            except (KeyboardInterrupt, ClusterError) as error:
+                if cursor == "0":  # the first step changes nothing
+                    raise
+                again = f"Nothing is lost. To go on, repeat the command with --resume {job}:{cursor}"
+                raise ClusterError(f"{str(error) or 'interrupted'}. {again}") from error
+            counts.update({name: step[name] for name in ("examined", "done", *LEFT_OUT)})
+            cursor, held = step["cursor"], held or step["held"]
+            if not step["examined"] and step["waiting"] not in told:
+                told.add(step["waiting"])
+                notify(f"waiting: {step['waiting']}")
+            bar.show(counts["examined"], held, _summary(options, counts))
+    print_result(options, counts, _summary(options, counts))
+    return 0
+
+
+def _summary(options: argparse.Namespace, counts: Counter[str]) -> str:
+    done = (
+        f"{counts['done']:,} of {counts['examined']:,} messages {'would be ' * options.dry_run}{ACTS[options.verb][0]}"
+    )
+    return "; ".join([done, *(f"{counts[name]:,} {text}" for name, text in LEFT_OUT.items() if counts[name])])

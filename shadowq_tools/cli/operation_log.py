@@ -1,0 +1,233 @@
+"""``shadowq log`` lists what happened to a queue. ``shadowq replay`` puts a queue's messages into another queue."""
+
+from __future__ import annotations
+
+import argparse
+import heapq
+import json
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Any, Final
+
+from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.logs import printable
+from shadowq.terminal import notify, say
+from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms, whole_number
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client, choose_cluster
+from shadowq_tools.cli.progress import ProgressBar
+from shadowq_tools.cli.recent_requests import list_requests
+
+WHO_CHARACTERS: Final = 22
+
+
+def add_commands(commands: Any) -> None:
+    show = _command(commands, "log", run_log, "list what happened to a queue, or find clients' requests and errors")
+    show.add_argument("queue", nargs="?", metavar="QUEUE", help="without one, the managers' recent requests are listed")
+    show.add_argument("--requests", action="store_true", help="list recent requests instead of the queue's operations")
+    show.add_argument("--errors", action="store_true", help="list recent requests that failed")
+    show.add_argument("--request", metavar="ID", help="only the request with this id, which its client was told")
+    show.add_argument("--client", metavar="ADDRESS", help="only what came from this IP address")
+    show.add_argument("--follow", action="store_true", help="keep listing new operations; Ctrl-C ends it")
+    show.add_argument("--bodies", action="store_true", help="print the messages' bodies too")
+
+    replay = _command(commands, "replay", run_replay, "copy the messages of a queue's log into another queue")
+    replay.add_argument("queue", metavar="QUEUE")
+    replay.add_argument("--into", metavar="TARGET", required=True, help="an existing queue, of the same kind")
+    replay.add_argument(
+        "--rate", type=positive_number, default=0, metavar="N", help="messages per second (default: no limit)"
+    )
+    replay.add_argument("--dry-run", action="store_true", help="only count the messages")
+    replay.add_argument("--resume", default="", metavar="ID", help="continue an interrupted replay")
+
+
+def _command(commands: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
+    command = add_local_command(commands, name, run, text)
+    command.add_argument("--shard", type=whole_number, metavar="N", help="which shard, if the queue has several")
+    command.add_argument("--from", dest="first", type=positive_number, metavar="SEQ", help="begin with this log entry")
+    command.add_argument("--to", dest="last", type=positive_number, metavar="SEQ", help="end with this log entry")
+    command.add_argument(
+        "--since",
+        type=time_ms,
+        metavar="TIME",
+        help="begin at 2026-01-31T12:00:00Z, for example, or 15m: fifteen minutes ago",
+    )
+    command.add_argument("--until", type=time_ms, metavar="TIME", help="end at this time")
+    add_manager_options(command)
+    return command
+
+
+# --- log -----------------------------------------------------------------------------------------------------------
+
+
+def run_log(options: argparse.Namespace) -> int:
+    if options.queue is None or options.requests or options.errors:
+        return list_requests(options, _range(options))
+    query = _selection(options) | {name: "1" for name in ("follow", "bodies") if getattr(options, name)}
+    listed = False
+    admin, one_log = admin_client(options), query.keys() & {"shard", "follow", "from", "to"}
+    try:
+        for record in (
+            admin.read_log(options.queue, query) if one_log else all_logs(admin, options.queue, lambda _: query)
+        ):
+            if record["type"] == "operation" and _is_wanted(record, options):
+                listed = True
+                say(json.dumps(record) if options.json else operation_line(record), flush=options.follow)
+            elif record["type"] == "notice":
+                notify(record["text"])
+            elif record["type"] == "failed":
+                shard = f" --shard {record['shard']}" if "shard" in record else ""
+                raise ClusterError(f"{record['text']}; go on with --from {record['next']}{shard}")
+    except KeyboardInterrupt:
+        if not options.follow:
+            raise
+    if not listed and options.request:
+        raise ClusterError(
+            f"the log of {options.queue} has no such request. If it failed or changed nothing, a manager may know it: "
+            f"shadowq log --request {options.request}"
+        )
+    if not listed:
+        notify(f"the log of {options.queue} has nothing in this range")
+    return 0
+
+
+def all_logs(admin: AdminClient, queue: str, query_of: Callable[[int], Record]) -> Iterator[Record]:
+    """The logs of all shards, merged by time. If there are several, each record names its ``shard``."""
+
+    def read(number: int) -> Iterator[Record]:
+        return admin.read_log(queue, query_of(number) | {"shard": number})
+
+    def named(number: int, records: Iterator[Record]) -> Iterator[Record]:
+        return (record | {"shard": number} for record in records)
+
+    home = read(0)
+    head = next(home)
+    logs = [chain([head], home), *map(read, range(1, head.get("shards", 1)))]
+    if len(logs) == 1:
+        return logs[0]
+    return heapq.merge(*(named(*log) for log in enumerate(logs)), key=lambda record: record.get("time_ms", 0))
+
+
+def _is_wanted(record: Record, options: argparse.Namespace) -> bool:
+    return options.request in (None, record.get("request_id")) and options.client in (None, record.get("client"))
+
+
+def operation_line(record: Record) -> str:
+    """One line for people. Bodies are printed as JSON strings, so that they have no line breaks."""
+    key, region = record["key"], record["region"]
+    who = "shadowq" if key is None else f"{key or 'anonymous'} {region}"
+    place = (f"{record['shard']}/" if "shard" in record else "") + f"{record['seq']}.{record['index']}"
+    reason = f" {record['reason']}" if "reason" in record else ""
+    what = f"{record['operation']} {_detail(record)}".rstrip()
+    head = f"{place:>8}  {record['time']}  epoch {record['epoch']:<3} {who:<{WHO_CHARACTERS}}"
+    origin = f"  ({record['client']}, request {record['request_id']})" if "request_id" in record else ""
+    return printable(f"{head}  {what}  -> {record['result']}{reason}{origin}")
+
+
+def _detail(record: Record) -> str:  # noqa: PLR0911 (a table)
+    match record["operation"]:
+        case "send" | "accept":
+            return ", ".join(_message(message) for message in record["messages"])
+        case "receive":
+            given = [f"{message['id']} (delivery {message['delivery']})" for message in record.get("given", [])]
+            return ", ".join(given) or "nothing"
+        case "delete" | "change-visibility" | "report" | "operator-delete" | "operator-move" | "operator-release":
+            return ", ".join(_message(message) for message in record["messages"])
+        case "cancel" | "status":
+            return ", ".join(message["id"] for message in record["messages"])
+        case "takeover":
+            return f"by {record['owner']} ({record['cause']}); primary {record['primary']}, set {record['version']}"
+        case "promotion":
+            return f"{record['primary_before']} to {record['primary']} ({record['cause']})"
+        case "replica-set":
+            before, after = ",".join(record["replicas_before"]), ",".join(record["replicas"])
+            return f"{before} to {after}, version {record['version']} ({record['cause']})"
+        case "configure":
+            return f"version {record['settings']['version']}"
+        case "upgrade":
+            return f"to version {record['version']}"
+        case "move":
+            return f"{record.get('moved', 0)} messages"
+    return ""
+
+
+def _message(message: Record) -> str:
+    parts = [message["id"]] if "id" in message else [f"message {message['number']} delivery {message['delivery']}"]
+    parts += [f"{message['bytes']} B"] if "bytes" in message else []
+    parts += [f"group {message['group']}"] if "group" in message else []
+    parts += [f"for {message['timeout_ms']} ms"] if "timeout_ms" in message else []
+    parts += [f"duplicate of {message['duplicate_of']}"] if "duplicate_of" in message else []
+    parts += [f"refused {message['refused']}"] if "refused" in message else []
+    parts += [json.dumps(message["body"])] if "body" in message else []
+    return " ".join(parts)
+
+
+# --- replay --------------------------------------------------------------------------------------------------------
+
+
+def run_replay(options: argparse.Namespace) -> int:
+    query = _selection(options) | {"rate": str(options.rate)}
+    query |= {"id": options.resume} if options.resume else {}
+    query |= {"dry_run": "1"} if options.dry_run else {}
+    bar = ProgressBar()
+    start: Record = {}
+    progress: Record = {}
+    # a manager counts only its own messages, so the counts are complete only if one manager did the whole replay
+    counts_complete = not options.resume
+    try:
+        for record in admin_client(options).replay(options.queue, options.into, query):
+            if record["type"] == "notice":
+                notify(record["text"])
+            elif record["type"] == "replay":
+                counts_complete = counts_complete and not start
+                start = start or record
+            else:
+                progress = record
+                if "messages" in record:
+                    entries = start["to"] - start["from"] + 1
+                    bar.show(record["next"] - start["from"], entries, f"{record['messages']} messages")
+            if record["type"] == "failed":
+                raise ClusterError(record["text"])
+    except (KeyboardInterrupt, ClusterError) as error:
+        bar.end()
+        reason = str(error) or "interrupted"
+        raise ClusterError(f"{reason}{_how_to_resume(options, start, progress)}") from error
+    bar.end()
+    text = f"every message of the entries up to {start['to']} is in {options.into}"
+    if counts_complete:
+        verb = "would be put into" if options.dry_run else "are in"
+        text = (
+            f"{progress['messages']} messages {verb} {options.into}; {progress['left_out']} sends had made no message"
+        )
+    counts = {name: progress[name] if counts_complete else None for name in ("messages", "left_out")}
+    print_result(options, {"into": options.into, "from": start["from"], "to": start["to"], **counts}, text)
+    return 0
+
+
+def _selection(options: argparse.Namespace) -> dict[str, str]:
+    """Which entries of which log."""
+    return _range(options) | ({} if options.shard is None else {"shard": str(options.shard)})
+
+
+def _how_to_resume(options: argparse.Namespace, start: Record, progress: Record) -> str:
+    if not start or options.dry_run:
+        return ""
+    first = progress.get("next", start["from"])
+    shard = "" if options.shard is None else f" --shard {options.shard}"
+    return (
+        f"; what came before entry {first} is in {options.into}; go on with: shadowq replay {options.queue} "
+        f"--into {options.into} --from {first} --to {start['to']} --resume {start['id']}{shard}"
+        f" {choose_cluster(options).options}"
+    )
+
+
+# --- arguments -----------------------------------------------------------------------------------------------------
+
+
+def _range(options: argparse.Namespace) -> Record:
+    """The query parameters of the range. Raises ClusterError if the range must be empty."""
+    if None not in (options.first, options.last) and options.first > options.last:
+        raise ClusterError(f"--from {options.first} comes after --to {options.last}: swap them")
+    if None not in (options.since, options.until) and options.since > options.until:
+        raise ClusterError("--since is later than --until: swap them")
+    found = {"from": options.first, "to": options.last, "since_ms": options.since, "until_ms": options.until}
+    return {name: value for name, value in found.items() if value is not None}

@@ -1,0 +1,86 @@
+"""``shadowq operators add|list|remove``: people and scripts that may use these commands, each with a token and a role.
+
+Invariant: a token is printed only once, by ``add``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import secrets
+import time
+from collections.abc import Callable
+from typing import Any
+
+from distribution_manager.core.cluster.records import ROLES, token_digest
+from shadowq.client.admin import ClusterError
+from shadowq.terminal import FAILED, fail, notify
+from shadowq_tools.cli.arguments import add_local_command, print_result
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+
+TOKEN_PREFIX = "sqop_"
+"""Tools that search for leaked secrets know them by such a beginning."""
+TOKEN_BYTES = 32
+
+
+def add_commands(commands: Any) -> None:
+    operators = commands.add_parser(
+        "operators",
+        help="who may use these commands",
+        description="People and scripts that may use these commands, each with a token and a role.",
+    )
+    actions = operators.add_subparsers(metavar="ACTION", required=True)
+
+    add = _action(actions, "add", run_add, "add an operator; the token is shown only once")
+    add.add_argument("name", metavar="NAME", help="for the logs of managers, which say who changed what")
+    add.add_argument(
+        "--role",
+        choices=ROLES,
+        default=ROLES[0],
+        help="look: see everything but messages; read: see messages, too; operate: promote, drain, evacuate, replay; "
+        "administer: everything (default: look)",
+    )
+
+    _action(actions, "list", run_list, "show operators and their roles")
+
+    remove = _action(actions, "remove", run_remove, "remove operators; managers refuse their tokens at once")
+    remove.add_argument("names", metavar="NAME", nargs="+")
+
+
+def _action(actions: Any, name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
+    parser = add_local_command(actions, name, run, text)
+    add_manager_options(parser)
+    return parser
+
+
+def run_add(options: argparse.Namespace) -> int:
+    """Prints the token alone, so that it can go into a file."""
+    token = TOKEN_PREFIX + secrets.token_urlsafe(TOKEN_BYTES)
+    record = {"role": options.role, "token_sha256": token_digest(token), "created_ms": time.time_ns() // 1_000_000}
+    admin_client(options).add_operator(options.name, record)
+    print_result(options, {"name": options.name, "role": options.role, "token": token}, token)
+    notify(f"this is the only time that the token is shown: {options.name} gives a file with it as --secret-file")
+    return 0
+
+
+def run_list(options: argparse.Namespace) -> int:
+    """Shows all operators that can be read. If one cannot, names it on standard error and fails."""
+    found = admin_client(options).operators()
+    lines = [f"{item['name']:<24} {item['role']:<10} since {item['created']}" for item in found["operators"]]
+    print_result(options, found["operators"], "\n".join(lines) or "there are no operators but the cluster's secret")
+    for reason in found["unreadable"]:
+        fail(f"{reason}: correct it with etcdctl, or remove the operator and add it again")
+    return FAILED if found["unreadable"] else 0
+
+
+def run_remove(options: argparse.Namespace) -> int:
+    """An operator that cannot be removed does not save the others."""
+    admin, exit_status, removed = admin_client(options), 0, []
+    for name in options.names:
+        try:
+            admin.remove_operator(name)
+        except ClusterError as error:
+            exit_status = fail(str(error))
+        else:
+            removed.append(name)
+    print_result(options, {"removed": removed}, f"removed: {', '.join(removed) or 'none'}")
+    return exit_status

@@ -1,0 +1,106 @@
+"""The command ``shadowq``.
+
+Model: each module in GROUPS has a group of commands. Its ``add_commands`` adds them to argparse's subparsers. A command
+is a function from parsed arguments to an exit status. Long work sets their ``goes_on``: what people must know after
+Ctrl-C.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+from collections.abc import Sequence
+
+from shadowq.protocol.errors import ConfigError, ShadowQError
+from shadowq.terminal import FAILED, Parser, fail
+from shadowq.version import PROGRAM
+from shadowq_tools.cli import (
+    backup,
+    bridge,
+    completion,
+    context_commands,
+    doctor,
+    drill,
+    evacuation,
+    geography,
+    keys,
+    local_cluster,
+    members,
+    messages,
+    operation_log,
+    operators,
+    processes,
+    queues,
+    restored,
+    shards,
+    top,
+    upgrade,
+    usage,
+    why,
+)
+
+GROUPS = (
+    local_cluster,
+    members,
+    doctor,
+    why,
+    top,
+    usage,
+    context_commands,
+    upgrade,
+    backup,
+    restored,
+    queues,
+    shards,
+    evacuation,
+    drill,
+    messages,
+    operation_log,
+    bridge,
+    geography,
+    keys,
+    operators,
+    processes,
+    completion,
+)
+"""The order is that of ``shadowq --help``."""
+FILE_NAMES = frozenset({"place", "scenario", "config"})
+"""Arguments that are no Path, but may name a file. Such a name can have any bytes."""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Returns the exit status. Handles KeyboardInterrupt only for commands that have set ``goes_on``."""
+    parser = build_parser()
+    options = parser.parse_args(argv)
+    for name, value in vars(options).items():
+        if name not in FILE_NAMES and not _is_unicode(value):
+            parser.error(f"{name.replace('_', '-')}: it is not UTF-8: check the encoding of the terminal or script")
+    try:
+        return int(options.run(options))
+    except (ConfigError, ShadowQError) as error:
+        return fail(str(error))
+    except KeyboardInterrupt:
+        if "goes_on" not in options:
+            raise
+        return fail(f"interrupted: {options.goes_on}")
+    except BrokenPipeError:
+        # the reader of our output (less, head) has ended; without this, Python would report it again at exit
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return FAILED
+
+
+def _is_unicode(value: object) -> bool:
+    """Python gives the bytes of an argument that it cannot decode as surrogates."""
+    if isinstance(value, list | tuple):
+        return all(map(_is_unicode, value))
+    return not isinstance(value, str) or not any("\ud800" <= one <= "\udfff" for one in value)
+
+
+def build_parser() -> argparse.ArgumentParser:
+    parser = Parser(prog="shadowq", description="A geo-shadowed queue proxy: an SQS endpoint in every region.")
+    parser.add_argument("--version", action="version", version=PROGRAM)
+    commands = parser.add_subparsers(metavar="COMMAND", required=True)
+    for group in GROUPS:
+        group.add_commands(commands)
+    return parser

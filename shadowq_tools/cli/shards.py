@@ -1,0 +1,75 @@
+"""``shadowq shards``: shows the shards of a queue, and sets how many it has."""
+
+from __future__ import annotations
+
+import argparse
+import time
+from typing import Any, Final
+
+from distribution_manager.core.cluster.shard_layout import (
+    ACKNOWLEDGE,
+    MAX_SHARDS,
+    ON_FULL,
+    SHARD_ATTRIBUTES,
+    SHARD_BYTES,
+    SHARD_RATE,
+    SHARD_SIZE,
+    SHARDS,
+)
+from shadowq.client.admin import Record
+from shadowq.terminal import fail
+from shadowq_tools.cli.arguments import add_local_command, print_result
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.local_cluster.status import table
+
+WAIT_S_MAX: Final = 30.0
+POLL_S: Final = 0.2
+GOES_ON: Final = "the cluster goes on with the change"
+_COLUMNS: Final = ("shard", "state", "region", "owner", "primary", "messages", "in_flight", "bytes")
+
+
+def add_commands(commands: Any) -> None:
+    shards = add_local_command(commands, "shards", run_shards, "show the shards of a queue, or set how many it has")
+    shards.add_argument("queue", metavar="QUEUE")
+    shards.add_argument("--set", dest=SHARDS, metavar="N", help="open or close shards until N take sends")
+    shards.add_argument(
+        "--max", dest=MAX_SHARDS, metavar="N", help='let the load raise that up to N; "" removes a value'
+    )
+    shards.add_argument("--rate", dest=SHARD_RATE, metavar="N", help="how many messages a second make a shard busy")
+    shards.add_argument("--size", dest=SHARD_SIZE, metavar="N", help="how many messages make a shard full")
+    shards.add_argument("--bytes", dest=SHARD_BYTES, metavar="N", help="how many bytes of messages make a shard full")
+    shards.add_argument("--on-full", dest=ON_FULL, metavar="ACTION", help="refuse sends, or dead-letter the oldest")
+    shards.add_argument(
+        "--acknowledge", dest=ACKNOWLEDGE, metavar="REPLICAS", help="majority; or first: faster, but may lose sends"
+    )
+    add_manager_options(shards)
+
+
+def run_shards(options: argparse.Namespace) -> int:
+    admin, until_s = admin_client(options), time.monotonic() + WAIT_S_MAX
+    changes = {name: value for name, value in vars(options).items() if name in SHARD_ATTRIBUTES and value is not None}
+    report = admin.shards(options.queue, **changes)
+    while changes and not _is_reached(report):
+        options.goes_on = GOES_ON
+        if time.monotonic() >= until_s:
+            return fail(f"the shards of {options.queue} are not ready yet, and {GOES_ON}: see shadowq doctor")
+        time.sleep(POLL_S)
+        report = admin.shards(options.queue)
+    print_result(options, report, _text(report))
+    return 0
+
+
+def _is_reached(report: Record) -> bool:
+    fewest = int(report["attributes"][SHARDS])
+    most = int(report["attributes"].get(MAX_SHARDS, fewest))
+    return fewest <= [row["state"] for row in report["shards"]].count("open") <= most
+
+
+def _text(report: Record) -> str:
+    rows = [["?" if row[name] is None else row[name] for name in _COLUMNS] for row in report["shards"]]
+    header = [name.upper().replace("_", " ") for name in _COLUMNS]
+    lines = [table(header, rows, numbers_from=_COLUMNS.index("messages")), ""]
+    lines.append(", ".join(f"{name}={value}" for name, value in report["attributes"].items()))
+    if any(row["state"] == "closed" for row in report["shards"]):
+        lines.append("A closed shard takes no sends. It becomes idle when consumers have emptied it.")
+    return "\n".join(lines)

@@ -1,0 +1,181 @@
+"""``shadowq top``: managers, nodes and the queues that matter now, live in the terminal.
+
+Model: a thread asks for one report after the other (admin/activity.py). The screen shows the last one, and answers keys
+at once. Without a terminal, one report is printed.
+Invariant: old numbers never pass for new ones. While no manager answers, the first line says so.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import curses
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.logs import printable
+from shadowq.protocol.limits import MIB
+from shadowq.terminal import fail
+from shadowq_tools.cli.arguments import add_local_command, print_result
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.local_cluster.status import table
+
+KEY_WAIT_MS: Final = 200
+RETRY_S: Final = 1.0
+ANSWER_S_MAX: Final = 12.0
+"""Longer than a manager waits for the others."""
+STALE_S: Final = 7.0
+NAME_CHARACTERS_MIN: Final = 16
+ORDERS: Final[dict[str, Callable[[Record], float]]] = {
+    "operations": lambda queue: queue["per_second"]["operations"],
+    "depth": lambda queue: queue["depth"] or 0,
+    "age": lambda queue: queue["oldest_s"] or 0,
+}
+"""The first letter of each is its key."""
+RATES: Final = {"operations": "OPS/s", "failed": "FAIL/s", "sent": "SENT/s", "received": "RECV/s"}
+
+
+def add_commands(commands: Any) -> None:
+    top = add_local_command(commands, "top", run_top, "watch managers, nodes and the busiest queues, live")
+    top.add_argument(
+        "--sort", choices=list(ORDERS), default="operations", help="the order of queues (default: operations)"
+    )
+    top.add_argument("--once", action="store_true", help="print one report, as with --json or without a terminal")
+    add_manager_options(top)
+
+
+def run_top(options: argparse.Namespace) -> int:
+    feed = _Feed(admin_client(options))
+    if options.once or options.json or not (sys.stdin.isatty() and sys.stdout.isatty()):
+        print_result(options, feed.report, render(feed.report, options.sort))
+        return 0
+    threading.Thread(target=feed.follow, daemon=True).start()
+    try:
+        with contextlib.suppress(KeyboardInterrupt):
+            curses.wrapper(_show, feed, options.sort)
+    except curses.error as error:
+        return fail(f"this terminal cannot show a live view ({error}): correct TERM, or use --once")
+    return 0
+
+
+class _Feed:
+    """The last report. Raises ClusterError if there is no first one."""
+
+    def __init__(self, admin: AdminClient) -> None:
+        self._admin = admin
+        self._ask(admin)
+
+    def _ask(self, admin: AdminClient) -> None:
+        self.report = admin.get("/admin/activity", timeout_s=ANSWER_S_MAX)
+        self._answered_s, self._problem = time.monotonic(), ""
+
+    def follow(self) -> None:
+        """Stays with a manager while it answers. So one that hangs delays one report, and not each."""
+        while True:
+            for manager in self._admin.each().values():
+                try:
+                    while True:
+                        self._ask(manager)
+                except ClusterError as error:
+                    self._problem = str(error)
+            time.sleep(RETRY_S)
+
+    @property
+    def warning(self) -> str:
+        age_s = time.monotonic() - self._answered_s
+        return f"{age_s:.0f} s OLD: {self._problem or 'no answer yet'}" if age_s > STALE_S else ""
+
+
+def _show(screen: curses.window, feed: _Feed, order: str) -> None:
+    with contextlib.suppress(curses.error):  # not every terminal can do these
+        curses.use_default_colors()
+        curses.curs_set(0)
+    screen.timeout(KEY_WAIT_MS)
+    keys, key = {ord(name[0]): name for name in ORDERS}, 0
+    while key != ord("q"):
+        order = keys.get(key, order)
+        height, width = screen.getmaxyx()
+        lines = render(feed.report, order, width).splitlines()
+        lines[0] = feed.warning or lines[0]
+        screen.erase()
+        with contextlib.suppress(curses.error):  # the window may have shrunk meanwhile
+            for row, line in enumerate(lines[: height - 1]):
+                style = curses.A_BOLD if row == 0 else curses.A_NORMAL if lines[row - 1] else curses.A_REVERSE
+                screen.addnstr(row, 0, printable(line).ljust(width), width, style)
+            screen.addnstr(height - 1, 0, f"sorted by {order}   o: operations  d: depth  a: age  q: quit", width - 1)
+        key = screen.getch()
+
+
+def render(report: Record, order: str, width: int = sys.maxsize) -> str:
+    """``width``: long names of queues are shortened, so that their numbers fit."""
+    rates = [manager["per_second"] for manager in report["managers"] if "per_second" in manager]
+    operations, failed, sent, received = (
+        _number(sum(rate[counter] for rate in rates))
+        for counter in ("operations", "failed", "sent_bytes", "received_bytes")
+    )
+    managers = [
+        [row["name"], row["state"], _percent(row.get("cpu")), _number(row.get("owned")), *_rates(row)]
+        for row in report["managers"]
+    ]
+    blocks = [
+        f"{report['queue_count']:,} queues; per second: {operations} operations, {failed} failed, "
+        f"{sent} bytes in, {received} out",
+        table(["MANAGER", "STATE", "CPU", "SHARDS", *RATES.values()], managers, numbers_from=2),
+        table(["NODE", "STATE", "CPU", "MEMORY", "DISK FREE"], list(map(_node, report["nodes"])), numbers_from=2),
+        _queues(sorted(report["queues"], key=ORDERS[order], reverse=True), width),
+    ]
+    return "\n\n".join(blocks)
+
+
+def _node(row: Record) -> list[str]:
+    state = "draining" if row["draining"] and row["state"] == "up" else row["state"]
+    state = f"short of {row['short_of']}" if row.get("short_of") else state
+    memory = f"{row['memory_bytes'] // MIB} MiB" if "memory_bytes" in row else "-"
+    return [row["name"], state, _percent(row.get("cpu")), memory, _percent(row.get("disk_free"))]
+
+
+def _queues(queues: list[Record], width: int) -> str:
+    header = [*RATES.values(), "SEND ms", "DEPTH", "FLIGHT", "AGE"]
+    numbers = [
+        [*_rates(row), *(_number(row[name]) for name in ("send_ms", "depth", "in_flight")), _age(row["oldest_s"])]
+        for row in queues
+    ]
+    taken = len(table(header, numbers, numbers_from=0).partition("\n")[0]) + len("  ")
+    room = max(NAME_CHARACTERS_MIN, width - taken)
+    rows = [[_shortened(queue["name"], room), *cells] for queue, cells in zip(queues, numbers, strict=True)]
+    return table(["QUEUE", *header], rows, numbers_from=1)
+
+
+def _shortened(name: str, room: int) -> str:
+    """Names often differ only at their ends."""
+    return name if len(name) <= room else f"{name[: (room - 1) // 2]}~{name[-(room // 2) :]}"
+
+
+def _rates(row: Record) -> list[str]:
+    return [_number(row.get("per_second", {}).get(counter)) for counter in RATES]
+
+
+def _number(value: float | None) -> str:
+    if value is None:
+        return "-"
+    for unit, size in (("G", 1e9), ("M", 1e6), ("k", 1e3)):
+        if value >= 10 * size:
+            return f"{value / size:.0f}{unit}"
+    return f"{value:.0f}" if value >= 10 else f"{round(value, 1):g}"
+
+
+def _percent(share: float | None) -> str:
+    return "-" if share is None else f"{share:.0%}"
+
+
+def _age(seconds: float | None) -> str:
+    if not seconds:
+        return "-"
+    for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds // size:.0f}{unit}"
+    return f"{seconds:.0f}s"

@@ -1,0 +1,62 @@
+"""``shadowq upgrade``: whether an upgrade can be finished, and its end."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any, Final
+
+from shadowq.client.admin import AdminClient, Record
+from shadowq.terminal import fail
+from shadowq_tools.cli.arguments import add_local_command, print_result
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.progress import STALLED_S, ProgressBar, polls
+
+PAUSE_S: Final = 0.2
+
+
+def add_commands(commands: Any) -> None:
+    upgrade = add_local_command(commands, "upgrade", run_upgrade, "show whether all processes run the new release")
+    upgrade.add_argument("--finish", action="store_true", help="use what is new; the former release cannot come back")
+    add_manager_options(upgrade)
+
+
+def run_upgrade(options: argparse.Namespace) -> int:
+    admin = admin_client(options)
+    if options.finish:
+        return _finish(options, admin)
+    report = admin.upgrade_state()
+    lines = list(report["obstacles"])
+    if report["version"] == report["newest"]:
+        lines = [f"the cluster works at version {report['version']}, the newest that this release knows"]
+    elif not lines:
+        lines.append("all processes run the new release, and the former one can still come back")
+        lines.append("when you are sure that you will keep the new one: shadowq upgrade --finish")
+    lines += [f"refused: {refusal}" for refusal in report.get("refused", [])]  # release 0.1 does not report it
+    print_result(options, report, "\n".join(lines))
+    return 0
+
+
+def _finish(options: argparse.Namespace, admin: AdminClient) -> int:
+    report: Record = {}
+    bar = ProgressBar()
+    options.goes_on = "the upgrade may be finished for some queues only. That is safe: repeat the command"
+    for report, unchanged_s in polls(admin.finish_upgrade(), admin.finish_upgrade, _shards_behind, PAUSE_S):
+        bar.show_left(_shards_behind(report), f"shards to upgrade: {_shards_behind(report)}")
+        if not _shards_behind(report):
+            bar.end()
+            break
+        if unchanged_s >= STALLED_S:
+            return fail(
+                f"the cluster works at version {report['version']}, but {report['shards_behind']} shards do not yet: "
+                "look for queues without a quorum in the status, and repeat this command"
+            )
+    text = (
+        f"the upgrade is finished: the cluster works at version {report['version']}\n"
+        "if you come from release 0.1, restart the nodes when it suits you, one by one: their stores get a new format"
+    )
+    print_result(options, report, text)
+    return 0
+
+
+def _shards_behind(report: Record) -> int:
+    return int(report["shards_behind"])

@@ -1,0 +1,209 @@
+"""``shadowq why QUEUE``: where the time of a send goes, by region, and which part is the longest.
+
+Model: a send goes from the client's manager to the queue's owner, and from there to all replicas at once. It is
+acknowledged when a quorum has it on disk. So two numbers make its time: the way to the owner, and the slowest replica
+of the fastest quorum. Both are computed from round trips and from the times of writes, as managers and nodes measure
+them. An asynchronous queue waits for the nearest replica instead. Clients' own way to their manager is not in them.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import time
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+
+from distribution_manager.core.cluster.quorum import quorum
+from shadowq.client.admin import ClusterError, Record
+from shadowq.terminal import FAILED
+from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
+from shadowq_tools.cli.diagnosis import limits
+from shadowq_tools.cli.doctor import BETWEEN_LOOKS_S, finding_text, look
+from shadowq_tools.cli.flow_diagnosis import own_limits, troubles
+from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.local_cluster.status import table
+
+NEAR_MS: Final = 10.0
+"""Nothing is to be gained where a send takes less."""
+
+
+class ReplicaTime(msgspec.Struct, frozen=True):
+    """``write_ms``: a write to its disk; None if nothing was written there yet."""
+
+    node: str
+    region: str
+    state: str
+    round_trip_ms: float
+    write_ms: float | None
+
+    @property
+    def stored_ms(self) -> float:
+        return self.round_trip_ms + (self.write_ms or 0.0)
+
+
+class Why(msgspec.Struct, frozen=True):
+    """``to_owner_ms``: by region. ``replicas``: the quickest first; the last of a quorum is ``decides``.
+
+    In an ``asynchronous`` queue the nearest one decides. ``shard``: None if the queue has only one.
+    """
+
+    queue: str
+    owner: str
+    to_owner_ms: dict[str, float]
+    clients: dict[str, float]
+    replicas: list[ReplicaTime]
+    decides: ReplicaTime | None
+    advice: str
+    asynchronous: bool
+    shard: int | None
+
+
+def add_commands(commands: Any) -> None:
+    why = add_local_command(commands, "why", run_why, "show where the time of sends to a queue goes")
+    why.add_argument("queue", metavar="QUEUE")
+    why.add_argument("--shard", type=whole_number, default=0, metavar="N", help="which shard, if the queue has several")
+    add_manager_options(why)
+
+
+def run_why(options: argparse.Namespace) -> int:
+    admin, name = admin_client(options), options.queue
+    cluster = look(admin, name)
+    queues = cluster.status["queues"]
+    if not queues:
+        raise ClusterError(f"there is no queue {name}: see shadowq status")
+    before = admin.checkup()["nodes"]
+    time.sleep(BETWEEN_LOOKS_S)
+    writes = write_times(before, admin.checkup()["nodes"])
+    clients = admin.get("/admin/explain", {"queue": name, "shard": options.shard})["clients"]
+    shard = queues[0] | queues[0]["shards"][options.shard]
+    number = options.shard if len(queues[0]["shards"]) > 1 else None
+    found = explain(shard, admin.get("/admin/latency")["ways"], writes, clients, number)
+    reached = limits(cluster)
+    own = [*troubles(cluster, look(admin, name)), *own_limits(queues[0])]
+    blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
+    report = msgspec.to_builtins(found) | {"limits": [limit._asdict() for limit in reached]}
+    report["findings"] = [finding._asdict() for finding in own]
+    print_result(options, report, "\n\n".join([*blocks, *map(finding_text, own)]))
+    return 0 if found.decides else FAILED
+
+
+def write_times(before: Iterable[Record], now: Iterable[Record]) -> dict[str, float]:
+    """The mean time of a write to each node's disk in ms: between two looks, or else since its process started."""
+    counted = {node["name"]: (node.get("writes", 0), node.get("write_seconds", 0.0)) for node in before}
+    found = {}
+    for node in now:
+        writes, seconds = node.get("writes", 0), node.get("write_seconds", 0.0)
+        writes_before, seconds_before = counted.get(node["name"], (0, 0.0))
+        if writes > writes_before:
+            found[node["name"]] = 1000 * (seconds - seconds_before) / (writes - writes_before)
+        elif writes:
+            found[node["name"]] = 1000 * seconds / writes
+    return found
+
+
+def explain(
+    queue: Record, ways: list[Record], writes: dict[str, float], clients: dict[str, float], shard: int | None = None
+) -> Why:
+    """``queue``: its status. ``ways``: all links that are measured. ``clients``: the share of each region."""
+    owner = queue["owner"] or ""
+    to_nodes = {way["peer"]: way for way in ways if way["manager"] == owner and way["peer_kind"] == "node"}
+    replicas = sorted(
+        (
+            ReplicaTime(
+                replica["node"],
+                to_nodes[replica["node"]]["peer_region"] if replica["node"] in to_nodes else "?",
+                replica["state"] if replica["node"] in to_nodes else "unreachable",
+                to_nodes.get(replica["node"], {}).get("round_trip_ms", 0.0),
+                writes.get(replica["node"]),
+            )
+            for replica in queue["replicas"]
+        ),
+        key=lambda replica: (replica.state != "up", replica.stored_ms),
+    )
+    home = next((way["region"] for way in ways if way["manager"] == owner), "")
+    to_owner = {home: 0.0} if home else {}
+    for way in ways:
+        if way["peer"] == owner and way["region"] != home:
+            known_ms = to_owner.get(way["region"], math.inf)
+            to_owner[way["region"]] = min(known_ms, way["round_trip_ms"])
+    needed = quorum(len(replicas))
+    well = [replica for replica in replicas if replica.state == "up"]
+    decides = well[needed - 1] if owner and len(well) >= needed else None
+    asynchronous = queue.get("asynchronous", False)
+    if decides is not None and asynchronous:
+        decides = min(well, key=lambda replica: replica.round_trip_ms)
+    found = Why(queue["name"], owner, to_owner, clients, replicas, decides, "", asynchronous, shard)
+    return msgspec.structs.replace(found, advice=_advice(found, home))
+
+
+def _advice(why: Why, home: str) -> str:
+    """The longest part, and what can be done about it."""
+    if not why.owner:
+        return "no manager owns this queue now: one takes it over with the next request. If that fails: shadowq doctor"
+    if not home:
+        return f"the owner {why.owner} has not reported its round trips: try again soon, or see shadowq doctor"
+    away = ", ".join(replica.node for replica in why.replicas if replica.state != "up")
+    decides = why.decides
+    if decides is None:
+        return f"too few replicas can be reached, so clients get errors: bring back {away}"
+    shares = {region: why.clients.get(region, 0.0) * ms for region, ms in why.to_owner_ms.items()}
+    region = max(shares, key=shares.__getitem__, default="")
+    is_far = shares[region] and why.shard is None  # one of several shards is meant to stay in its region
+    named = why.queue if why.shard is None else f"{why.queue} --shard {why.shard}"
+    longest_ms, part = max(
+        (
+            why.to_owner_ms[region] if is_far else 0.0,
+            f"the way from {region} to the owner in {home}. If most clients are in {region}: "
+            f"shadowq promote {why.queue} --to {region}",
+        ),
+        (
+            decides.write_ms or 0.0,
+            f"the disk of {decides.node}: a quicker one helps, or less load on that node",
+        ),
+        (
+            decides.round_trip_ms,
+            f"the way to {decides.node}, since {away} is away: bring it back"
+            if away and not why.asynchronous
+            else f"the way to {decides.node} in {decides.region}. shadowq explain {named} compares other places",
+        ),
+    )
+    return f"the longest part is {part}" if longest_ms >= NEAR_MS else "nothing stands out: every part is short"
+
+
+def _text(why: Why) -> str:
+    decides = why.decides
+    stored = [
+        [
+            "*" if replica is decides else "",
+            replica.node,
+            replica.region,
+            *(
+                [f"{replica.round_trip_ms:.1f}", _ms(replica.write_ms)]
+                if replica.state == "up"
+                else [replica.state, ""]
+            ),
+        ]
+        for replica in why.replicas
+    ]
+    blocks = [table(["", "REPLICA", "REGION", "ROUND TRIP", "DISK"], stored)]
+    if decides is not None:
+        rows = [
+            [region, f"{why.clients.get(region, 0.0):.0%}", f"{ms:.1f}", f"{ms + decides.stored_ms:.1f}"]
+            for region, ms in sorted(why.to_owner_ms.items(), key=lambda item: item[1])
+        ]
+        role = "writes first (Acknowledge=first)" if why.asynchronous else "completes the quorum"
+        blocks.append(f"times in ms; * {role}, and only then is a send acknowledged")
+        blocks.append(table(["CLIENTS IN", "SHARE", "TO THE OWNER", "A SEND TAKES"], rows))
+    if why.shard is not None:
+        blocks.append(
+            f"This is only shard {why.shard}: --shard shows another. A send to a standard queue goes to the nearest "
+            f"open one: shadowq shards {why.queue}"
+        )
+    return "\n\n".join([*blocks, why.advice])
+
+
+def _ms(value: float | None) -> str:
+    return "?" if value is None else f"{value:.1f}"

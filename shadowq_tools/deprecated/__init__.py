@@ -1,0 +1,1 @@
+"""The code behind the deprecated options of commands: see shadowq/deprecated.py."""

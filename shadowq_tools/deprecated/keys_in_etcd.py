@@ -1,0 +1,116 @@
+"""``shadowq keys`` as in release 0.1: it works on etcd itself, and needs no manager."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from distribution_manager.access.keys import InvalidKeyError, check_record
+from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
+from distribution_manager.admin.access_keys import shown
+from distribution_manager.coordination.etcd import EtcdCoordination
+from distribution_manager.coordination.etcd_settings import EtcdSettings
+from distribution_manager.core.cluster.records import (
+    AccessKeyRecord,
+    UnreadableValueError,
+    access_key_key,
+    decode_record,
+    encode_record,
+)
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
+from shadowq.client.admin import ClusterError, Record
+from shadowq.protocol.addresses import parse_dns_servers, parse_peers
+from shadowq.protocol.errors import ConfigError
+from shadowq.text_files import read_text
+from shadowq_tools.cli.manager_options import choose_cluster
+from shadowq_tools.local_cluster.state import load_state
+
+T = TypeVar("T")
+
+CLUSTER_DEFAULT = "shadowq"
+
+
+class KeysInEtcd:
+    """Has the methods for access keys of an AdminClient. All raise ConfigError, ShadowQError."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        self._settings = _local_etcd(options) if options.etcd is None else _named_etcd(options)
+        self._encryption_file: str | None = options.key_encryption_file
+
+    def create_access_key(self, key: Record) -> Record:
+        try:
+            record = msgspec.convert(key, AccessKeyRecord)
+            check_record(record)
+            if self._encryption_file is not None:
+                sealed = SecretCipher.read(Path(self._encryption_file)).seal(record.access_key_id, record.secret)
+                record = msgspec.structs.replace(record, secret="", sealed=sealed)
+        except SecretCipherError as error:
+            raise ConfigError(f"key-encryption-file: {error}") from error
+        except (InvalidKeyError, msgspec.ValidationError) as error:
+            raise ConfigError(str(error)) from error
+        name = access_key_key(record.access_key_id)
+        creation = Transaction([Compare(name, ABSENT)], [Put(name, encode_record(record))])
+        if not self._ask(lambda etcd: etcd.transact(creation)).succeeded:
+            raise ClusterError(f"another key has the id {record.access_key_id}: try again")
+        return {"encrypted": bool(record.sealed)}
+
+    def access_keys(self) -> Record:
+        found: Record = {"keys": [], "unreadable": []}
+        for item in self._ask(lambda etcd: etcd.list_prefix(access_key_key(""))).items:
+            try:
+                found["keys"].append(shown(decode_record(AccessKeyRecord, item.key, item.value)))
+            except UnreadableValueError as error:
+                found["unreadable"].append(str(error))
+        return found
+
+    def revoke_access_key(self, access_key_id: str) -> None:
+        name = access_key_key(access_key_id)
+        if self._ask(lambda etcd: etcd.get(name)) is None:
+            raise ClusterError(f"{access_key_id}: there is no such access key: see shadowq keys list")
+        self._ask(lambda etcd: etcd.transact(Transaction([], [Remove(name)])))
+
+    def _ask(self, question: Callable[[EtcdCoordination], Awaitable[T]]) -> T:
+        async def connect_and_ask() -> T:
+            etcd = EtcdCoordination(self._settings)
+            await etcd.start()
+            try:
+                return await question(etcd)
+            finally:
+                await etcd.close()
+
+        return asyncio.run(connect_and_ask())
+
+
+def _local_etcd(options: argparse.Namespace) -> EtcdSettings:
+    cluster = choose_cluster(options)
+    state = load_state(cluster.data) if cluster.is_local else None
+    if state is None:
+        raise ConfigError("this option needs the cluster's etcd: name it with --etcd, or a local cluster with --data")
+    return EtcdSettings(state.cluster, (f"127.0.0.1:{state.members['etcd'].ports['client']}",))
+
+
+def _named_etcd(options: argparse.Namespace) -> EtcdSettings:
+    if options.manager or options.context:
+        raise ConfigError(f"--etcd and --{'manager' if options.manager else 'context'} each name a cluster: give one")
+    ca, cert, key, password_file = (
+        None if path is None else Path(path)
+        for path in (options.etcd_ca, options.etcd_cert, options.etcd_key, options.etcd_password_file)
+    )
+    try:
+        return EtcdSettings(
+            options.cluster or CLUSTER_DEFAULT,
+            tuple(map(str, parse_peers(options.etcd))),
+            ca=ca,
+            cert=cert,
+            key=key,
+            user=options.etcd_user or "",
+            password="" if password_file is None else read_text(password_file).strip(),
+            nameservers=tuple(map(str, parse_dns_servers(options.dns_server or ""))),
+        )
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"etcd: {error}") from error

@@ -1,0 +1,65 @@
+"""What a drill asks the cluster.
+
+Invariant: a manager that was taken away is not asked. One that is cut off would report all others as away.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+
+from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError, Record
+from shadowq.drill_report import Comparison, ReplicaState, Roles
+from shadowq_tools.drills.journal import Journal
+from shadowq_tools.local_cluster.status import STATUS_PATH, STATUS_TIMEOUT_S
+
+POLL_S: Final = 0.5
+COMPARE_TIMEOUT_S: Final = 15.0
+
+
+class Observer:
+    def __init__(self, admin: AdminClient, journal: Journal) -> None:
+        self._clients = admin.each()
+        self._journal = journal
+
+    def status(self, **query: str) -> Record | None:
+        """None if no manager answers. With ``queue``, the answer costs the cluster little."""
+        away = self._journal.taken.processes if self._journal.taken else []
+        for address, client in self._clients.items():
+            if self._journal.managers[address] not in away:
+                with suppress(ClusterError):
+                    return client.get(
+                        STATUS_PATH, query or {"all": "1"}, timeout_s=STATUS_TIMEOUT_S if query else TIMEOUT_S
+                    )
+        return None
+
+    def processes(self) -> Record | None:
+        """The status of all processes, without that of all queues."""
+        return self.status(queue=self._journal.facts.canaries[0].name)
+
+    def roles(self, queue: str) -> Roles | None:
+        found = self._queue(queue=queue)
+        return Roles(found["primary"], found["owner"]) if found.get("owner") else None
+
+    def compare(self, queues: Collection[str]) -> list[Comparison]:
+        """Waits until the replicas of each queue are at the same place in its log, and compares their digests."""
+        deadline_s = time.monotonic() + COMPARE_TIMEOUT_S
+        found = [self._compare(queue) for queue in queues]
+        while any(one.equal is None for one in found) and time.monotonic() < deadline_s:
+            time.sleep(POLL_S)
+            found = [self._compare(one.queue) if one.equal is None else one for one in found]
+        return found
+
+    def _compare(self, queue: str) -> Comparison:
+        replicas = [
+            ReplicaState(row["node"], row["applied_seq"], row.get("messages"), row.get("digest", ""))
+            for row in self._queue(queue=queue, digest="1").get("replicas", [])
+        ]
+        settled = len({one.applied_seq for one in replicas}) == 1 and all(one.digest for one in replicas)
+        return Comparison(queue, len({one.digest for one in replicas}) == 1 if settled else None, replicas)
+
+    def _queue(self, **query: str) -> Record:
+        status = self.status(**query)
+        return status["queues"][0] if status and status["queues"] else {}

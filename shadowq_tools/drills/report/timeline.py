@@ -1,0 +1,93 @@
+"""The plot of a drill: a lane for each region, with its calls, the faults, and the gap that is its recovery time.
+
+Invariant: it draws the gaps that assessment.py measures.
+"""
+
+from __future__ import annotations
+
+import io
+from math import ceil
+from typing import Final
+
+from matplotlib import rc_context
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.lines import Line2D
+from matplotlib.patches import Patch
+from matplotlib.ticker import MaxNLocator
+
+from shadowq.drill_report import Report
+from shadowq_tools.drills.history import RecordedCall
+from shadowq_tools.drills.report.assessment import during, gaps, load_end_s
+from shadowq_tools.drills.report.document import BAD, INK, MUTED, RULE, Picture
+
+SERVED, AWAY, RETURNING = "#5b8dc0", "#fbe3c4", "#e8ebf0"
+WIDTH_INCHES: Final = 7.2
+LANE_INCHES: Final = 0.8
+LEGEND_INCHES: Final = 0.7
+BARS_MAX: Final = 150
+DOTS_PER_INCH: Final = 250
+GAP_HEIGHT: Final = 0.7
+"""Of a lane. The bars stay below."""
+
+
+def draw_timeline(report: Report, calls: list[RecordedCall]) -> Picture | None:
+    """None if there was no load."""
+    facts = report.facts
+    if facts.load_began_s is None or not calls:
+        return None
+    height = LEGEND_INCHES + LANE_INCHES * len(facts.endpoints)
+    with rc_context(
+        {"font.size": 8, "text.color": INK, "axes.edgecolor": RULE, "xtick.color": MUTED, "ytick.color": MUTED}
+    ):
+        figure = Figure(figsize=(WIDTH_INCHES, height), layout="constrained")
+        lanes = figure.subplots(len(facts.endpoints), sharex=True, sharey=True, squeeze=False)[:, 0]
+        for lane, region in zip(lanes, facts.endpoints, strict=True):
+            _draw_calls(lane, region, calls, load_end_s(facts, calls))
+            _draw_faults(lane, region, calls, report)
+        lanes[0].set_ylim(0, lanes[0].get_ylim()[1] / GAP_HEIGHT)
+        lanes[-1].set_xlabel(f"seconds since {facts.began:%H:%M:%S} UTC", color=MUTED)
+        figure.supylabel("calls per second", color=MUTED, fontsize=8)
+        areas = {"successful calls": SERVED, "failed calls": BAD, "fault": AWAY, "return": RETURNING}
+        keys = [
+            *(Patch(color=color, label=label) for label, color in areas.items()),
+            Line2D([], [], color=INK, label="longest gap in service"),
+        ]
+        figure.legend(handles=keys, loc="outside upper center", ncols=len(keys), frameon=False)
+        svg, png = io.BytesIO(), io.BytesIO()
+        figure.savefig(svg, format="svg")
+        figure.savefig(png, format="png", dpi=DOTS_PER_INCH)
+    description = "Timeline of successful and failed calls in each region. The tables below have its times and figures."
+    return Picture(svg.getvalue(), png.getvalue(), height / WIDTH_INCHES, description)
+
+
+def _draw_calls(lane: Axes, region: str, calls: list[RecordedCall], end_s: float) -> None:
+    bar_s = ceil(end_s / BARS_MAX)
+    ends = [
+        [call.end_s for call in calls if call.endpoint == region and (call.outcome == "ok") == ok]
+        for ok in (True, False)
+    ]
+    weights = [[1 / bar_s] * len(moments) for moments in ends]
+    edges = range(0, max(int(end_s), bar_s) + 1, bar_s)
+    lane.hist(ends, edges, weights=weights, stacked=True, color=[SERVED, BAD], rwidth=0.8, zorder=2)
+    lane.set_title(f"Clients in {region}", loc="left", fontsize=8, fontweight="bold", pad=3)
+    lane.set_xlim(0, end_s)
+    lane.yaxis.set_major_locator(MaxNLocator(3, integer=True))
+    lane.spines[["top", "right"]].set_visible(False)
+    lane.tick_params(color=RULE)
+
+
+def _draw_faults(lane: Axes, region: str, calls: list[RecordedCall], report: Report) -> None:
+    facts = report.facts
+    for fault in facts.faults:
+        returned_s = fault.return_ordered_s or load_end_s(facts, calls)
+        lane.axvspan(fault.ordered_s, returned_s, color=AWAY, linewidth=0)
+        lane.axvspan(returned_s, fault.ended_s or returned_s, color=RETURNING, linewidth=0)
+    all_gaps, place = gaps(facts, calls, region), lane.get_xaxis_transform()
+    for recovery in report.recoveries:
+        found = [gap for gap in all_gaps if during(facts.faults[recovery.fault], *gap)]
+        if recovery.region == region and found:
+            gap = max(found, key=lambda gap: gap[1] - gap[0])
+            label = f"{'endpoint away: ' if recovery.endpoint_away else ''}{recovery.recovery_s:.1f} s"
+            lane.plot(gap, [GAP_HEIGHT] * 2, color=INK, marker="|", markersize=4, linewidth=1.2, transform=place)
+            lane.text(sum(gap) / 2, GAP_HEIGHT + 0.07, label, ha="center", fontsize=7.5, transform=place)

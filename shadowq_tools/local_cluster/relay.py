@@ -1,0 +1,337 @@
+"""Network delays between the regions of a local cluster: ``python -m shadowq_tools.local_cluster.relay DIR``.
+
+Model: nodes and managers advertise ports of this relay instead of their own. The relay forwards the bytes, delayed in
+each direction by half of the round trip between the two regions. It finds the region of a connection's client in /proc,
+by the socket. So the processes need no setting for it, and copies from node to node are delayed too.
+DIR/relay.json has the processes and the delays. The relay reads it again when it changes.
+Invariant: bytes of one direction stay in order, as on a TCP connection. A lost segment delays everything behind it.
+Not simulated: the round trip of TCP's handshake, and congestion.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import random
+import sys
+from collections import deque
+from collections.abc import Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final, cast
+
+import msgspec
+import uvloop
+
+from shadowq.client.admin import ClusterError
+from shadowq_tools.local_cluster.ports import LOOPBACK
+from shadowq_tools.local_cluster.state import load_state
+
+log = logging.getLogger(__name__)
+
+RELAY_FILE: Final = "relay.json"
+WAITING_BYTES_MAX: Final = 16 * 1024 * 1024
+"""Bytes in flight in one direction of a connection. With more, the sender must wait, as with a full TCP window."""
+RETRANSMISSION_MS: Final = 200
+"""A lost segment arrives this much and a round trip late: Linux's shortest retransmission timeout (TCP_RTO_MIN)."""
+REREAD_S: Final = 0.1
+IDENTIFY_TRIES: Final = 40
+IDENTIFY_PAUSE_S: Final = 0.05
+"""A new process may connect before its pid is in DIR/cluster.json, so the relay looks several times."""
+
+
+class RelayedLink(msgspec.Struct, frozen=True, kw_only=True):
+    """The connection between two regions; both directions are alike.
+
+    ``jitter_ms``: each direction adds a random delay from 0 to this, evenly distributed.
+    ``loss``: the share of segments that are lost once. A segment is what one read returns.
+    ``bytes_per_s`` 0: unlimited.
+    """
+
+    round_trip_ms: float = 0.0
+    jitter_ms: float = 0.0
+    loss: float = 0.0
+    bytes_per_s: int = 0
+
+
+class Target(msgspec.Struct, frozen=True):
+    """A process behind the relay. The relay listens on port ``listen`` and forwards to ``port``."""
+
+    name: str
+    region: str
+    listen: int
+    port: int
+
+
+class RelayPlan(msgspec.Struct, frozen=True):
+    """``links`` has ``link_name(region, other)`` as keys. Without a link, and within a region, there is no delay."""
+
+    targets: list[Target]
+    links: dict[str, RelayedLink]
+
+
+def link_name(region: str, other: str) -> str:
+    return "|".join(sorted((region, other)))
+
+
+def links_on_a_line(places_ms: Mapping[str, float], **shared: float) -> dict[str, RelayedLink]:
+    """Links of regions that lie on a line: a round trip is the difference of two places.
+
+    ``shared`` are further fields of every ``RelayedLink``.
+    """
+    regions = sorted(places_ms)
+    return {
+        link_name(one, other): RelayedLink(round_trip_ms=abs(places_ms[one] - places_ms[other]), **shared)  # type: ignore[arg-type]
+        for index, one in enumerate(regions)
+        for other in regions[index + 1 :]
+    }
+
+
+def read_plan(data_dir: Path) -> RelayPlan:
+    return msgspec.json.decode((data_dir / RELAY_FILE).read_bytes(), type=RelayPlan)
+
+
+def write_plan(data_dir: Path, plan: RelayPlan) -> None:
+    """Replaces the file atomically. A running relay applies it within ``REREAD_S``."""
+    path, new = data_dir / RELAY_FILE, data_dir / f"{RELAY_FILE}.new"
+    new.write_bytes(msgspec.json.format(msgspec.json.encode(plan), indent=2) + b"\n")
+    new.replace(path)
+
+
+# --- the client of a connection ------------------------------------------------------------------------------------
+
+
+def region_of_client(data_dir: Path, client_port: int, listen_port: int) -> str | None:
+    """The region of the cluster's process that opened this connection. None if it is no process of the cluster.
+
+    "" if the client has closed it. Looking again would be in vain, and so costly that more clients would give up.
+    """
+    inode = _socket_inode(client_port, listen_port)
+    if inode == "0":
+        return ""
+    state = load_state(data_dir)
+    if inode is None or state is None:
+        return None
+    for member in state.members.values():
+        if member.process is not None and _holds_socket(member.process.pid, inode):
+            return member.region
+    return None
+
+
+def _socket_inode(local_port: int, remote_port: int) -> str | None:
+    """The inode of the loopback TCP socket with these ports: proc_pid_net(5)."""
+    host = "0100007F"
+    local, remote = f"{host}:{local_port:04X}", f"{host}:{remote_port:04X}"
+    for line in Path("/proc/net/tcp").read_text().splitlines():
+        fields = line.split()
+        if fields[1:3] == [local, remote]:
+            return fields[9]
+    return None
+
+
+def _holds_socket(pid: int, inode: str) -> bool:
+    wanted = f"socket:[{inode}]"
+    with contextlib.suppress(OSError):
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(OSError):
+                if os.readlink(f"/proc/{pid}/fd/{name}") == wanted:
+                    return True
+    return False
+
+
+# --- forwarding ----------------------------------------------------------------------------------------------------
+
+
+class _Direction:
+    """Forwards bytes from ``source`` to ``sink``, each chunk when it is due."""
+
+    def __init__(self, relay: Relay, source: asyncio.Transport, sink: asyncio.Transport, link: str) -> None:
+        self._relay = relay
+        self._source = source
+        self._sink = sink
+        self._link = link
+        self._loop = asyncio.get_running_loop()
+        self._waiting: deque[tuple[float, bytes]] = deque()
+        self._waiting_bytes = 0
+        self._paused = False
+        self._last_due = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def put(self, data: bytes) -> None:
+        """``data`` b"" closes the sink, in its turn."""
+        due = self._due(len(data))
+        if not self._waiting and due <= self._loop.time():
+            self._forward(data)
+            return
+        self._waiting.append((due, data))
+        self._waiting_bytes += len(data)
+        if self._waiting_bytes > WAITING_BYTES_MAX and not self._paused:
+            self._paused = True
+            self._source.pause_reading()
+        if self._timer is None:
+            self._timer = self._loop.call_at(due, self._on_timer)
+
+    def _due(self, size: int) -> float:
+        link = self._relay.link(self._link)
+        delay_ms = link.round_trip_ms / 2 + random.random() * link.jitter_ms
+        if link.loss and random.random() < link.loss:
+            delay_ms += link.round_trip_ms + RETRANSMISSION_MS
+        due = max(self._loop.time() + delay_ms / 1000, self._last_due)
+        if link.bytes_per_s:
+            due += size / link.bytes_per_s
+        self._last_due = due
+        return due
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        now = self._loop.time()
+        while self._waiting and self._waiting[0][0] <= now:
+            _, data = self._waiting.popleft()
+            self._waiting_bytes -= len(data)
+            self._forward(data)
+        if self._paused and self._waiting_bytes <= WAITING_BYTES_MAX // 2:
+            self._paused = False
+            if not self._source.is_closing():
+                self._source.resume_reading()
+        if self._waiting:
+            self._timer = self._loop.call_at(self._waiting[0][0], self._on_timer)
+
+    def _forward(self, data: bytes) -> None:
+        if self._sink.is_closing():
+            return
+        if data:
+            self._sink.write(data)
+        else:
+            self._sink.close()
+
+
+class _Socket(asyncio.Protocol):
+    """One of the two sockets of a forwarded connection."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, relay: Relay) -> None:
+        self._relay = relay
+        self._direction: _Direction | None = None
+        self._early: list[bytes] = []
+        """Data that came before the other socket was connected; b"" means that this socket was closed."""
+
+    def forward_to(self, direction: _Direction) -> None:
+        self._direction = direction
+        for data in self._early:
+            direction.put(data)
+        self._early.clear()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        self._relay.sockets.add(self)
+
+    def data_received(self, data: bytes) -> None:
+        if self._direction is None:
+            self._early.append(data)
+        else:
+            self._direction.put(data)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._relay.sockets.discard(self)
+        self.data_received(b"")
+
+
+class _AcceptedSocket(_Socket):
+    def __init__(self, relay: Relay, target: Target) -> None:
+        super().__init__(relay)
+        self._target = target
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._relay.start_task(self._connect())
+
+    async def _connect(self) -> None:
+        port = self.transport.get_extra_info("peername")[1]
+        region = await self._relay.identify(port, self._target.listen)
+        loop = asyncio.get_running_loop()
+        try:
+            _, far = await loop.create_connection(partial(_Socket, self._relay), LOOPBACK, self._target.port)
+        except OSError:
+            self.transport.abort()
+            return
+        link = link_name(region, self._target.region)
+        self.forward_to(_Direction(self._relay, self.transport, far.transport, link))
+        far.forward_to(_Direction(self._relay, far.transport, self.transport, link))
+
+
+class Relay:
+    def __init__(self, data_dir: Path) -> None:
+        self._data_dir = data_dir
+        self._plan = read_plan(data_dir)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._servers: list[asyncio.Server] = []
+        self.sockets: set[_Socket] = set()
+
+    def link(self, name: str) -> RelayedLink:
+        return self._plan.links.get(name, _NO_DELAY)
+
+    def start_task(self, work: object) -> None:
+        task: asyncio.Task[None] = asyncio.get_running_loop().create_task(work)  # type: ignore[arg-type]
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def identify(self, client_port: int, listen_port: int) -> str:
+        """The region of the process that opened a connection, or "" if it is no process of the cluster."""
+        for _ in range(IDENTIFY_TRIES):
+            region = region_of_client(self._data_dir, client_port, listen_port)
+            if region is not None:
+                return region
+            await asyncio.sleep(IDENTIFY_PAUSE_S)
+        log.warning("port %d does not belong to a process of this cluster: no delay", client_port)
+        return ""
+
+    async def listen(self) -> None:
+        """Raises OSError if a port is taken."""
+        loop = asyncio.get_running_loop()
+        for target in self._plan.targets:
+            server = await loop.create_server(partial(_AcceptedSocket, self, target), LOOPBACK, target.listen)
+            self._servers.append(server)
+
+    def close(self) -> None:
+        for server in self._servers:
+            server.close()
+        for socket in list(self.sockets):
+            socket.transport.close()
+
+    async def follow_plan(self) -> None:
+        """Reads the plan again whenever it changes. Runs until it is cancelled."""
+        path = self._data_dir / RELAY_FILE
+        seen = path.stat().st_mtime_ns
+        while True:
+            await asyncio.sleep(REREAD_S)
+            changed = path.stat().st_mtime_ns
+            if changed != seen:
+                seen, self._plan = changed, read_plan(self._data_dir)
+
+
+_NO_DELAY = RelayedLink()
+
+
+async def _run(data_dir: Path) -> None:
+    relay = Relay(data_dir)
+    await relay.listen()
+    await relay.follow_plan()
+
+
+def main(arguments: Iterable[str]) -> int:
+    (data_dir,) = arguments
+    try:
+        uvloop.run(_run(Path(data_dir)))
+    except (OSError, ClusterError, msgspec.MsgspecError) as error:
+        print(f"relay: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        pass
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,124 @@
+"""The stored state of a local cluster: DIR/cluster.json, and the lock on DIR.
+
+Model: only the holder of the lock on DIR/cluster.lock writes cluster.json; every process may read it. The file is
+replaced atomically, so a reader sees the old or the new state. Names and ports are kept when the processes end: a
+cluster that starts again on the same DIR is the same cluster.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import secrets
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from shadowq.client.admin import ClusterError
+from shadowq.net.cluster_secret import ClusterSecret
+from shadowq_tools.local_cluster.ports import LOOPBACK
+from shadowq_tools.local_cluster.processes import ProcessId
+
+STATE_FILE: Final = "cluster.json"
+LOCK_FILE: Final = "cluster.lock"
+SECRET_FILE: Final = "secret"
+SECRET_BYTES: Final = 32
+
+MemberKind = Literal["etcd", "node", "manager"]
+
+
+class Member(msgspec.Struct):
+    """One process of the cluster, running or not.
+
+    ``joins``: the node was added later. It announces itself, so the manager's settings do not name it.
+    ``ports``, by name: etcd has ``client`` and ``peer``; a node has ``link``; a manager has ``client``, ``link``
+    and perhaps ``console``.
+    """
+
+    name: str
+    kind: MemberKind
+    region: str
+    ports: dict[str, int]
+    process: ProcessId | None = None
+    joins: bool = False
+
+
+class ClusterState(msgspec.Struct):
+    """``supervisor`` is the ``shadowq up`` that runs the cluster in the foreground. None if the cluster is detached."""
+
+    cluster: str
+    regions: list[str]
+    members: dict[str, Member]
+    supervisor: ProcessId | None = None
+
+    @property
+    def consoles(self) -> dict[str, str]:
+        """Region -> URL of the console."""
+        serving = (member for member in self.members.values() if "console" in member.ports)
+        return {member.region: f"http://{LOOPBACK}:{member.ports['console']}" for member in serving}
+
+
+def load_state(data_dir: Path) -> ClusterState | None:
+    """None if ``data_dir`` has never had a cluster. Raises ClusterError."""
+    path = data_dir / STATE_FILE
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=ClusterState)
+    except FileNotFoundError:
+        return None
+    except PermissionError as error:
+        raise ClusterError(f"{data_dir} is private: run the command as the user who owns it") from error
+    except (OSError, msgspec.MsgspecError) as error:
+        raise ClusterError(f"{path} cannot be read ({error}): repair it, or use another --data directory") from error
+
+
+def save_state(data_dir: Path, state: ClusterState) -> None:
+    path, new = data_dir / STATE_FILE, data_dir / f"{STATE_FILE}.new"
+    new.write_bytes(msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
+    new.replace(path)
+
+
+def make_secret(data_dir: Path) -> None:
+    """Creates the secret that managers and nodes share, unless it exists. Only the file's owner can read it."""
+    path = data_dir / SECRET_FILE
+    if not path.exists():
+        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+            file.write(secrets.token_hex(SECRET_BYTES) + "\n")
+
+
+def read_secret(data_dir: Path) -> ClusterSecret:
+    """Without any secret if the file has none."""
+    try:
+        return ClusterSecret.read(data_dir / SECRET_FILE)
+    except (OSError, ValueError):
+        return ClusterSecret()
+
+
+class DataLock:
+    """The right to start and stop a cluster's processes. The kernel releases the lock when its holder ends."""
+
+    def __init__(self, data_dir: Path) -> None:
+        self._path = data_dir / LOCK_FILE
+        self._file: int | None = None
+
+    @property
+    def held(self) -> bool:
+        return self._file is not None
+
+    def acquire(self) -> bool:
+        """Tries once, without waiting. Returns whether this object holds the lock."""
+        if self._file is not None:
+            return True
+        file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError:
+            os.close(file)
+            return False
+        self._file = file
+        return True
+
+    def release(self) -> None:
+        if self._file is not None:
+            os.close(self._file)
+            self._file = None

@@ -1,0 +1,229 @@
+"""The status of a cluster, as one JSON object and as tables.
+
+Model: a local cluster's report is that of any manager that answers, corrected by the kernel: only the kernel knows for
+certain whether a local process runs. If no manager answers, the report has only what the kernel knows, and ``source``
+is null.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from shadowq.logs import printable
+from shadowq.protocol.limits import LAG_MAX
+from shadowq_tools.local_cluster import ports
+from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.processes import ProcessState
+from shadowq_tools.local_cluster.state import Member
+
+STATUS_PATH: Final = "/admin/status"
+STATUS_TIMEOUT_S: Final = 5.0
+QUEUES_NAMED_MAX: Final = 5
+UP_TO_DATE: Final = "all replicas are up to date"
+
+Report = dict[str, Any]
+
+
+def collect(cluster: LocalCluster) -> Report:
+    """``source`` is the manager that answered. ``unreadable`` are keys of etcd.
+
+    ``set_back``: the queues that wait because too many of their disks were set back.
+    ``unlisted``: how many queues nodes hold that etcd lacks.
+    """
+    members = cluster.state.members.values()
+    source, report = _ask_manager(cluster, [member for member in members if member.kind == "manager"])
+    managers, nodes = ([_local(cluster, each) for each in members if each.kind == kind] for kind in ("manager", "node"))
+    return {
+        "managers": _merge(report.get("managers", []), managers),
+        "nodes": _merge(report.get("nodes", []), nodes),
+        "etcd": report.get("etcd", {}) | _local(cluster, cluster.member("etcd")),
+        "unreadable": report.get("unreadable", []),
+        "set_back": report.get("set_back", []),
+        "unlisted": report.get("unlisted", 0),
+        "queues": report.get("queues", []),
+        "queues_left_out": report.get("queues_left_out", 0),
+        "source": source,
+    }
+
+
+def is_running(report: Report) -> bool:
+    """Whether any process of the cluster runs."""
+    parts = [*report["managers"], *report["nodes"], report["etcd"]]
+    return any(part["state"] != ProcessState.STOPPED for part in parts)
+
+
+def render(report: Report) -> str:
+    """The report as tables for people."""
+    parts = [("etcd", "", report["etcd"].get("endpoint", ""), report["etcd"])]
+    parts += [(node["name"], node["region"], node.get("address", ""), node) for node in report["nodes"]]
+    parts += [
+        (manager["name"], manager["region"], manager.get("endpoint", ""), manager) for manager in report["managers"]
+    ]
+    rows = [
+        (name, region, address, part.get("pid") or "-", part.get("version") or "-", _state(part))
+        for name, region, address, part in parts
+    ]
+    blocks = [table(("PROCESS", "REGION", "ADDRESS", "PID", "VERSION", "STATE"), rows)]
+    if report.get("silent"):
+        blocks.append(f"no manager answers at {', '.join(report['silent'])}")
+    if report["unreadable"]:
+        found = [(item["key"], item["reason"]) for item in report["unreadable"]]
+        blocks.append(table(("ETCD KEY TO CORRECT", "WHY IT CANNOT BE READ"), found))
+    if report.get("set_back"):  # managers of release 0.1 do not report it
+        blocks.append(
+            "queues that wait for newer disks or for your decision, since disks were set back: "
+            f"{', '.join(report['set_back'])}\n"
+            "To see what they may lack: shadowq restored. To let them go on without it: shadowq restored --accept"
+        )
+    if report.get("unlisted"):
+        blocks.append(f"queues that nodes hold but etcd lacks: {report['unlisted']}. To see them: shadowq restored")
+    if report["source"] is None:
+        blocks.append("no manager answers: the queues are not known")
+    elif not report["queues"]:
+        blocks.append("no queue that can be read" if report["unreadable"] else f"no queues: {UP_TO_DATE}")
+    else:
+        blocks.append(
+            table(("QUEUE", "PRIMARY", "SHADOWS", "OWNER", "EPOCH", "APPLIED (LAG)"), _queues(report["queues"]))
+        )
+        blocks += [*left_out(report), _summary(report)]
+    return "\n\n".join(blocks)
+
+
+def left_out(report: Report) -> list[str]:
+    """A sentence if the report does not have all queues."""
+    count = report.get("queues_left_out")
+    text = "more queues are neither named nor counted here: they are well, or have the same trouble as one that is"
+    return [f"{count} {text}"] if count else []
+
+
+def _state(part: Report) -> str:
+    state = f"{part['state']}, draining" if part.get("draining") else str(part["state"])
+    return f"{state}, short of {part['short_of']}" if part.get("short_of") else state
+
+
+def _ask_manager(cluster: LocalCluster, managers: Iterable[Member]) -> tuple[str | None, Report]:
+    for member in managers:
+        if cluster.state_of(member.name) is not ProcessState.UP:
+            continue
+        report = cluster.ask(member.name, STATUS_PATH, STATUS_TIMEOUT_S)
+        if report is not None:
+            return member.name, report
+    return None, {}
+
+
+def _local(cluster: LocalCluster, member: Member) -> Report:
+    """What the stored state and the kernel know about a member."""
+    entry: Report = {"name": member.name, "region": member.region}
+    client, link = (f"{ports.LOOPBACK}:{member.ports.get(name)}" for name in ("client", "link"))
+    match member.kind:
+        case "etcd":
+            entry = {"endpoint": f"http://{client}"}
+        case "node":
+            entry["address"] = link
+        case "manager":
+            entry["endpoint"] = f"http://{client}"
+    return entry | {"pid": cluster.pids[member.name], "state": str(cluster.state_of(member.name))}
+
+
+def _merge(reported: Sequence[Report], local: Sequence[Report]) -> list[Report]:
+    """Combines a manager's report with local knowledge. Local knowledge wins, with one exception: the manager decides
+    whether a process that runs is "up" or "unreachable".
+    """
+    by_name = {entry["name"]: entry for entry in reported}
+    merged = []
+    for entry in local:
+        other = by_name.pop(entry["name"], entry)
+        state = other["state"] if entry["state"] == ProcessState.UP else entry["state"]
+        merged.append(other | entry | {"state": state})
+    return [*merged, *by_name.values()]
+
+
+def _queues(queues: Sequence[Report]) -> list[tuple[str, ...]]:
+    """A row for each shard. Those after the first are called NAME/NUMBER."""
+    shards = [
+        queue | shard | {"name": queue["name"] + (f"/{number}" if number else ""), "shards": [shard]}
+        for queue in queues
+        for number, shard in enumerate(queue["shards"])
+    ]
+    return [
+        (
+            shard["name"],
+            shard["primary"],
+            _shadows(shard),
+            str(shard["owner"] or "-"),
+            str(shard["epoch"]),
+            " ".join(f"{replica['node']}={_position(replica)}" for replica in shard["replicas"]),
+        )
+        for shard in shards
+    ]
+
+
+def missing(report: Report) -> str:
+    """Why no process may be stopped now; "" if one may."""
+    if report.get("silent"):
+        return f"no manager answers at {first_names(report['silent'])}"
+    parts = [*report["managers"], *report["nodes"], {"name": "etcd", **report["etcd"]}]
+    away = [part["name"] for part in parts if part["state"] != ProcessState.UP]
+    if away:
+        return f"not up: {first_names(away)}"
+    if not report["nodes"]:
+        return "no node has joined"
+    waiting = _waiting(report)
+    return f"not up to date: {first_names(waiting)}" if waiting else ""
+
+
+def _waiting(report: Report) -> list[str]:
+    """The queues that wait for an operator's decision, or have a replica that is not up to date."""
+    behind = [queue["name"] for queue in report["queues"] if not all(map(_is_complete, queue["shards"]))]
+    return list(dict.fromkeys([*report.get("set_back", []), *behind]))
+
+
+def _summary(report: Report) -> str:
+    """Whether a node may be stopped now."""
+    waiting = _waiting(report)
+    if not waiting:
+        return UP_TO_DATE
+    return f"NOT up to date: {first_names(waiting)}. Stop no other node until all replicas are"
+
+
+def _is_complete(shard: Report) -> bool:
+    """A replica without a position is complete if nothing was ever written to the queue."""
+    positions = [replica["applied_seq"] for replica in shard["replicas"]]
+    if shard.get("missing") or shard.get("without_vote") or (None in positions and any(positions)):
+        return False
+    return all(replica["state"] != "quarantined" and (replica["lag"] or 0) < LAG_MAX for replica in shard["replicas"])
+
+
+def first_names(names: Sequence[str]) -> str:
+    """For messages: a few names, and how many more there are."""
+    more = len(names) - QUEUES_NAMED_MAX
+    return ", ".join(names[:QUEUES_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _position(replica: Report) -> str:
+    """``-``: its node is unreachable, or nothing was ever written to the queue."""
+    return "-" if replica["applied_seq"] is None else f"{replica['applied_seq']}({replica['lag']})"
+
+
+def _shadows(queue: Report) -> str:
+    text = ",".join(queue["shadows"])
+    for shard in queue["shards"]:
+        if shard.get("learner"):
+            text += f" +{shard['learner']}"
+        if shard.get("missing"):
+            text += f" ({shard['missing']} missing)"
+        if shard.get("without_vote"):
+            text += f" (no vote yet: {','.join(shard['without_vote'])})"
+    return text
+
+
+def table(header: Sequence[str], rows: Sequence[Sequence[object]], *, numbers_from: int | None = None) -> str:
+    """Text with aligned columns. ``numbers_from``: this column and those after it are aligned at the right."""
+    lines = [header, *([printable(str(cell)) for cell in row] for row in rows)]
+    widths = [max(len(line[column]) for line in lines) for column in range(len(header))]
+    left = len(header) if numbers_from is None else numbers_from
+    formats = [f"{'<' if column < left else '>'}{width}" for column, width in enumerate(widths)]
+    return "\n".join(
+        "  ".join(format(cell, form) for cell, form in zip(line, formats, strict=True)).rstrip() for line in lines
+    )

@@ -1,0 +1,22 @@
+"""Import paths of former releases."""
+
+from importlib import import_module
+
+import pytest
+
+from shadowq.deprecated import MODULES
+
+
+@pytest.mark.parametrize(
+    ("former", "present"),
+    [*MODULES.items(), ("distribution_manager.drills.report.files", "shadowq_tools.drills.report.files")],
+)
+def test_a_former_path_gives_the_present_module(former, present):
+    module = import_module(former)
+    assert module is import_module(present)
+    assert module.__name__ == module.__spec__.name == present
+
+
+def test_what_never_existed_is_not_found():
+    with pytest.raises(ModuleNotFoundError, match=r"distribution_manager\.cli\.nothing"):
+        import_module("distribution_manager.cli.nothing")

@@ -1,0 +1,221 @@
+"""What ``shadowq doctor`` makes of the managers' reports. tests/drills plants troubles in real clusters."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import Any
+
+import pytest
+
+from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol.commands import OUTSIDE
+from shadowq.terminal import FAILED
+from shadowq_tools import cli
+from shadowq_tools.cli import doctor
+from shadowq_tools.cli.diagnosis import diagnose, limits
+from shadowq_tools.cli.findings import Look
+
+REGIONS = ("a", "b", "c")
+NOW_S = 1_800_000_000.0
+VITALS: dict[str, Any] = {"certificates": {}, "files_refused": 0, "writes": 0, "fast_writes": 0}
+
+
+def checkup(region: str) -> dict[str, Any]:
+    others = [other for other in REGIONS if other != region]
+    return {
+        "manager": f"m-{region}",
+        "region": region,
+        "version": "1",
+        "clock_off_ms": 0,
+        "etcd": {"e1": True, "e2": True, "e3": True},
+        "etcd_full": False,
+        "refused": [],
+        "managers": [
+            {"name": f"m-{other}", "address": f"{other}:9424", "linked": True, "breaks": 0} for other in others
+        ],
+        "nodes": [
+            {"name": f"n-{other}", "region": other, "linked": True, "breaks": 0, "clock_off_ms": 0} | VITALS
+            for other in REGIONS
+        ],
+        **VITALS,
+    }
+
+
+def healthy() -> Look:
+    replicas = [{"node": f"n-{region}", "state": "up", "lag": 7, "applied_seq": 5} for region in REGIONS]
+    status = {
+        "managers": [{"name": f"m-{region}", "version": "1"} for region in REGIONS],
+        "nodes": [{"name": f"n-{region}", "version": "1", "short_of": ""} for region in REGIONS],
+        "unreadable": [],
+        "set_back": [],
+        "unlisted": 0,
+        "queues": [{"name": "orders", "shards": [{"missing": 0, "replicas": replicas}]}],
+    }
+    return deepcopy(Look(NOW_S, {f"m-{region}": checkup(region) for region in REGIONS}, {}, status))
+
+
+@pytest.fixture
+def look() -> Look:
+    return healthy()
+
+
+def found(before: Look, now: Look | None = None) -> list[tuple[str, str]]:
+    return [(finding.kind, finding.where) for finding in diagnose(before, now or before)]
+
+
+def test_nothing_is_wrong(look: Look) -> None:
+    assert found(look) == []
+
+
+def test_a_replica_that_stays_behind(look: Look) -> None:
+    look.status["queues"][0]["shards"][0]["replicas"][1]["lag"] = 5_000
+    assert found(look) == [("behind", "n-b")]
+    assert found(look, healthy()) == found(healthy(), look) == [], "what passes by itself is no finding"
+
+
+def test_a_linked_node_that_reports_no_replica(look: Look) -> None:
+    replicas = look.status["queues"][0]["shards"][0]["replicas"]
+    look.status["nodes"][1]["state"] = "up"
+    replicas[1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    assert found(look) == [("behind", "n-b")]
+    replicas[0]["applied_seq"] = replicas[2]["applied_seq"] = 0
+    assert found(look) == [], "a new queue has nothing that it could lack"
+
+
+def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
+    """After a restore of etcd, only its replicas tell of it."""
+    shard = look.status["queues"][0]["shards"][0]
+    shard["missing"] = 1
+    shard["replicas"][1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    (lacking,) = diagnose(look, look)
+    assert "that are away (n-b)" in lacking.remedy
+
+
+def test_a_replica_that_was_set_aside(look: Look) -> None:
+    look.status["queues"][0]["shards"][0]["replicas"][2]["state"] = "quarantined"
+    assert found(look) == [("quarantined", "n-c")]
+
+
+def test_a_member_of_etcd_that_is_away(look: Look) -> None:
+    for report in look.checkups.values():
+        report["etcd"]["e2"] = False
+    assert found(look) == [("etcd-member", "e2")]
+
+
+def test_what_waits_for_a_decision(look: Look) -> None:
+    look.status.update(unreadable=[{"key": "/shadowq/meta/1", "reason": "?"}], set_back=["orders"], unlisted=2)
+    assert found(look) == [("etcd-key", "/shadowq/meta/1"), ("set-back", "queues"), ("unlisted", "queues")]
+
+
+def test_a_disk_is_slow_only_if_it_was_written_to(look: Look) -> None:
+    def later(writes: int, fast: int) -> Look:
+        now = healthy()
+        for report in now.checkups.values():
+            report["nodes"][0].update(writes=writes, fast_writes=fast)
+        return now
+
+    assert found(look, later(1, 0)) == []
+    assert found(look, later(10, 2)) == []
+    assert found(look, later(10, 1)) == [("slow-disk", "n-a")]
+
+
+def test_consumers_that_fail_or_are_missing(look: Look) -> None:
+    """A single replica may be behind, or know the time wrongly."""
+    replicas = look.status["queues"][0]["shards"][0]["replicas"]
+    for replica in replicas[:2]:
+        replica.update(deliveries=12, waited=0.8)
+    assert found(look) == [("poison", "orders"), ("starving", "queues")]
+    replicas[2].update(deliveries=0, waited=0.0)
+    assert found(look) == []
+
+
+def test_an_outbox_is_named_if_it_stands_still_or_piles_up() -> None:
+    def outbox(first: int, messages: int = 5, target: str = "audit") -> Look:
+        look = healthy()
+        behind, newest, _ = look.status["queues"][0]["shards"][0]["replicas"]
+        behind.update(outbox={"first": 1, "messages": 5, "targets": ["audit"]})
+        newest.update(outbox={"first": first, "messages": messages, "targets": [target]}, applied_seq=9)
+        return look
+
+    assert found(outbox(7), outbox(8)) == found(healthy(), outbox(7)) == []
+    assert found(outbox(7), outbox(7, 9)) == found(outbox(7, 19_000), outbox(8, 19_000)) == [("outbox", "orders")]
+    assert found(outbox(7, target=OUTSIDE)) == [("bridge", "orders")]
+    (finding,) = diagnose(outbox(7), outbox(7))
+    assert "Create a missing one again" in finding.remedy, "shadowq why only says that there is no such queue"
+
+
+def test_a_manager_without_links_to_others(look: Look) -> None:
+    """A link that is down in one direction counts, too. A node that nobody reaches is no matter of links."""
+    look.checkups["m-a"]["managers"][0]["linked"] = False
+    assert found(look) == [("link", "a - b")]
+    for report in look.checkups.values():
+        report["nodes"][2]["linked"] = False
+    assert found(look) == [("node", "n-c"), ("link", "a - b")]
+
+
+def test_managers_that_cannot_be_reached_are_asked_through_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    """m-b answers only m-a, m-c nobody. Nothing is known of x."""
+
+    def get(client: AdminClient, path: str, query: dict[str, str] | None = None) -> Any:
+        (url, *_), name = client._urls, (query or {}).get("manager", "m-a")
+        if path == "/admin/status":
+            return healthy().status
+        if url != "http://a:9424" or name == "m-c":
+            raise ClusterError("no answer")
+        return checkup(name[-1])
+
+    monkeypatch.setattr(AdminClient, "get", get)
+    look = doctor.look(AdminClient([f"http://{host}:9424" for host in ("a", "b", "c", "x")]))
+    assert (sorted(look.checkups), look.silent) == (["m-a", "m-b"], {"x:9424": "no answer", "m-c": "no answer"})
+
+
+def test_a_manager_of_the_former_release_gives_no_report(look: Look) -> None:
+    """During an upgrade from release 0.1. Nobody has to start it."""
+    del look.checkups["m-c"]
+    look.status["managers"][2]["version"] = "0"
+    look.silent["m-c"] = "it does not know this command"
+    (silent, _) = diagnose(look, look)
+    assert (silent.where, silent.problem) == ("m-c", "this manager runs release 0, and gives no report")
+
+
+def test_without_any_manager_there_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(["doctor", "--manager", "127.0.0.1:1"]) == FAILED
+    printed = capsys.readouterr()
+    assert (printed.out, printed.err.count("\n")) == ("", 1)
+    assert "no manager answers" in printed.err
+
+
+def test_a_process_is_unsteady_only_if_most_managers_lose_it(look: Look) -> None:
+    look.checkups["m-a"]["nodes"][2]["breaks"] = 9
+    look.checkups["m-b"]["nodes"][2]["breaks"] = 2
+    assert found(look) == []
+    look.checkups["m-b"]["nodes"][2]["breaks"] = 9
+    assert found(look) == [("unsteady", "n-c")]
+
+
+def test_a_full_etcd_is_named_instead_of_its_effect(look: Look) -> None:
+    look.checkups["m-a"].update(etcd_full=True, usage_problem="database space exceeded")
+    assert found(look) == [("etcd-full", "etcd")]
+
+
+def test_a_queue_that_refuses_sends_for_its_size(look: Look) -> None:
+    look.checkups["m-a"]["full_queues"] = {"orders": 2, "other": 1}
+    look.checkups["m-b"]["full_queues"] = {"orders": 3}
+    assert found(look) == [("queue-full", "orders"), ("queue-full", "other")]
+    (limit,) = limits(look)
+    assert "5 sends were refused" in limit.problem
+
+
+def test_a_queue_with_several_shards_counts_once(look: Look) -> None:
+    shards = look.status["queues"][0]["shards"]
+    shards[0]["missing"] = 1
+    shards *= 3
+    assert [finding.problem for finding in diagnose(look, look)] == ["queue orders lacks a replica"]
+
+
+def test_refusals_of_all_managers_count_together(look: Look) -> None:
+    counts = {"RequestThrottled": 4, "InvalidClientTokenId": 4, "AccessDenied": 1, "MissingAuthenticationToken": 99}
+    for report in look.checkups.values():
+        report["refused"] = [{"client": "10.0.0.1", "code": code, "requests": count} for code, count in counts.items()]
+    assert found(look) == [("refused", "InvalidClientTokenId"), ("refused", "RequestThrottled")]
+    assert [limit.where for limit in limits(look)] == ["RequestThrottled"]

@@ -1,0 +1,54 @@
+"""``shadowq upgrade`` says what is left to do, also after the upgrade."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from shadowq.terminal import FAILED
+from shadowq_tools import cli
+from shadowq_tools.cli import progress, upgrade
+
+
+def test_processes_that_are_refused_are_named(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    report = {"version": 2, "newest": 2, "obstacles": [], "shards_behind": 0, "refused": ["node b is old"]}
+    monkeypatch.setattr(upgrade, "admin_client", lambda _: SimpleNamespace(upgrade_state=lambda: report))
+    assert cli.main(["upgrade"]) == 0
+    assert capsys.readouterr().out.splitlines()[1:] == ["refused: node b is old"]
+
+
+@pytest.fixture
+def finish(monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Finishes an upgrade, on a clock of its own. Managers report these numbers of shards, the last one for ever."""
+    clock = [0.0]
+
+    def sleep(seconds: float) -> None:
+        clock[0] += seconds
+
+    def run(*shards_behind: int) -> int:
+        left = list(shards_behind)
+
+        def finish_upgrade() -> dict[str, int]:
+            return {"version": 2, "shards_behind": left.pop(0) if len(left) > 1 else left[0]}
+
+        monkeypatch.setattr(upgrade, "admin_client", lambda _: SimpleNamespace(finish_upgrade=finish_upgrade))
+        return cli.main(["upgrade", "--finish"])
+
+    monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: clock[0], sleep=sleep))
+    return run
+
+
+def test_it_ends_when_all_shards_have_followed(finish: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    assert finish(7, 3, 0) == 0
+    assert capsys.readouterr().out.startswith(
+        "the upgrade is finished: the cluster works at version 2\nif you come from release 0.1, restart the nodes"
+    )
+
+
+def test_it_says_how_many_shards_do_not_follow(finish: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    assert finish(7, 3) == FAILED
+    assert "works at version 2, but 3 shards do not yet" in capsys.readouterr().err

@@ -1,0 +1,82 @@
+"""``shadowq status --wait-s`` ends once the next process may be stopped, or says what is missing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from shadowq.client.admin import AdminClient, ClusterError
+from shadowq_tools.cli import main
+
+COMMAND = ["status", "--manager", "manager-1:9424", "--wait-s", "1"]
+
+
+def report(*, node: str = "up", replica: int | None = 7) -> dict[str, Any]:
+    replicas = [
+        {"node": name, "state": "up", "applied_seq": applied, "commit_seq": 7, "lag": 0}
+        for name, applied in (("node-1", 7), ("node-2", replica))
+    ]
+    shard = {"shard": "q/0", "missing": 0, "learner": None, "replicas": replicas}
+    queue = {"name": "orders", "primary": "node-1", "shadows": ["node-2"], "owner": "manager-1", "epoch": 1}
+    return {
+        "managers": [{"name": "manager-1", "region": "a", "state": "up"}],
+        "nodes": [{"name": "node-1", "region": "a", "state": node}],
+        "etcd": {"state": "up"},
+        "unreadable": [],
+        "queues": [{**queue, "shards": [shard]}],
+    }
+
+
+@pytest.fixture
+def answers(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Sets what the managers answer, one after the other. The last answer is repeated. No time passes, but in steps."""
+    now = [0.0]
+    monkeypatch.setattr("time.monotonic", lambda: now[0])
+    monkeypatch.setattr("time.sleep", lambda seconds: now.__setitem__(0, now[0] + seconds))
+
+    def set_answers(*items: dict[str, Any] | ClusterError) -> None:
+        left = list(items)
+
+        def get(*_: object, **__: object) -> dict[str, Any]:
+            item = left.pop(0) if len(left) > 1 else left[0]
+            if isinstance(item, ClusterError):
+                raise item
+            return item
+
+        monkeypatch.setattr(AdminClient, "get", get)
+
+    return set_answers
+
+
+def test_it_waits_for_processes_and_replicas(answers: Callable[..., None], capsys: pytest.CaptureFixture[str]) -> None:
+    answers(ClusterError("no manager answers"), report(node="unreachable"), report())
+    assert main(COMMAND) == 0
+    assert "all replicas are up to date" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("last", "problem"),
+    [
+        (report(node="unreachable"), "not up: node-1"),
+        (report(replica=None), "not up to date: orders"),
+        (ClusterError("no manager answers"), "no manager answers"),
+    ],
+)
+def test_it_fails_with_what_is_missing(
+    answers: Callable[..., None], capsys: pytest.CaptureFixture[str], last: Any, problem: str
+) -> None:
+    answers(last)
+    assert main(COMMAND) == 1
+    assert f"the cluster is not complete: {problem}" in capsys.readouterr().err
+
+
+def test_every_manager_that_was_named_has_to_answer(
+    answers: Callable[..., None], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A manager that is down is not in the registry, so the others cannot name it."""
+    answers(report())
+    monkeypatch.setattr(AdminClient, "silent", lambda _: ["manager-2:9424"])
+    assert main(COMMAND) == 1
+    assert "the cluster is not complete: no manager answers at manager-2:9424" in capsys.readouterr().err

@@ -1,0 +1,81 @@
+"""``shadowq why``: which part of a send is the longest."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from shadowq_tools.cli.why import Why, explain, write_times
+
+REGIONS = {"a": 1.0, "b": 40.0, "c": 90.0}
+"""Round trips from the owner, m-a, to the region's node and manager."""
+
+
+def look(
+    *,
+    away: str = "",
+    owner: str | None = "m-a",
+    clients: str = "a",
+    writes: dict[str, float] | None = None,
+    shard: int | None = None,
+    asynchronous: bool = False,
+) -> Why:
+    queue = {
+        "name": "q",
+        "owner": owner,
+        "asynchronous": asynchronous,
+        "replicas": [{"node": f"n-{name}", "state": "unreachable" if name in away else "up"} for name in REGIONS],
+    }
+    ways: list[dict[str, Any]] = []
+    for name, round_trip_ms in REGIONS.items():
+        there = {"peer": f"n-{name}", "peer_kind": "node", "peer_region": name}
+        ways.append({"manager": "m-a", "region": "a", "round_trip_ms": round_trip_ms} | there)
+        back = {"peer": "m-a", "peer_kind": "manager", "peer_region": "a"}
+        if name != "a":
+            ways.append({"manager": f"m-{name}", "region": name, "round_trip_ms": round_trip_ms} | back)
+    return explain(queue, ways, writes or {}, {clients: 1.0}, shard)
+
+
+@pytest.mark.parametrize(
+    ("found", "decides", "advice"),
+    [
+        (look(), "n-b", "the way to n-b in b. shadowq explain q"),
+        (
+            look(clients="c"),
+            "n-b",
+            "the way from c to the owner in a. If most clients are in c: shadowq promote q --to c",
+        ),
+        (look(clients="c", shard=2), "n-b", "the way to n-b in b. shadowq explain q --shard 2 "),
+        (look(asynchronous=True), "n-a", "nothing stands out"),
+        (look(asynchronous=True, away="bc"), None, "bring back n-b, n-c"),
+        (look(away="b"), "n-c", "the way to n-c, since n-b is away: bring it back"),
+        (look(writes={"n-a": 70.0, "n-b": 0.5}), "n-a", "the disk of n-a"),
+        (look(away="bc"), None, "so clients get errors: bring back n-b, n-c"),
+        (look(owner=None), None, "no manager owns this queue now"),
+    ],
+)
+def test_the_longest_part_is_named(found: Why, decides: str | None, advice: str) -> None:
+    assert (found.decides.node if found.decides else None) == decides
+    assert advice in found.advice
+
+
+def test_a_send_takes_the_way_to_the_owner_and_that_of_the_quorum() -> None:
+    found = look(writes={"n-b": 2.0})
+    assert found.to_owner_ms == {"a": 0.0, "b": 40.0, "c": 90.0}
+    assert found.decides is not None
+    assert found.decides.stored_ms == 42.0
+
+
+def test_disks_are_judged_by_what_they_do_now() -> None:
+    before = [
+        {"name": "busy", "writes": 100, "write_seconds": 1.0},
+        {"name": "idle", "writes": 10, "write_seconds": 1.0},
+    ]
+    now = [{"name": "busy", "writes": 110, "write_seconds": 2.0}, before[1], {"name": "new", "writes": 0}]
+    assert write_times(before, now) == {"busy": 100.0, "idle": 100.0}
+
+
+def test_replicas_that_are_not_measured_yet_are_no_outage() -> None:
+    queue = {"name": "q", "owner": "m-a", "replicas": [{"node": name, "state": "up"} for name in "abc"]}
+    assert "m-a has not reported its round trips" in explain(queue, [], {}, {}).advice
