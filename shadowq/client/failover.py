@@ -1,0 +1,144 @@
+"""Which of several endpoints gets a call, and when a call in flight is retried at another.
+
+Model: only probes judge an endpoint. It is down if its last probe failed, or while a probe is overdue and nothing else
+comes from it. So a call may be slow, long-poll or carry a large body. Calls go to the first healthy endpoint of the
+list. One that was down is on probation for a while, and for longer if it flaps. This file does no I/O and reads no
+clock: its user ticks, sends the probes that ``tick`` asks for, and reports what it hears.
+Invariants: an endpoint has at most one probe in flight. A call leaves an endpoint only for one that is not down.
+A process that was itself stalled accuses nobody: silence is counted in ticks.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import Final
+
+TICK_S: Final = 0.05
+TICK_S_MAX: Final = 2 * TICK_S
+"""A tick that comes later counts as no more than this."""
+PROBE_PAUSE_S_MIN: Final = 0.15
+"""Between probes of an endpoint at which a call has just begun."""
+PROBE_PAUSE_S_MAX: Final = 0.5
+"""... at which only old calls wait, such as long polls; or which is down or on probation."""
+PROBE_PAUSE_IDLE_S: Final = 2.0
+PROBE_TIMEOUT_S: Final = 3.0
+"""After this time the user gives a probe up, and reports it as failed."""
+SILENCE_S_MIN: Final = 0.3
+"""With two round trips on top, it allows for one retransmission by TCP, or for a new connection with TLS."""
+SILENCE_S_MAX: Final = 2.0
+SILENCE_FIRST_S: Final = 1.0
+"""Until a round trip is measured."""
+PROBATION_S_MIN: Final = 5.0
+PROBATION_S_MAX: Final = 120.0
+FLAP_S: Final = 300.0
+"""An endpoint that goes down again within this time has its probation doubled."""
+
+assert SILENCE_S_MIN < SILENCE_FIRST_S < SILENCE_S_MAX < PROBE_TIMEOUT_S
+assert PROBATION_S_MAX < FLAP_S
+
+
+@dataclass
+class _Endpoint:
+    problem: str = ""
+    """Why it is down; "" if it is not."""
+    silent: bool = False
+    round_trip_s: float | None = None
+    probing: bool = False
+    probed_s: float = -math.inf
+    """When the last probe began."""
+    doubted: bool = False
+    silence_s: float = 0.0
+    fell_s: float = -math.inf
+    probation_s: float = PROBATION_S_MIN
+    trusted_from_s: float = -math.inf
+
+    @property
+    def silence_s_max(self) -> float:
+        if self.round_trip_s is None:
+            return SILENCE_FIRST_S
+        return min(SILENCE_S_MIN + 2 * self.round_trip_s, SILENCE_S_MAX)
+
+    def fall(self, problem: str, now_s: float) -> None:
+        if not self.problem:
+            flaps = now_s - self.fell_s < FLAP_S
+            self.probation_s = min(2 * self.probation_s, PROBATION_S_MAX) if flaps else PROBATION_S_MIN
+            self.fell_s = now_s
+        self.problem = problem
+
+
+class Failover:
+    """Endpoints are known by their index, in order of preference. ``now_s`` is monotonic.
+
+    Threads may share it. The child of a fork needs a new one: the probes in flight are its parent's.
+    """
+
+    def __init__(self, count: int) -> None:
+        assert count > 0
+        self._endpoints = [_Endpoint() for _ in range(count)]
+        self._ticked_s = -math.inf
+        self._lock = threading.Lock()
+
+    def choose(self, now_s: float, tried: Collection[int] = ()) -> int:
+        """Where a call goes. ``tried``: where it has failed. If it gets one of those again, it should pause first."""
+
+        def rank(index: int) -> tuple[bool, bool, bool, float]:
+            one = self._endpoints[index]
+            probation_left_s = 0.0 if one.problem else max(one.trusted_from_s - now_s, 0.0)
+            return bool(one.problem), one.silent, index in tried, probation_left_s
+
+        return min(range(len(self._endpoints)), key=rank)
+
+    def should_leave(self, index: int) -> bool:
+        """Whether calls in flight there are to be given up and retried elsewhere. Ask after each tick."""
+        return bool(self._endpoints[index].problem) and not all(one.problem for one in self._endpoints)
+
+    def problem(self, index: int) -> str:
+        """Why the endpoint is down, or ""."""
+        return self._endpoints[index].problem
+
+    def tick(self, now_s: float, calls: Iterable[tuple[int, float]] = ()) -> list[int]:
+        """Returns the endpoints to probe now. Each of these probes must end in ``probed``.
+
+        Call it every TICK_S, at least while calls are in flight. ``calls``: the endpoint of each, and when it began.
+        """
+        pauses_s = [PROBE_PAUSE_IDLE_S] * len(self._endpoints)
+        for index, began_s in calls:
+            pauses_s[index] = min(pauses_s[index], PROBE_PAUSE_S_MAX, max((now_s - began_s) / 4, PROBE_PAUSE_S_MIN))
+        due = []
+        with self._lock:
+            passed_s, self._ticked_s = min(now_s - self._ticked_s, TICK_S_MAX), now_s
+            for index, (one, pause_s) in enumerate(zip(self._endpoints, pauses_s, strict=True)):
+                watched = bool(one.problem) or now_s < one.trusted_from_s
+                if one.probing:
+                    one.silence_s += passed_s
+                    if one.silence_s >= one.silence_s_max and not one.silent:
+                        one.silent = True
+                        one.fall(f"silent for {one.silence_s:.1f} s", now_s)
+                elif one.doubted or now_s - one.probed_s >= (min(pause_s, PROBE_PAUSE_S_MAX) if watched else pause_s):
+                    one.probing, one.probed_s, one.doubted, one.silence_s = True, now_s, False, 0.0
+                    due.append(index)
+        return due
+
+    def probed(self, index: int, now_s: float, problem: str = "") -> None:
+        """A probe has ended. ``problem``: why it failed, or why the endpoint is not ready; "" if it is ready."""
+        with self._lock:
+            one = self._endpoints[index]
+            one.probing, one.silent = False, bool(problem) and one.silence_s >= one.silence_s_max
+            if problem:
+                one.fall(problem, now_s)
+                return
+            took_s = min(now_s - one.probed_s, SILENCE_S_MAX)
+            one.round_trip_s = took_s if one.round_trip_s is None else 0.75 * one.round_trip_s + 0.25 * took_s
+            if one.problem:
+                one.problem, one.trusted_from_s = "", now_s + one.probation_s
+
+    def heard(self, index: int) -> None:
+        """An answer to a call has come, or a part of one: the endpoint is not silent, even if its probe is late."""
+        self._endpoints[index].silence_s = 0.0
+
+    def failed(self, index: int) -> None:
+        """A call failed there. Its queue or its connection may be the cause, so the next tick asks for a probe."""
+        self._endpoints[index].doubted = True
