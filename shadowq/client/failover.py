@@ -33,6 +33,8 @@ SILENCE_FIRST_S: Final = 1.0
 """Until a round trip is measured."""
 PROBATION_S_MIN: Final = 5.0
 PROBATION_S_MAX: Final = 120.0
+AVOID_S: Final = 30.0
+"""The probation of an endpoint that passes its probes and fails its calls."""
 FLAP_S: Final = 300.0
 """An endpoint that goes down again within this time has its probation doubled."""
 
@@ -142,3 +144,9 @@ class Failover:
     def failed(self, index: int) -> None:
         """A call failed there. Its queue or its connection may be the cause, so the next tick asks for a probe."""
         self._endpoints[index].doubted = True
+
+    def avoid(self, index: int, now_s: float) -> None:
+        """Calls time out there although probes pass. New calls prefer other endpoints for a while; none leaves."""
+        with self._lock:
+            one = self._endpoints[index]
+            one.trusted_from_s = max(one.trusted_from_s, now_s + AVOID_S)

@@ -147,3 +147,10 @@ def test_probation_is_better_than_down() -> None:
     world.run(1)
     assert world.chosen == 0
     assert world.failover.should_leave(1)
+
+
+def test_an_avoided_endpoint_keeps_its_calls_and_gets_no_new_ones() -> None:
+    world = World(0.01, 0.01)
+    world.failover.avoid(0, world.now_s)
+    assert not world.failover.should_leave(0)
+    assert world.seconds_until(0) == pytest.approx(failover.AVOID_S, abs=0.1)
