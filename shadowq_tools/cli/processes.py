@@ -35,7 +35,7 @@ def run_manager_process(options: argparse.Namespace) -> int:
     from distribution_manager.manager_process import run_manager  # noqa: PLC0415 - slow, and other commands do not need it
 
     try:
-        succeeded = _event_loop_runner()(run_manager(config))
+        succeeded = event_loop_runner()(run_manager(config))
     except OSError as error:
         sharing = ". To share a port, all its managers need --share-port" if config.share_port else ""
         advice = f"choose another one with --listen, --link-listen or --health-listen{sharing}"
@@ -75,7 +75,7 @@ async def _can_connect(resolver: Resolver, addresses: Iterable[str]) -> bool:
     return False
 
 
-def _event_loop_runner() -> Any:
+def event_loop_runner() -> Any:
     try:
         import uvloop  # noqa: PLC0415 - not on every platform
     except ImportError:

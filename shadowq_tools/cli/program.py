@@ -31,6 +31,7 @@ from shadowq_tools.cli import (
     operation_log,
     operators,
     processes,
+    proxy,
     queues,
     restored,
     shards,
@@ -62,6 +63,7 @@ GROUPS = (
     keys,
     operators,
     processes,
+    proxy,
     completion,
 )
 """The order is that of ``shadowq --help``."""

@@ -1,0 +1,29 @@
+"""``shadowq proxy``: this process becomes a local SQS endpoint that fails over between managers."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from shadowq.logs import LINES_PER_SECOND_DEFAULT, log_to_stderr
+from shadowq.open_files import allow_open_files
+from shadowq.settings import add_settings, read_settings
+from shadowq_tools.cli.processes import event_loop_runner
+from shadowq_tools.proxy.config import ProxyConfig
+
+
+def add_commands(commands: Any) -> None:
+    text = "a local SQS endpoint for any SDK, which fails over between managers"
+    command = commands.add_parser("proxy", help=f"run {text}", description=f"Runs {text}.")
+    command.set_defaults(run=run_proxy_process)
+    add_settings(command, ProxyConfig)
+
+
+def run_proxy_process(options: argparse.Namespace) -> int:
+    config = read_settings(ProxyConfig, vars(options))
+    from shadowq_tools.proxy.server import run_proxy  # noqa: PLC0415 - slow, and other commands do not need it
+
+    log_to_stderr(config.log_level, LINES_PER_SECOND_DEFAULT, as_text=config.log_format == "text")
+    allow_open_files()
+    event_loop_runner()(run_proxy(config))
+    return 0

@@ -1,0 +1,199 @@
+"""Gets a request answered by one of several managers. shadowq/client/failover.py says which.
+
+Model: a call makes one attempt at a time. Each tick ends the attempts at endpoints that are down. An idempotent call
+then goes on at the next endpoint. Any other call first probes its endpoint, and once it is sent, stays there.
+Invariants: all attempts of a call have one invocation id, and all but the first say that they are retries. A call that
+is not idempotent reaches at most one manager, once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import uuid
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from shadowq.background_tasks import BackgroundTasks
+from shadowq.client.failover import PROBE_TIMEOUT_S, SILENCE_S_MIN, TICK_S, Failover
+from shadowq.logs import printable
+from shadowq_tools.proxy.budget import Share
+from shadowq_tools.proxy.connections import Connections, NoAnswerError, Request
+from shadowq_tools.proxy.sqs import Answer
+
+PATIENCE_S: Final = 5.0
+"""How long a call is retried after its first failure, or waits at an endpoint that is down and that it cannot leave."""
+ATTEMPT_S_MAX: Final = 55.0
+"""Longer than a long poll and a manager's own deadline; shorter than boto3's read timeout."""
+ROUND_PAUSE_S: Final = 0.1
+REASON_BYTES_MAX: Final = 200
+_TRY_ANOTHER: Final = frozenset({502, 503, 504})
+_PROBE: Final = Request("GET", "/readyz")
+
+log = logging.getLogger(__name__)
+
+
+class UnansweredError(Exception):
+    """Its text is for the client."""
+
+
+@dataclass(eq=False)
+class _Attempt:
+    index: int
+    began_s: float
+    may_leave: bool
+    deadline: asyncio.Timeout
+    down_s: float = 0.0
+
+
+class Managers:
+    """Needs a running loop. Probes until ``close``."""
+
+    def __init__(self, endpoints: Sequence[str], connections: Connections) -> None:
+        self._endpoints = endpoints
+        self._connections = connections
+        self._failover = Failover(len(endpoints))
+        self._now_s = asyncio.get_running_loop().time
+        self._attempts: set[_Attempt] = set()
+        self._was_ready: set[int] = set()
+        self._logged_down: set[int] = set()
+        self._logged_choice = 0
+        self._tasks = BackgroundTasks(log, "watching the endpoints failed")
+        self.watching = self._tasks.start(self._watch())
+
+    async def close(self) -> None:
+        await self._tasks.cancel()
+
+    def not_ready(self) -> str:
+        """Why no endpoint can serve, or ""."""
+        problems = [self._failover.problem(index) for index in range(len(self._endpoints))]
+        if any(not problems[index] for index in self._was_ready):
+            return ""
+        return self._no_manager({index: problem or "no answer yet" for index, problem in enumerate(problems)})
+
+    async def call(self, request: Request, share: Share, *, idempotent: bool) -> Answer:
+        """Raises UnansweredError."""
+        if not _has(request, "amz-sdk-invocation-id"):
+            request = _with(request, "shadowq-invocation-id", str(uuid.uuid4()))
+        problems: dict[int, str] = {}
+        tried: set[int] = set()
+        give_up_s = math.inf
+        while True:
+            began_s, refusal = self._now_s(), None
+            index = self._failover.choose(began_s, tried)
+            try:
+                if not idempotent:
+                    await self._check(index)
+                answer = await self._attempt(index, request, share, may_leave=idempotent)
+                if answer.status not in _TRY_ANOTHER or not idempotent:
+                    return answer
+                problems[index], refusal = f"HTTP status {answer.status}", answer if answer.status == 503 else None
+            except NoAnswerError as error:
+                problems[index] = str(error)
+                if error.sent and not idempotent:
+                    text = f"{self._endpoints[index]}: {error}. The call is not idempotent, and may have taken effect."
+                    raise UnansweredError(text) from error
+            self._failover.failed(index)
+            tried.add(index)
+            request, now_s = _with(request, "shadowq-retry", "1"), self._now_s()
+            give_up_s = min(give_up_s, now_s + PATIENCE_S)
+            following = self._failover.choose(now_s, tried)
+            if following not in tried and not self._failover.problem(following):
+                continue
+            # a manager that refuses and keeps the connection is healthy: the queue is the cause, and may be full
+            if refusal is not None and (not refusal.closes or now_s >= give_up_s):
+                return refusal
+            if now_s >= give_up_s or (now_s - began_s >= PATIENCE_S and self._failover.problem(following)):
+                raise UnansweredError(self._no_manager(problems))
+            if following in tried:
+                tried.clear()
+                await asyncio.sleep(ROUND_PAUSE_S)
+
+    async def _check(self, index: int) -> None:
+        """So that a call which cannot leave does not go to an endpoint that has just gone dark."""
+        try:
+            problem = _problem_in(await self._attempt(index, _PROBE, None, may_leave=True))
+        except NoAnswerError as error:
+            problem = str(error)
+        if problem:
+            raise NoAnswerError(problem, sent=False)
+
+    async def _attempt(self, index: int, request: Request, share: Share | None, *, may_leave: bool) -> Answer:
+        """Raises NoAnswerError."""
+        try:
+            async with asyncio.timeout(ATTEMPT_S_MAX) as deadline:
+                attempt = _Attempt(index, self._now_s(), may_leave, deadline)
+                self._attempts.add(attempt)
+                try:
+                    answer = await self._connections.ask(self._endpoints[index], request, share)
+                finally:
+                    self._attempts.discard(attempt)
+        except TimeoutError:
+            raise NoAnswerError(self._failover.problem(index) or "no answer in time") from None
+        self._failover.heard(index)
+        return answer
+
+    async def _watch(self) -> None:
+        while True:
+            now_s = self._now_s()
+            for index in self._failover.tick(now_s, ((one.index, one.began_s) for one in self._attempts)):
+                self._tasks.start(self._probe(index))
+            self._log_changes(now_s)
+            for attempt in self._attempts:
+                attempt.down_s = attempt.down_s + TICK_S if attempt.index in self._logged_down else 0.0
+                if attempt.down_s and self._must_end(attempt, now_s) and not attempt.deadline.expired():
+                    attempt.deadline.reschedule(now_s)
+            await asyncio.sleep(TICK_S)
+
+    def _must_end(self, attempt: _Attempt, now_s: float) -> bool:
+        """A young attempt stays: a manager that is about to stop is not ready, but still answers."""
+        leaves = attempt.may_leave and now_s - attempt.began_s >= SILENCE_S_MIN
+        return (leaves and self._failover.should_leave(attempt.index)) or attempt.down_s >= PATIENCE_S
+
+    async def _probe(self, index: int) -> None:
+        problem = "no answer in time"
+        try:
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                problem = _problem_in(await self._connections.ask(self._endpoints[index], _PROBE))
+        except (NoAnswerError, TimeoutError) as error:
+            problem = str(error) or problem
+        finally:
+            self._failover.probed(index, self._now_s(), problem)
+        if not problem:
+            self._was_ready.add(index)
+
+    def _log_changes(self, now_s: float) -> None:
+        for index, endpoint in enumerate(self._endpoints):
+            problem = self._failover.problem(index)
+            if problem and index not in self._logged_down:
+                self._logged_down.add(index)
+                log.warning("%s is down: %s", endpoint, problem)
+            elif not problem and index in self._logged_down:
+                self._logged_down.remove(index)
+                log.info("%s is up again", endpoint)
+        choice = self._failover.choose(now_s)
+        if choice != self._logged_choice and choice not in self._logged_down:
+            log.warning("calls now go to %s, not %s", self._endpoints[choice], self._endpoints[self._logged_choice])
+            self._logged_choice = choice
+
+    def _no_manager(self, problems: dict[int, str]) -> str:
+        each = (f"{url}: {problems.get(at) or self._failover.problem(at)}" for at, url in enumerate(self._endpoints))
+        return f"no manager can serve: {'; '.join(each)}"
+
+
+def _problem_in(answer: Answer) -> str:
+    """Of a probe. Release 0.2.0 has no /readyz at this port, and answers with a 4xx if it serves."""
+    if answer.status < 500:
+        return ""
+    return f"HTTP status {answer.status}: {printable(answer.body[:REASON_BYTES_MAX].decode(errors='replace').strip())}"
+
+
+def _has(request: Request, name: str) -> bool:
+    return any(given.lower() == name for given, _ in request.fields)
+
+
+def _with(request: Request, name: str, value: str) -> Request:
+    """A field of the client's own stays as it is: it may be signed."""
+    return request if _has(request, name) else request._replace(fields=[*request.fields, (name, value)])

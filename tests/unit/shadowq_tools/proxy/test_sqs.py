@@ -1,0 +1,44 @@
+"""What the proxy knows of SQS agrees with the managers."""
+
+from __future__ import annotations
+
+import gzip
+
+import pytest
+
+from distribution_manager.frontends.sqs.config import BODY_BYTES_MAX_DEFAULT
+from distribution_manager.frontends.sqs.operation_table import OPERATIONS
+from shadowq_tools.proxy import sqs
+
+TARGET = {"x-amz-target": "AmazonSQS.SendMessage"}
+GZIP = {"content-encoding": "gzip"}
+
+
+def test_each_operation_is_thought_of() -> None:
+    assert sqs.REQUEST_BYTES_MAX == BODY_BYTES_MAX_DEFAULT
+    assert sqs.IDEMPOTENT.symmetric_difference(OPERATIONS) == {
+        *("AddPermission", "RemovePermission", "SetQueueAttributes", "TagQueue", "UntagQueue"),
+        *("DeleteQueue", "PurgeQueue", "StartMessageMoveTask", "CancelMessageMoveTask"),
+    }
+
+
+@pytest.mark.parametrize(
+    ("headers", "query", "body", "action"),
+    [
+        (TARGET | {"content-type": "application/x-amz-json-1.0"}, "", b'{"a":"&Action=PurgeQueue"}', "SendMessage"),
+        ({}, "", b"MessageBody=%26Action%3DPurgeQueue&Action=SendMessage", "SendMessage"),
+        ({}, "Action=ListQueues&Version=1", b"", "ListQueues"),
+        (GZIP, "", gzip.compress(b"a=b&Action=SendMessage", mtime=0), "SendMessage"),
+        (GZIP, "", b"\x1f\x8b broken", ""),
+        (TARGET, "", b"Action=PurgeQueue", ""),
+        ({}, "Action=ListQueues", b"Action=PurgeQueue", ""),
+        ({}, "", b"", ""),
+    ],
+)
+def test_the_action_is_found(headers: dict[str, str], query: str, body: bytes, action: str) -> None:
+    assert sqs.action_of(headers, query, body) == action
+
+
+def test_a_host_that_would_break_the_answer_is_not_put_in() -> None:
+    answer = sqs.Answer(200, [], b'{"QueueUrl":"https://q/000000000000/a"}')
+    assert sqs.with_urls_at('a"\\1', answer) == answer
