@@ -1,0 +1,144 @@
+"""The longest call of any client when a region fails: at a distance, silently, with its member of etcd.
+
+Needs root on Linux. Prints a Markdown table, and each run to stderr. The exit status is 1 if a row could not be
+measured, or if a call to ShadowQ failed, or it lost or doubled a message. benchmarks/README.md has the method.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import platform
+import re
+import signal
+import statistics
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from benchmarks.failover.cluster import Cluster, ShadowQ
+from benchmarks.failover.network import Network, Processes
+from benchmarks.failover.runs import Line, measure, measure_price, note
+from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
+from benchmarks.measuring import python_build
+from benchmarks.spawning import Absent
+from shadowq.open_files import allow_open_files
+
+SYSTEMS: dict[str, type[Cluster]] = {"shadowq": ShadowQ}
+COUNTS = ("slowest message, s", "messages", "failed calls", "lost", "doubled")
+
+
+def positive(text: str) -> float:
+    if not 0 < float(text) < float("inf"):
+        raise argparse.ArgumentTypeError("must be above 0")
+    return float(text)
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser("python -m benchmarks.failover", description=__doc__)
+    add = parser.add_argument
+    add("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
+    add("--rows", nargs="+", choices=SCENARIOS, help=f"default: all; for other systems {' and '.join(PEERS_DEFAULT)}")
+    add("--runs", type=int, default=10, help="of each row (default: 10)")
+    lengths = ", ".join(f"{system.name} {system.fault_s:g}" for system in SYSTEMS.values())
+    add("--fault-s", type=positive, help=f"how long a fault lasts (default: {lengths})")
+    price = "instead of faults: count ShadowQ's takeovers with busy cores and 1 %% loss (default: 30 minutes)"
+    add("--price", type=positive, nargs="?", const=30.0, metavar="MINUTES", help=price)
+    add("--keep", type=Path, metavar="DIR", help="keep the logs, the data and the clients' histories there")
+    add("--or-skip", action="store_true", help="succeed if this machine cannot run the benchmark, as without root")
+    options = parser.parse_args()
+    if options.runs < 1:
+        parser.error("--runs must be at least 1")
+    return options
+
+
+def hardware() -> str:
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
+    cores = f"{len(os.sched_getaffinity(0))} cores of {model[1] if model else platform.machine()}"
+    return f"{cores}, Linux {platform.release()}, {python_build()}, load {os.getloadavg()[0]:.1f} at the start"
+
+
+def print_row(*cells: object) -> None:
+    print("|", " | ".join(map(str, cells)), "|", flush=True)
+
+
+def print_head(*cells: str) -> None:
+    print_row(*cells)
+    print_row(*["---"] * len(cells))
+
+
+def report(line: Line, *cells: object) -> bool:
+    """Prints the cells, and then COUNTS. Returns whether nothing went wrong."""
+    history = line.history
+    for call in history.failed[:1]:
+        note(f"the first failed call: {call.kind} of {call.client}, after {call.seconds:.2f} s: {call.error}")
+    slowest_s = max(history.slowest_message_s(line.queue, *span) for span in line.spans)
+    print_row(*cells, f"{slowest_s:.2f}", f"{history.sent:,}", len(history.failed), history.lost, history.doubled)
+    return not (history.failed or history.lost or history.doubled)
+
+
+@contextlib.contextmanager
+def processes_for(name: str, network: Network, keep: Path | None) -> Iterator[Processes]:
+    with contextlib.ExitStack() as stack:
+        if keep is None:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="shadowq-failover-"))
+        else:
+            keep.mkdir(parents=True, exist_ok=True)
+            folder = tempfile.mkdtemp(prefix=f"{name}-", dir=keep.resolve())
+        yield stack.enter_context(Processes(network, Path(folder)))
+
+
+def run_faults(network: Network, options: argparse.Namespace) -> bool:
+    print_head("fault", "system", "fault lasts, s", "worst, s", "median, s", *COUNTS)
+    good = True
+    for name in options.systems:
+        system = SYSTEMS[name]
+        fault_s = options.fault_s or system.fault_s
+        for row in options.rows or (SCENARIOS if system is ShadowQ else PEERS_DEFAULT):
+            scenario = SCENARIOS[row]
+            if system is not ShadowQ and not scenario.is_for_peers:
+                continue
+            try:
+                with processes_for(f"{name}-{row}", network, options.keep) as processes:
+                    cluster = system(processes)
+                    lines = measure(processes, cluster, scenario, options.runs, fault_s)
+            except (Absent, RuntimeError) as error:
+                note(str(error))
+                print_row(scenario.text, system.name, "ABSENT" if isinstance(error, Absent) else "FAILED")
+                good &= isinstance(error, Absent)
+                continue
+            for line in lines:
+                longest = [line.history.longest(*span).seconds for span in line.spans]
+                times = (f"{seconds:.2f}" for seconds in (max(longest), statistics.median(longest)))
+                good &= report(line, line.text, cluster.name, f"{fault_s:g}", *times) or system is not ShadowQ
+    return good
+
+
+def run_price(network: Network, options: argparse.Namespace) -> bool:
+    with processes_for("price", network, options.keep) as processes:
+        line, takeovers = measure_price(processes, options.price)
+    print_head("busy cores, 1 % loss", "takeovers", "longest call, s", *COUNTS)
+    return report(line, line.text, takeovers, f"{line.history.longest(*line.spans[0]).seconds:.2f}")
+
+
+def main() -> int:
+    options = parse()
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    allow_open_files()
+    try:
+        with Network() as network:
+            runs = "" if options.price else f" The longest call of any client: worst and median of {options.runs} runs."
+            print(f"{hardware()}. Round trips of 40, 40 and 80 ms.{runs}\n", flush=True)
+            return 0 if (run_price if options.price else run_faults)(network, options) else 1
+    except Absent as error:
+        print(f"{'skipped' if options.or_skip else 'cannot run'}: {error}", file=sys.stderr)
+        return 0 if options.or_skip else 1
+    except KeyboardInterrupt:
+        return 130
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,162 @@
+"""A queue service in three regions of the network: what the benchmark needs of one, and ShadowQ."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import secrets
+import sys
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Protocol
+
+from prometheus_client.parser import text_string_to_metric_families
+
+from benchmarks.client import SqsClient
+from benchmarks.failover.network import ADDRESS, REGIONS, Processes
+from benchmarks.failover.scenarios import FAILING
+from shadowq.client.admin import AdminClient
+from shadowq.net.cluster_secret import ClusterSecret
+from shadowq_tools.local_cluster.embedded_etcd import find_etcd
+
+SQS_PORT, LINK_PORT, GRPC_PORT, NODE_PORT, ETCD_PORT, ETCD_PEER_PORT = 9324, 9424, 9724, 7600, 2379, 2380
+ETCD_TIMING = ["--heartbeat-interval=200", "--election-timeout=2000"]
+"""As in docs/production.md."""
+ETCD_TIMEOUT_S = 5.0
+MOVES_AT_ONCE = 64
+LAG_ENTRIES_MAX = 20
+"""A replica under load is always some entries behind."""
+
+
+class NotYet(Exception):
+    """The cluster is not as a run needs it. The message says why."""
+
+
+class Cluster(Protocol):
+    """The constructor takes ``Processes``, and raises Absent. Waiting is for the caller, who retries after errors."""
+
+    name: str
+    client: str
+    """Its kind in clients.py."""
+    fault_s: float
+    """Long enough for its elections."""
+
+    def start(self, region: str) -> None:
+        """Starts the region's processes, on the data that they have."""
+
+    def require_whole(self) -> None: ...
+
+    def create(self, queues: Mapping[str, str]) -> None:
+        """``queues``: name -> the region that is to lead it."""
+
+    def require_leaders(self) -> None:
+        """Returns only if it has seen every leader in its region, with current replicas. Moves those that are not."""
+
+
+def addresses(port: int) -> list[str]:
+    return [f"{ADDRESS[region]}:{port}" for region in REGIONS]
+
+
+class ShadowQ:
+    name = "ShadowQ"
+    client = "sqs"
+    fault_s = 5.0
+
+    def __init__(self, processes: Processes) -> None:
+        self._processes = processes
+        self._queues: Mapping[str, str] = {}
+        self._secret = processes.folder / "secret"
+        self._secret.touch(0o600)
+        self._secret.write_text(secrets.token_hex(32))
+        secret = ClusterSecret.read(self._secret)
+        self._admins = {one: AdminClient([f"http://{ADDRESS[one]}:{LINK_PORT}"], secret=secret) for one in REGIONS}
+
+    def start(self, region: str) -> None:
+        host, folder = ADDRESS[region], self._processes.folder
+        members = ",".join(f"{one}=http://{ADDRESS[one]}:{ETCD_PEER_PORT}" for one in REGIONS)
+        clients, peers = f"http://{host}:{ETCD_PORT}", f"http://{host}:{ETCD_PEER_PORT}"
+        etcd = [find_etcd(), f"--name={region}", f"--data-dir={folder}/etcd-{region}", f"--initial-cluster={members}"]
+        etcd += [f"--listen-client-urls={clients}", f"--advertise-client-urls={clients}"]
+        etcd += [f"--listen-peer-urls={peers}", f"--initial-advertise-peer-urls={peers}", *ETCD_TIMING]
+        common = [f"--region={region}", f"--secret-file={self._secret}"]
+        node = [sys.executable, "-m", "shadow_nodes", f"--node=node-{region}", f"--data={folder}/node-{region}"]
+        node += [f"--listen={host}:{NODE_PORT}", f"--join={','.join(addresses(LINK_PORT))}", *common]
+        manager = [sys.executable, "-m", "distribution_manager", "manager", f"--name=manager-{region}", *common]
+        manager += [f"--listen={host}:{SQS_PORT}", f"--link-listen={host}:{LINK_PORT}", "--allow-anonymous"]
+        manager += [f"--grpc-listen={host}:{GRPC_PORT}", f"--etcd={','.join(addresses(ETCD_PORT))}"]
+        for name, command in {"etcd": etcd, "node": node, "manager": manager}.items():
+            self._processes.start(region, name, command)
+
+    def require_whole(self) -> None:
+        self._etcd_leader()
+        for region, admin in self._admins.items():
+            seen = admin.get("/admin/status", {"queue": "none"})
+            up = [one["name"] for one in seen["managers"] + seen["nodes"] if one["state"] == "up"]
+            if len(up) < 2 * len(REGIONS):
+                raise NotYet(f"manager-{region} reaches only {up}")
+            admin.get_bytes("/readyz")
+
+    def create(self, queues: Mapping[str, str]) -> None:
+        async def create_all() -> None:
+            async with SqsClient(f"http://{ADDRESS[FAILING]}:{SQS_PORT}", MOVES_AT_ONCE) as client:
+                await asyncio.gather(*(create(client, *queue) for queue in queues.items()))
+
+        async def create(client: SqsClient, name: str, region: str) -> None:
+            unique = {"UniqueSeconds": "120"} if name == "celery" else {}  # as docs/celery.md asks
+            await client.receive(await client.create_queue(name, PreferredPrimaryRegion=region, **unique))
+
+        self._queues = queues
+        asyncio.run(create_all())
+
+    def require_leaders(self) -> None:
+        leader, ids = self._etcd_leader()
+        if leader != FAILING:
+            _ask_etcd(leader, "transfer-leadership", {"targetID": ids[FAILING]})
+            raise NotYet(f"etcd's leader is in {leader}")
+        homes, queues = self._queues, self.queues()
+        away = [
+            name
+            for name, home in homes.items()
+            if (queues[name]["owner"], queues[name]["primary"]) != (f"manager-{home}", f"node-{home}")
+        ]
+        if away:
+            with ThreadPoolExecutor(MOVES_AT_ONCE) as pool:
+                list(pool.map(lambda name: self._admins[homes[name]].promote(name, homes[name]), away))
+            raise NotYet(f"{len(away)} queues are led from another region")
+        for name in homes:
+            replicas = queues[name]["replicas"]
+            current = [one for one in replicas if one["state"] == "up" and one["lag"] <= LAG_ENTRIES_MAX]
+            if len(current) < len(REGIONS) or max(one["epoch"] for one in current) != queues[name]["epoch"]:
+                raise NotYet(f"{name} has epoch {queues[name]['epoch']} and the replicas {replicas}")
+
+    def queues(self) -> dict[str, Any]:
+        return {one["name"]: one for one in self._admins["b"].get("/admin/status", {"all": 1})["queues"]}
+
+    def counted(self, region: str, metric: str, **labels: str) -> float:
+        """The sum of a manager's counters with this name and these labels."""
+        lines = self._admins[region].get_bytes("/metrics").decode().splitlines()
+        page = "\n".join(line for line in lines if line.startswith(metric))
+        samples = [sample for family in text_string_to_metric_families(page) for sample in family.samples]
+        return sum(one.value for one in samples if one.name == metric and labels.items() <= one.labels.items())
+
+    def _etcd_leader(self) -> tuple[str, dict[str, str]]:
+        """The region of the leader on which all members agree, and each region's member id."""
+        seen = {region: _ask_etcd(region, "status", {}) for region in REGIONS}
+        ids = {region: status["header"]["member_id"] for region, status in seen.items()}
+        for region, member in ids.items():
+            if all(status.get("leader") == member for status in seen.values()):
+                return region, ids
+        raise NotYet("etcd's members agree on no leader")
+
+
+def _ask_etcd(region: str, what: str, request: object) -> Any:
+    connection = http.client.HTTPConnection(ADDRESS[region], ETCD_PORT, timeout=ETCD_TIMEOUT_S)
+    try:
+        connection.request("POST", f"/v3/maintenance/{what}", json.dumps(request))
+        response = connection.getresponse()
+        if response.status != 200:
+            raise NotYet(f"etcd in {region}: {response.read()!r}")
+        return json.load(response)
+    finally:
+        connection.close()

@@ -1,0 +1,176 @@
+"""The course of a measurement.
+
+Model: each scenario has a new cluster, and clients that work without a break through all its runs. A run begins when
+the leaders have been seen in the failing region, and ends when that region is back and all clients work. Messages are
+reconciled once, after the last run. Failed calls count between the runs, too.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from benchmarks.failover.cluster import Cluster, NotYet, ShadowQ
+from benchmarks.failover.history import STOP_FILE, History
+from benchmarks.failover.network import REGIONS, WAYS, Processes
+from benchmarks.failover.scenarios import FAILING, Scenario
+
+BEFORE_S = 0.5
+AFTER_S = 2.0
+"""A run lasts at least so long after the region's return."""
+FLAP_DARK_S, FLAP_BACK_S = 2.0, 1.0
+WAIT_S_MAX = 120.0
+WAIT_NOTE_S = 15.0
+DRAIN_S_MAX = 45.0
+"""Longer than every system's visibility timeout. A message that has not come by then is lost."""
+LINGER_S = 0.5
+"""Consumers go on so long after the last message, for copies of it."""
+POLL_S = 0.2
+PRICE_LOSS = 0.01
+
+
+@dataclass
+class Line:
+    """A line of the table. ``queue``: the one that is used all the time. ``spans``: when each run began and ended."""
+
+    text: str
+    queue: str
+    history: History
+    spans: list[tuple[float, float]] = field(default_factory=list)
+
+
+def note(text: str) -> None:
+    print(f"  {text}", file=sys.stderr, flush=True)
+
+
+def wait_until(processes: Processes, holds: Callable[[], object]) -> None:
+    """Calls ``holds`` until it raises nothing. Raises RuntimeError."""
+    deadline_s, note_s = time.monotonic() + WAIT_S_MAX, time.monotonic() + WAIT_NOTE_S
+    while True:
+        processes.check()
+        try:
+            holds()
+        except Exception as error:
+            if time.monotonic() > deadline_s:
+                raise RuntimeError(f"after {WAIT_S_MAX:.0f} s still: {error!r}") from error
+            if time.monotonic() > note_s:
+                note(f"waiting: {error!r}")
+                note_s += WAIT_NOTE_S
+            time.sleep(POLL_S)
+        else:
+            return
+
+
+def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: int, fault_s: float) -> list[Line]:
+    queues = {f"q{number}": FAILING for number in range(scenario.queues)}
+    _start(processes, cluster, queues)
+    lines = [_start_clients(processes, cluster, scenario.text, dict.fromkeys(scenario.sites, tuple(queues)))]
+    wait_until(processes, lambda: _require_working(lines, 0.0))
+    for number in range(1, runs + 1):
+        wait_until(processes, cluster.require_leaders)
+        began_s = time.monotonic()
+        time.sleep(BEFORE_S)
+        _fail(processes, cluster, scenario, fault_s)
+        back_s = time.monotonic()
+        time.sleep(AFTER_S)
+        wait_until(processes, cluster.require_whole)
+        wait_until(processes, lambda since_s=back_s: _require_working(lines, since_s))
+        for line in lines:
+            line.spans.append((began_s, time.monotonic()))
+            call = line.history.longest(*line.spans[-1])
+            when = f"from {call.began_s - began_s - BEFORE_S:+.2f} s after the fault began"
+            note(f"{line.text}, run {number}: {call.seconds:.2f} s, {call.kind} of {call.client}, {when}")
+    _reconcile(processes, lines)
+    return lines
+
+
+def measure_price(processes: Processes, minutes: float) -> tuple[Line, int]:
+    """Without a fault. Each region leads one queue. Also returns how many takeovers the managers began."""
+
+    def takeovers() -> int:
+        return round(sum(cluster.counted(region, "shadowq_takeovers_total") for region in REGIONS))
+
+    cluster = ShadowQ(processes)
+    _start(processes, cluster, {f"q{region}": region for region in REGIONS})
+    callers = {site: [f"q{region}"] for site, region in zip(REGIONS, (*REGIONS[1:], REGIONS[0]), strict=True)}
+    line = _start_clients(processes, cluster, f"no fault for {minutes:g} minutes", callers)
+    wait_until(processes, lambda: _require_working([line], 0.0))
+    wait_until(processes, cluster.require_leaders)
+    before, began_s = takeovers(), time.monotonic()
+    with Processes(processes.network, processes.folder) as spinners:
+        for core in os.sched_getaffinity(0):
+            spinners.start(FAILING, f"spinner-{core}", [sys.executable, "-c", "while True: pass"])
+        processes.network.drop(dict.fromkeys(WAYS, PRICE_LOSS))
+        while (left_s := began_s + minutes * 60 - time.monotonic()) > 0:
+            time.sleep(min(left_s, 60))
+            processes.check()
+            line.history.read()
+            so_far = f"{takeovers() - before} takeovers, {len(line.history.failed)} failed calls"
+            note(f"{(time.monotonic() - began_s) / 60:.1f} minutes: {so_far}")
+    processes.network.drop({})
+    line.spans.append((began_s, time.monotonic()))
+    count = takeovers() - before
+    _reconcile(processes, [line])
+    return line, count
+
+
+def _start(processes: Processes, cluster: Cluster, queues: Mapping[str, str]) -> None:
+    processes.network.drop({})
+    for region in REGIONS:
+        cluster.start(region)
+    wait_until(processes, cluster.require_whole)
+    wait_until(processes, lambda: cluster.create(queues))
+
+
+def _start_clients(processes: Processes, cluster: Cluster, text: str, callers: Mapping[str, Sequence[str]]) -> Line:
+    """``callers``: site -> the queues that its client uses."""
+    paths = [processes.folder / f"client-{site}.jsonl" for site in callers]
+    for path, (site, queues) in zip(paths, callers.items(), strict=True):
+        path.touch()
+        command = [sys.executable, "-m", "benchmarks.failover.clients", cluster.client, site, path, *queues]
+        processes.start(site, "client", command)
+    return Line(text, next(iter(callers.values()))[0], History(paths, pushed=cluster.client != "sqs"))
+
+
+def _require_working(lines: list[Line], since_s: float) -> None:
+    for line in lines:
+        line.history.read()
+        if not line.history.works_since(since_s):
+            raise NotYet(f"{line.text}: not all clients work; the last failed call: {line.history.failed[-1:]}")
+
+
+def _fail(processes: Processes, cluster: Cluster, scenario: Scenario, fault_s: float) -> None:
+    """Returns when the fault is over."""
+    end_s = time.monotonic() + fault_s
+    if scenario.kills:
+        processes.kill(FAILING)
+    processes.network.drop(scenario.loss)
+    while scenario.flaps and time.monotonic() + FLAP_DARK_S + FLAP_BACK_S < end_s:
+        time.sleep(FLAP_DARK_S)
+        processes.network.drop({})
+        time.sleep(FLAP_BACK_S)
+        processes.network.drop(scenario.loss)
+    time.sleep(max(0.0, end_s - time.monotonic()))
+    processes.network.drop({})
+    if scenario.kills:
+        cluster.start(FAILING)
+
+
+def _reconcile(processes: Processes, lines: list[Line]) -> None:
+    def require_done() -> None:
+        for line in lines:
+            line.history.read()
+            if not line.history.done:
+                raise NotYet(f"{line.text}: a call has not ended")
+
+    (processes.folder / STOP_FILE).touch()
+    wait_until(processes, require_done)
+    deadline_s = time.monotonic() + DRAIN_S_MAX
+    while any(line.history.lost for line in lines) and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+        require_done()
+    time.sleep(LINGER_S)
+    require_done()

@@ -1,0 +1,53 @@
+"""The faults and the clients of each row. It is always region a that fails."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from benchmarks.failover.network import OUTSIDE, WAYS, Way
+
+FAILING = "a"
+DARK = {way: 1.0 for way in WAYS if FAILING in way}
+OUTSIDE_CLIENTS = {
+    "boto3": "boto3 through `shadowq proxy`",
+    "javascript": "JavaScript SDK through `shadowq proxy`",
+    "plain": "boto3 without the proxy",
+    "worker": "`shadowq.Worker` and `Client`",
+    "celery": "Celery",
+}
+"""Each has a queue of this name, and a line of its own in the table."""
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """``loss``: the share of packets that each way loses during the fault. ``flaps``: only for 2 s of every 3.
+
+    ``sites``: where the clients are. Those in a region call its own server.
+    """
+
+    text: str
+    loss: Mapping[Way, float] = field(default_factory=dict)
+    flaps: bool = False
+    kills: bool = False
+    queues: int = 1
+    sites: tuple[str, ...] = ("b", "c")
+
+    @property
+    def is_for_peers(self) -> bool:
+        return self.queues == 1 and OUTSIDE not in self.sites
+
+
+SCENARIOS = {
+    "dark": Scenario("the region goes dark", DARK),
+    "killed": Scenario("it is killed", kills=True),
+    "dark-500": Scenario("dark, 500 busy queues", DARK, queues=500),
+    "killed-500": Scenario("killed, 500 busy queues", kills=True, queues=500),
+    "dark-1000": Scenario("dark, 1,000 busy queues", DARK, queues=1_000),
+    "link": Scenario("the link a-b is cut", {("a", "b"): 1.0, ("b", "a"): 1.0}, sites=("a", "b", "c")),
+    "deaf": Scenario("it sends, but hears nothing", {way: 1.0 for way in WAYS if way[1] == FAILING}),
+    "flapping": Scenario("it flaps", DARK, flaps=True),
+    "lossy": Scenario("it loses 30 % of its packets", dict.fromkeys(DARK, 0.3)),
+    "endpoint": Scenario("the client's endpoint goes dark", DARK, sites=(OUTSIDE,)),
+}
+PEERS_DEFAULT = ("dark", "killed")
