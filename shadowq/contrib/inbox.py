@@ -15,13 +15,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from shadowq.contrib.connections import HangUp
 from shadowq.contrib.leases import Leases
-from shadowq.contrib.managers import HangUp, NoSuchQueueError, UnavailableError
+from shadowq.contrib.managers import NoSuchQueueError, UnavailableError
 from shadowq.contrib.queues import Delivery, Queues
 from shadowq.contrib.threads import in_parallel
 
 POLL_S: Final = 10
-"""With the timeout of a call, this is how long a silent manager can keep an idle worker from its messages."""
 RETRY_S: Final = 1.0
 HANG_UP_S: Final = 2.0
 """How long a consumer waits for its long polls to end."""

@@ -1,30 +1,26 @@
 """Blocking calls to the SQS endpoints of several managers, for programs that have threads and fork.
 
-Model: a call goes to the manager that answered last. If that one fails, the call is repeated at the next. So callers
-make only calls that are safe to repeat. boto3 is not used: it knows one endpoint, and cannot end a long poll early.
-Invariant: a connection serves one call at a time, in the process that opened it.
+Model: ``Failover`` chooses the manager. A call that fails there, or is abandoned, is retried at the next under the same
+invocation id. Older clusters ignore that id, so callers make only calls that are safe to retry.
+boto3 is not used: it knows one endpoint, and cannot end a long poll early.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import hashlib
 import hmac
-import http.client
 import json
 import os
-import socket
 import ssl
-import threading
 import time
-import weakref
-from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from shadowq.client.attempts import invocation_headers
+from shadowq.contrib.connections import FAILURES, Connections, HangUp
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.text_files import wrong_encoding
 
@@ -36,10 +32,6 @@ ROUND_PAUSES_S: Final = (0.0, 0.1, 0.5)
 """Before each round through all managers."""
 ROUNDS_S_MAX: Final = 10.0
 """No further round begins after this time."""
-IDLE_S_MAX: Final = 50.0
-"""An older connection is not used again: managers close theirs after 75 s, many load balancers after 60 s."""
-RETURN_S: Final = 30.0
-"""How often a client that has left the first manager, the nearest, looks whether it is back."""
 TRANSIENT_CODES: Final = frozenset({"OverLimit", "QueueDeletedRecently", "RequestThrottled", "RequestTimeoutException"})
 """Refusals that pass with time. They must not end a worker."""
 URL_FORM: Final = "shadowq://KEY:SECRET@HOST:PORT/PREFIX, or shadowqs:// for TLS. Separate several URLs with ;"
@@ -97,38 +89,8 @@ class Address:
         return cls(hosts, tls, ca_file, key, secret, prefix)
 
 
-class HangUp:
-    """Lets another thread end a long poll. An answer that is on its way still arrives, so its messages can go back."""
-
-    def __init__(self) -> None:
-        self.wanted = threading.Event()
-        self._socket: socket.socket | None = None
-        self._lock = threading.Lock()
-
-    def __call__(self) -> None:
-        with self._lock:
-            self.wanted.set()
-            self._shut()
-
-    def watch(self, connected: socket.socket | None) -> None:
-        with self._lock:
-            self._socket = connected
-            if self.wanted.is_set():
-                self._shut()
-
-    def _shut(self) -> None:
-        if self._socket is not None:
-            with contextlib.suppress(OSError):
-                socket.socket.shutdown(self._socket, socket.SHUT_WR)  # a TLS socket's own method stops decrypting
-
-
-_FAILURES: Final = (OSError, http.client.HTTPException, UnavailableError)
-_Idle = deque[tuple[http.client.HTTPConnection, int, float]]
-"""(connection, the process that opened it, when it was last used)"""
-
-
 class Managers:
-    """Threads may share it, and it survives a fork: it has no lock. Raises ValueError if ``ca_file`` is unusable."""
+    """Threads may share it, and it survives a fork. Raises ValueError if ``ca_file`` is unusable."""
 
     def __init__(self, address: Address) -> None:
         self.address = address
@@ -137,10 +99,7 @@ class Managers:
         except OSError as error:
             reason = wrong_encoding(address.ca_file) or error
             raise ValueError(f"ssl_ca_certs: {address.ca_file} cannot be used: {reason}") from None
-        self._current = 0
-        self._left_first_s = 0.0
-        self._idle: list[_Idle] = [deque() for _ in address.hosts]
-        weakref.finalize(self, _close, self._idle)
+        self._connections = Connections(address.hosts, self._tls)
 
     def call(
         self,
@@ -152,85 +111,35 @@ class Managers:
         **request: object,
     ) -> dict[str, Any]:
         """Raises RefusedError or UnavailableError. After a hang-up, the answer may be empty."""
-        body, hosts, hang_up = json.dumps(request).encode(), self.address.hosts, hang_up or HangUp()
-        began_s, problems = time.monotonic(), {}
-        if self._current and began_s - self._left_first_s > RETURN_S:
-            self._left_first_s = began_s
-            with contextlib.suppress(RuntimeError):  # Python is exiting
-                threading.Thread(target=self._return_to_first, name="shadowq-return", daemon=True).start()
+        if self._connections.pid != os.getpid():
+            self._connections = Connections(self.address.hosts, self._tls)
+        body, hang_up, invocation = json.dumps(request).encode(), hang_up or HangUp(), invocation_headers()
+        began_s, problems, connections = time.monotonic(), {}, self._connections
         for pause_s in ROUND_PAUSES_S:
             if time.monotonic() - began_s > ROUNDS_S_MAX:
                 break
             hang_up.wanted.wait(pause_s)
-            first = self._current
-            for index in (*range(first, len(hosts)), *range(first)):
+            tried: set[int] = set()
+            while (index := connections.failover.choose(time.monotonic(), tried)) not in tried:
                 if hang_up.wanted.is_set():
                     return {}
+                tried.add(index)
                 authority = self.address.authority(index)
-                head = {**(headers or {}), **_signed_headers(self.address, authority, action, body)}
+                head = {**(headers or {}), **next(invocation), **_signed_headers(self.address, authority, action, body)}
                 try:
-                    return _decode(*self._post(index, head, body, timeout_s, hang_up))
-                except _FAILURES as error:
+                    return _decode(*connections.post(index, head, body, timeout_s, hang_up))
+                except (*FAILURES, UnavailableError) as error:
                     problems[authority] = f"{authority}: {error}"
-                    if not hang_up.wanted.is_set():
-                        _close([self._idle[index]])
-                        if self._current == index:
-                            self._current, self._left_first_s = (index + 1) % len(hosts), time.monotonic()
+                    connections.failover.failed(index)
+                    if isinstance(error, TimeoutError):
+                        connections.failover.avoid(index, time.monotonic())
         raise UnavailableError(f"no ShadowQ manager could do {action}: {'; '.join(problems.values())}")
-
-    def _return_to_first(self) -> None:
-        body = b'{"MaxResults":1}'
-        headers = _signed_headers(self.address, self.address.authority(0), "ListQueues", body)
-        with contextlib.suppress(*_FAILURES):
-            with contextlib.suppress(RefusedError):  # that is an answer, too
-                _decode(*self._post(0, headers, body, TIMEOUT_S, HangUp()))
-            self._current = 0
-
-    def _post(
-        self, index: int, headers: dict[str, str], body: bytes, timeout_s: float, hang_up: HangUp
-    ) -> tuple[int, bytes]:
-        connection = self._connection(index, min(timeout_s, TIMEOUT_S))
-        reusable = False
-        try:
-            if connection.sock is None:
-                connection.connect()
-            connection.sock.settimeout(timeout_s)
-            connection.request("POST", "/", body, headers)
-            hang_up.watch(connection.sock)
-            with connection.getresponse() as response:
-                answer = response.status, response.read()
-            reusable = True
-            return answer
-        finally:
-            hang_up.watch(None)
-            if reusable and not hang_up.wanted.is_set():
-                self._idle[index].append((connection, os.getpid(), time.monotonic()))
-            else:
-                connection.close()
-
-    def _connection(self, index: int, timeout_s: float) -> http.client.HTTPConnection:
-        with contextlib.suppress(IndexError):
-            while True:
-                connection, pid, used_s = self._idle[index].pop()
-                if pid == os.getpid() and time.monotonic() - used_s < IDLE_S_MAX:
-                    return connection
-                connection.close()
-        if self._tls is None:
-            return http.client.HTTPConnection(*self.address.hosts[index], timeout=timeout_s)
-        return http.client.HTTPSConnection(*self.address.hosts[index], timeout=timeout_s, context=self._tls)
 
 
 @functools.cache
 def managers_at(address: Address) -> Managers:
     """Frameworks make many clients. They share connections, and only one has to find out that a manager is silent."""
     return Managers(address)
-
-
-def _close(pools: list[_Idle]) -> None:
-    for idle in pools:
-        with contextlib.suppress(IndexError):
-            while True:
-                idle.pop()[0].close()
 
 
 def _decode(status: int, body: bytes) -> dict[str, Any]:

@@ -17,7 +17,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from shadowq.contrib.managers import TIMEOUT_S, HangUp, Managers, NoSuchQueueError, RefusedError, UnavailableError
+from shadowq.contrib.connections import HangUp
+from shadowq.contrib.managers import TIMEOUT_S, Managers, NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.traces import current_trace
 
 BATCH_MAX: Final = 10

@@ -1,11 +1,11 @@
-"""Submits, cancels and watches tasks. A call that fails for a passing reason is repeated, at any manager."""
+"""Submits, cancels and watches tasks. A call that fails for a passing reason is retried, at any manager."""
 
 from __future__ import annotations
 
 import asyncio
 import re
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Self, TypedDict, TypeVar, Unpack
 
 import grpc
 
+from shadowq.client.attempts import invocation_headers
 from shadowq.settings import variable
 from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
@@ -94,7 +95,7 @@ class Client:
 
     ``managers``: gRPC addresses, the nearest first; ``https://`` before one, or a ``ca_file``, turns TLS on.
     ``key``: (access key id, secret). Without these, the environment counts: see docs/workers.md.
-    ``patience_s``: for how long a call is repeated.
+    ``patience_s``: the longest that a call takes, with all its retries. With 0, it makes one attempt.
     """
 
     def __init__(
@@ -130,7 +131,7 @@ class Client:
         return Counts(found.waiting, found.in_flight, found.delayed)
 
     async def submit(self, queue: str, body: object, **options: Unpack[Options]) -> str:
-        """Returns the task's id. If a manager dies meanwhile, a task without a ``unique_key`` may be stored twice."""
+        """Returns the task's id. A cluster of release 0.2 may store a retry twice, unless it has a ``unique_key``."""
         return (await self.submit_many(queue, [NewTask(body, **options)]))[0]
 
     async def submit_many(self, queue: str, tasks: Iterable[NewTask]) -> list[str]:
@@ -138,30 +139,33 @@ class Client:
         messages, ids = [task.message for task in tasks], list[str]()
         if problem := order_problem(messages):
             raise ClientError("INVALID_ARGUMENT", ": ".join(problem))
-
-        async def send_next(manager: Manager) -> None:
-            request, first = pb.SubmitRequest(queue=queue, tasks=_next_part(messages, len(ids))), len(ids)
-            try:
-                ids.extend((await self._attempt(manager, "Submit", request, headers.items())).ids)
-            except ClientError as error:
-                ids.extend(error.stored)
-                if error.stored and error.retry_after_s is not None:
-                    return
-                error.text = re.sub(r"(?<=^tasks\[)\d+", lambda place: str(first + int(place[0])), error.text)
-                error.stored = ids
-                raise
-
         with span("send", queue) as headers:
             while len(ids) < len(messages):
-                await self._patiently(send_next)
+                await self._submit_part(queue, _next_part(messages, len(ids)), headers, ids)
         return ids
+
+    async def _submit_part(
+        self, queue: str, tasks: list[pb.NewTask], headers: Mapping[str, str], ids: list[str]
+    ) -> None:
+        """Appends to ``ids``. What is left after an error keeps the invocation id: some of it may be stored, too."""
+        invocation, end = invocation_headers(), len(ids) + len(tasks)
+        while (first := len(ids)) < end:
+            request = pb.SubmitRequest(queue=queue, tasks=tasks[first - end :])
+            try:
+                ids.extend((await self._call("Submit", request, ({**one, **headers} for one in invocation))).ids)
+            except ClientError as error:
+                ids.extend(error.stored)
+                if not error.stored or error.retry_after_s is None:
+                    error.text = _renumbered(error.text, first)
+                    error.stored = ids
+                    raise
 
     async def cancel(self, queue: str, task: str, *, group: str = "") -> None:
         """``task``: an id, or a name in the group. One that is in flight cannot be cancelled."""
         await self._call("Cancel", pb.CancelRequest(queue=queue, task=task, group=group))
 
     async def status(self, queue: str, task: str, *, group: str = "") -> Status:
-        stream, first = await self._begin_watch(pb.WatchRequest(queue=queue, tasks=[task], group=group))
+        _, stream, first = await self._begin_watch(pb.WatchRequest(queue=queue, tasks=[task], group=group))
         stream.cancel()
         return _status(first)
 
@@ -169,7 +173,8 @@ class Client:
         """The status of each task, then its changes, until all have ended. The queue needs StatusRetentionSeconds."""
         told: dict[str, Status | None] = dict.fromkeys(tasks)
         while told:
-            stream, found = await self._begin_watch(pb.WatchRequest(queue=queue, tasks=list(told), group=group))
+            request = pb.WatchRequest(queue=queue, tasks=list(told), group=group)
+            manager, stream, found = await self._begin_watch(request)
             try:
                 while found is not grpc.aio.EOF:
                     if (status := _status(found)) != told[status.task]:
@@ -177,8 +182,8 @@ class Client:
                         yield status
                     if status.ended:
                         del told[status.task]
-                    found = await stream.read()
-            except grpc.aio.AioRpcError:
+                    found = await self._attempt(manager, stream.read(), None)
+            except ClientError:
                 continue  # a new stream tells whether the error lasts
             finally:
                 stream.cancel()
@@ -188,44 +193,71 @@ class Client:
         (last,) = [status async for status in self.watch(queue, task, group=group) if status.ended]
         return last
 
-    async def _begin_watch(self, request: pb.WatchRequest) -> tuple[Any, pb.TaskStatus]:
-        async def begin(manager: Manager) -> tuple[Any, pb.TaskStatus]:
+    async def _begin_watch(self, request: pb.WatchRequest) -> tuple[Manager, Any, pb.TaskStatus]:
+        async def begin(manager: Manager) -> tuple[Manager, Any, pb.TaskStatus]:
             stream = manager.methods["Watch"](request, metadata=self.managers.metadata())
-            return stream, await _answer(stream.read())
+            return manager, stream, await stream.read()
 
         return await self._patiently(begin)
 
-    async def _call(self, method: str, request: object) -> Any:
-        return await self._patiently(lambda manager: self._attempt(manager, method, request))
+    async def _call(self, method: str, request: object, headers: Iterator[dict[str, str]] | None = None) -> Any:
+        """``headers``: for each attempt, in turn."""
+        headers = headers or invocation_headers()
 
-    def _attempt(
-        self, manager: Manager, method: str, request: object, headers: Iterable[tuple[str, str]] = ()
-    ) -> Awaitable[Any]:
-        metadata = [*self.managers.metadata(), *headers]
-        return _answer(manager.methods[method](request, metadata=metadata, timeout=ATTEMPT_S))
+        def call(manager: Manager) -> Any:
+            metadata = [*self.managers.metadata(), *next(headers).items()]
+            return manager.methods[method](request, metadata=metadata)
 
-    async def _patiently(self, attempt: Callable[[Manager], Awaitable[T]]) -> T:
-        until_s = time.monotonic() + self._patience_s
+        return await self._patiently(call)
+
+    async def _patiently(self, call: Callable[[Manager], Awaitable[T]]) -> T:
+        until_s, tried = time.monotonic() + self._patience_s, set[int]()
         while True:
-            manager = await self.managers.choose()
+            manager = self.managers.choose(tried)
+            timeout_s = min(until_s - time.monotonic(), ATTEMPT_S) if self._patience_s > 0 else ATTEMPT_S
             try:
-                return await attempt(manager)
+                return await self._attempt(manager, call(manager), timeout_s)
             except ClientError as error:
-                if error.retry_after_s is None:
+                if error.retry_after_s is None or error.stored:
                     raise
+                pause_s = error.retry_after_s
                 if error.code != "RESOURCE_EXHAUSTED":
-                    manager.note_failure()
-                if time.monotonic() >= until_s:
+                    self.managers.failover.failed(manager.index)
+                    if error.code == "DEADLINE_EXCEEDED":
+                        self.managers.failover.avoid(manager.index, time.monotonic())
+                    tried.add(manager.index)
+                    if self.managers.choose(tried).index in tried:
+                        tried.clear()
+                    else:
+                        pause_s = 0
+                if time.monotonic() + pause_s >= until_s:
                     raise
-                if self.managers.best() in (None, manager):
-                    await asyncio.sleep(error.retry_after_s)
+            await asyncio.sleep(pause_s)
+
+    async def _attempt(self, manager: Manager, call: Awaitable[T], timeout_s: float | None) -> T:
+        problem = ""
+
+        def abandon(reason: str) -> None:
+            nonlocal problem
+            if not (problem or timeout.expired()):
+                problem = reason
+                timeout.reschedule(0)
+
+        try:
+            async with asyncio.timeout(timeout_s) as timeout:
+                with self.managers.attempt(manager, abandon):
+                    answer = await call
+        except grpc.aio.AioRpcError as failure:
+            raise client_error(failure) from None
+        except TimeoutError:
+            code = "UNAVAILABLE" if problem else "DEADLINE_EXCEEDED"
+            raise ClientError(code, f"manager {manager.address}: {problem or 'no answer in time'}") from None
+        self.managers.failover.heard(manager.index)
+        return answer
 
 
-async def _answer(call: Awaitable[Any]) -> Any:
-    try:
-        return await call
-    except grpc.aio.AioRpcError as failure:
-        raise client_error(failure) from None
+def _renumbered(text: str, first: int) -> str:
+    return re.sub(r"(?<=^tasks\[)\d+", lambda place: str(first + int(place[0])), text)
 
 
 def _next_part(tasks: list[pb.NewTask], first: int) -> list[pb.NewTask]:

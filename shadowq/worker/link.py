@@ -1,8 +1,10 @@
 """A worker's Work stream, and the next one when that fails.
 
-Model: a lease lasts three heartbeats. The first passes until it is renewed. For the second, the worker waits for the
-answer. The third is left to renew it at another manager.
-Invariant: the worker leaves a healthy manager only after that has said `stopped`, so no task is left on the way.
+Model: a lease lasts three heartbeats. The first passes until it is renewed. For the second at most, the worker waits
+for the answer. The third is left to renew it at another manager. If probes find its manager down, it does not wait: the
+next stream begins at once. The abandoned one is asked to stop, and is still read for a heartbeat.
+Invariants: no task is left on the way unless a stream breaks, or is silent for a heartbeat. Only the newest stream
+reports.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from typing import Any
 
 import grpc
 
+from shadowq.client.attempts import Attempt
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.leases import Heartbeat, Leases
 from shadowq.worker.managers import ClientError, Manager, Managers, client_error
@@ -55,6 +58,10 @@ class Link:
         self._queues = queues
         self._name = name
         self._refused = refused
+        self._streams: set[asyncio.Task[ClientError | None]] = set()
+        self._tried: set[int] = set()
+        """The managers whose streams have just failed."""
+        self._complained_s = -math.inf
 
     def stop(self) -> None:
         """Asks for no more tasks. ``run`` returns once none is held."""
@@ -63,31 +70,55 @@ class Link:
 
     async def run(self) -> None:
         """A worker that stops names no queues. So it can still report when one of them is deleted, or forbidden."""
-        complained_s = -math.inf
-        while self.leases.held or not self.stopping:
-            stream = _Stream(self, await self.managers.choose())
-            queues = None if self.stopping else self._queues
-            try:
-                await stream.run(pb.WorkRequest(queues=queues, worker=self._name))
-            except ClientError as error:
-                if error.retry_after_s is None:
-                    self._refused(error)
-                    if queues is None:
-                        return
+        try:
+            while self.leases.held or not self.stopping:
+                stream = _Stream(self, self.managers.choose(self._tried))
+                queues = None if self.stopping else self._queues
+                error = await self._use(stream, pb.WorkRequest(queues=queues, worker=self._name))
+                if error is None or time.monotonic() > stream.began_s + COMPLAIN_S:
+                    self._tried.clear()
+                if error is None:
                     continue
-                was_trusted = stream.manager.trusted
-                stream.manager.note_failure()
-                if was_trusted or time.monotonic() > complained_s + COMPLAIN_S:
-                    complained_s = time.monotonic()
-                    log.warning("manager %s has failed, trying the next: %s", stream.manager.address, error)
-                if self.managers.best() is None:
-                    await asyncio.sleep(error.retry_after_s)
+                if error.retry_after_s is not None:
+                    await self._fail_over(stream.manager, error, error.retry_after_s)
+                    continue
+                self._refused(error)
+                if queues is None:
+                    return
+        finally:
+            for running in self._streams:
+                running.cancel()
+            await asyncio.gather(*self._streams, return_exceptions=True)
+
+    async def _use(self, stream: _Stream, first: pb.WorkRequest) -> ClientError | None:
+        """Until the stream ends, or is abandoned."""
+        self.leases.start_anew()
+        running = asyncio.create_task(stream.run(first))
+        self._streams.add(running)
+        running.add_done_callback(self._streams.discard)
+        ends: list[asyncio.Future[Any]] = [running, stream.abandoned]
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        return running.result() if running.done() else ClientError("UNAVAILABLE", stream.abandoned.result())
+
+    async def _fail_over(self, failed: Manager, error: ClientError, pause_s: float) -> None:
+        now_s = time.monotonic()
+        if now_s > self._complained_s + COMPLAIN_S:
+            self._complained_s = now_s
+            log.warning("manager %s has failed, trying the next: %s", failed.address, error)
+        self.managers.failover.failed(failed.index)
+        self.managers.failover.avoid(failed.index, now_s)
+        self._tried.add(failed.index)
+        if self.managers.choose(self._tried).index in self._tried:
+            self._tried.clear()
+            await asyncio.sleep(pause_s)
 
 
 class _Stream:
     def __init__(self, link: Link, manager: Manager) -> None:
         self.manager = manager
         self.answered = False
+        self.began_s = time.monotonic()
+        self.abandoned: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._link = link
         self._call: Any = manager.methods["Work"](metadata=link.managers.metadata())
         self._asked = 0
@@ -97,27 +128,36 @@ class _Stream:
         self._leaving = False
         self._stopped = False
 
-    async def run(self, first: pb.WorkRequest) -> None:
-        """Returns if the worker has stopped, or a nearer manager is back. Raises ClientError."""
-        self._link.leases.start_anew()
-        parts = [asyncio.create_task(part) for part in (self._keep_writing(first), self._keep_reading(), self._watch())]
-        try:
-            await next(iter((await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED))[0]))
-        finally:
-            for part in parts:
-                part.cancel()
-            self._call.cancel()
-            await asyncio.gather(*parts, return_exceptions=True)
+    async def run(self, first: pb.WorkRequest) -> ClientError | None:
+        """None: the worker has stopped, or a nearer manager is back."""
+        with self._link.managers.attempt(self.manager, self._abandon) as attempt:
+            works = self._keep_writing(first, attempt), self._keep_reading(), self._watch()
+            parts = [asyncio.create_task(work) for work in works]
+            try:
+                await next(iter((await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED))[0]))
+            except ClientError as error:
+                return error
+            finally:
+                for part in parts:
+                    part.cancel()
+                self._call.cancel()
+                await asyncio.gather(*parts, return_exceptions=True)
+        return None
 
-    async def _keep_writing(self, request: pb.WorkRequest) -> None:
+    def _abandon(self, reason: str) -> None:
+        if not self.abandoned.done():
+            self.abandoned.set_result(reason)
+            self._link.changed.set()
+
+    async def _keep_writing(self, request: pb.WorkRequest, attempt: Attempt) -> None:
         link = self._link
-        while not (self._stopped and not (link.stopping and link.leases.held)):
+        while not (self._stopped and (self.abandoned.done() or not (link.stopping and link.leases.held))):
             link.changed.clear()
             self._fill(request, time.monotonic())
             if not request.ByteSize():
                 await link.changed.wait()
                 continue
-            self._silent_since_s = min(self._silent_since_s, time.monotonic())
+            attempt.began_s = self._silent_since_s = min(self._silent_since_s, time.monotonic())
             # the reader gets the reason
             with contextlib.suppress(grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
                 await self._call.write(request)
@@ -125,12 +165,15 @@ class _Stream:
 
     def _fill(self, request: pb.WorkRequest, now_s: float) -> None:
         link, leaves = self._link, self._link.stopping
+        if self.abandoned.done():
+            request.stop, self._leaving = not self._leaving, True
+            return
         if now_s >= self._beat_s + link.heartbeat.seconds:
             self._beat_s = now_s
             link.heartbeat.adjust()
             link.leases.renew_all()
             request.heartbeat.FromMilliseconds(round(1000 * link.heartbeat.seconds))
-            leaves |= self.answered and link.managers.best() not in (None, self.manager)
+            leaves |= self.answered and link.managers.choose() is not self.manager
         if leaves and not self._leaving:
             request.stop = self._leaving = True
         if not self._leaving:
@@ -145,11 +188,14 @@ class _Stream:
                 if not self.answered:
                     log.info("connected to manager %s", self.manager.address)
                 self.answered, self._silent_since_s, self._stopped = True, math.inf, response.stopped
-                for answer in response.answers:
+                link.managers.failover.heard(self.manager.index)
+                for answer in () if self.abandoned.done() else response.answers:
                     link.leases.answered(answer)
                 self._asked -= len(response.tasks)
                 for task in response.tasks:
                     link.take(task)
+                if response.tasks and self.abandoned.done():
+                    link.leases.renew_all()  # they were long on their way
                 if self._stopped:
                     link.changed.set()
         except grpc.aio.AioRpcError as failure:
@@ -162,8 +208,10 @@ class _Stream:
         while True:
             pause_s, began_s = heartbeat.seconds / LOOKS_PER_HEARTBEAT, time.monotonic()
             await asyncio.sleep(pause_s)
-            waited_s = began_s + pause_s - min(self._silent_since_s, self._link.leases.oldest_sent_s)
-            heartbeat.note_delay(max(waited_s, time.monotonic() - began_s - pause_s))
+            waited_s = began_s + pause_s - self._silent_since_s
+            if not self.abandoned.done():
+                waited_s = max(waited_s, began_s + pause_s - self._link.leases.oldest_sent_s)
+                heartbeat.note_delay(max(waited_s, time.monotonic() - began_s - pause_s))
             if waited_s > heartbeat.seconds:
                 raise ClientError("DEADLINE_EXCEEDED", f"no answer for {waited_s:.1f} s")
             self._link.changed.set()

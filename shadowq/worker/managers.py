@@ -1,21 +1,25 @@
 """The managers that a client may call.
 
-Model: there is a channel to each. The first one in the list that is connected, and has not failed lately, gets the
-calls. So a client leaves a manager at its first failure, and returns to the nearest when that is back.
+Model: ``Failover`` chooses among them, by gRPC's health checks. Those have a connection of their own, so that they do
+not wait behind a large request.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
+import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import grpc
 from google.rpc import error_details_pb2, status_pb2
+from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
+from grpc_health.v1.health_pb2_grpc import HealthStub
 
+from shadowq.client.attempts import Attempt, Attempts
+from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S, Failover
 from shadowq.protocol.addresses import parse_address
 from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.text_files import read_key_bytes
@@ -23,10 +27,6 @@ from shadowq.v1 import SERVICE
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.tokens import GrpcTokens, Key
 
-AVOID_S = 30.0
-CONNECT_S = 1.0
-"""How long the first call waits for a manager, although a later one of the list may be connected."""
-CONNECT_LOOK_S = 0.005
 RETRY_S = 0.2
 OPTIONS = {
     "grpc.keepalive_time_ms": 10_000,
@@ -38,6 +38,7 @@ OPTIONS = {
     "grpc.use_local_subchannel_pool": 1,
     "grpc.enable_retries": 0,
 }
+"""Keepalive only finds a single dead connection. Managers allow one ping a second, and none without a call."""
 _PASSING = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN"})
 """Proxies report a broken connection with any of these."""
 
@@ -76,31 +77,34 @@ def client_error(failure: Any) -> ClientError:
 
 
 class Manager:
-    """``methods``: those of tasks.proto, by name."""
+    """``index``: its place in the list. ``methods``: those of tasks.proto, by name."""
 
-    def __init__(self, address: str, credentials: Any) -> None:
+    def __init__(self, index: int, address: str, credentials: Any) -> None:
+        self.index = index
         self.address = address
-        self.failed_s = -math.inf
-        if credentials is None:
-            self.channel = grpc.aio.insecure_channel(address, list(OPTIONS.items()))
-        else:
-            self.channel = grpc.aio.secure_channel(address, credentials, list(OPTIONS.items()))
+        self.channel = _channel(address, credentials)
+        self._probe_channel = _channel(address, credentials)
+        self._health = HealthStub(self._probe_channel)
         self.methods = {}
         for one in pb.DESCRIPTOR.services_by_name["Tasks"].methods:
             shape = "_".join("stream" if many else "unary" for many in (one.client_streaming, one.server_streaming))
             codec = getattr(pb, one.input_type.name).SerializeToString, getattr(pb, one.output_type.name).FromString
             self.methods[one.name] = getattr(self.channel, shape)(f"/{SERVICE}/{one.name}", *codec)
 
-    @property
-    def state(self) -> str:
-        return str(self.channel.get_state(try_to_connect=True).name)
+    async def probe(self) -> str:
+        """Why it is down, or "". A refusal is a sign of life: managers limit checks, and a proxy may not route them."""
+        self.channel.get_state(try_to_connect=True)  # ready for a failover
+        try:
+            answer = await self._health.Check(HealthCheckRequest(), timeout=PROBE_TIMEOUT_S)
+        except grpc.aio.AioRpcError as failure:
+            connected = self._probe_channel.get_state() is grpc.ChannelConnectivity.READY
+            refused = connected and failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED
+            return "" if refused else failure.details() or failure.code().name
+        return "" if answer.status == HealthCheckResponse.SERVING else "not ready"
 
-    @property
-    def trusted(self) -> bool:
-        return self.failed_s + AVOID_S < time.monotonic()
-
-    def note_failure(self) -> None:
-        self.failed_s = time.monotonic()
+    async def close(self) -> None:
+        await self._probe_channel.close()
+        await self.channel.close()
 
 
 class Managers:
@@ -112,29 +116,62 @@ class Managers:
         self._targets = [_target(address.strip(), ca_file) for address in addresses]
         self._tokens = None if key is None else GrpcTokens(key)
         self._all: list[Manager] = []
-        self._opened_s = 0.0
+        self._attempts = Attempts(len(addresses))
+        self._background: set[asyncio.Task[None]] = set()
+
+    @property
+    def failover(self) -> Failover:
+        return self._attempts.failover
 
     def metadata(self) -> list[tuple[str, str]]:
         return [] if self._tokens is None else [("authorization", f"Bearer {self._tokens.current()}")]
 
-    async def choose(self) -> Manager:
-        """If none is good, the one whose failure is longest ago."""
+    def choose(self, tried: Collection[int] = ()) -> Manager:
+        """As ``Failover.choose``."""
         if not self._all:
-            self._all, self._opened_s = [Manager(*target) for target in self._targets], time.monotonic()
-        while time.monotonic() < self._opened_s + CONNECT_S and self._is_connecting():  # noqa: ASYNC110 - no event
-            await asyncio.sleep(CONNECT_LOOK_S)
-        return self.best() or min(self._all, key=lambda one: (one.state == "TRANSIENT_FAILURE", one.failed_s))
+            self._all = [Manager(index, *target) for index, target in enumerate(self._targets)]
+        return self._all[self.failover.choose(time.monotonic(), tried)]
 
-    def _is_connecting(self) -> bool:
-        states = [manager.state for manager in self._all]
-        return next((state != "READY" for state in states if state != "TRANSIENT_FAILURE"), False)
-
-    def best(self) -> Manager | None:
-        return next((manager for manager in self._all if manager.trusted and manager.state == "READY"), None)
+    @contextlib.contextmanager
+    def attempt(self, manager: Manager, abandon: Callable[[str], object]) -> Iterator[Attempt]:
+        """Probes the managers meanwhile. ``abandon``: as for ``Attempt``."""
+        attempts, attempt = self._attempts, Attempt(manager.index, time.monotonic(), abandon)
+        if attempts.begin(attempt):
+            self._start(self._keep_ticking())
+        try:
+            yield attempt
+        finally:
+            attempts.end(attempt)
 
     async def close(self) -> None:
-        while self._all:
-            await self._all.pop().channel.close()
+        managers, background = self._all, list(self._background)
+        self._all, self._attempts = [], Attempts(len(self._targets))
+        for task in background:
+            task.cancel()
+        await asyncio.gather(*background, return_exceptions=True)
+        for manager in managers:
+            await manager.close()
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._background.add(task)
+        task.add_done_callback(self._background.discard)
+
+    async def _keep_ticking(self) -> None:
+        while (due := self._attempts.tick(time.monotonic())) is not None:
+            for index in due:
+                self._start(self._probe(self._all[index]))
+            await asyncio.sleep(TICK_S)
+
+    async def _probe(self, manager: Manager) -> None:
+        problem = await manager.probe()
+        self.failover.probed(manager.index, time.monotonic(), problem)
+
+
+def _channel(address: str, credentials: Any) -> Any:
+    if credentials is None:
+        return grpc.aio.insecure_channel(address, list(OPTIONS.items()))
+    return grpc.aio.secure_channel(address, credentials, list(OPTIONS.items()))
 
 
 def _target(address: str, ca_file: str | Path | None) -> tuple[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import http.client
 import threading
 import time
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -41,6 +41,10 @@ def test_a_send_whose_answer_is_lost_is_stored_once(dev: ShadowQ, url: str) -> N
     direct, consumed = queues_at(url), []
 
     class DiesBeforeAnswering(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response_only(200)
+            self.end_headers()
+
         def do_POST(self) -> None:
             onward = http.client.HTTPConnection(dev.url.removeprefix("http://"))
             onward.request("POST", "/", self.rfile.read(int(self.headers["content-length"])), dict(self.headers))
@@ -50,18 +54,19 @@ def test_a_send_whose_answer_is_lost_is_stored_once(dev: ShadowQ, url: str) -> N
             direct.managers.call("DeleteMessage", QueueUrl="q", ReceiptHandle=consumed[0].handle)
 
     direct.create("q")
-    with HTTPServer(("127.0.0.1", 0), DiesBeforeAnswering) as relay:
-        threading.Thread(target=relay.handle_request).start()
+    with ThreadingHTTPServer(("127.0.0.1", 0), DiesBeforeAnswering) as relay:
+        threading.Thread(target=relay.serve_forever, args=[0.02], daemon=True).start()
         queues_at(f"shadowq://127.0.0.1:{relay.server_port};{url}").send("q", "once", {})
+        relay.shutdown()
     assert [delivery.body for delivery in consumed] == ["once"]
     assert is_empty(direct, "q")
 
 
 def test_a_client_returns_to_the_first_manager(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shadowq.client.failover.PROBATION_S_MIN", 0)
     (port,) = free_ports(1)
     queues = queues_at(f"shadowq://127.0.0.1:{port};{url}")
     queues.create("only-at-the-second")
-    monkeypatch.setattr("shadowq.contrib.managers.RETURN_S", 0)
     assert queues.managers.call("ListQueues")
     with ShadowQ(Settings(listen=ANY_PORT._replace(port=port))):
         wait_for(lambda: not queues.managers.call("ListQueues"), WAIT_S)

@@ -15,7 +15,6 @@ import pytest
 
 from shadowq import Client, NewTask, Task, Worker
 from shadowq.v1 import WATCHED_MAX
-from shadowq.worker import managers
 from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.waiting import until, wait_for
@@ -121,6 +120,7 @@ async def test_a_long_task_stays_with_its_worker_when_the_manager_freezes(
 ) -> None:
     app, attempts, (a, b, c) = Worker(heartbeat_s=2), [], cluster.addresses("grpc").values()
     caplog.set_level("INFO")
+    monkeypatch.setattr("shadowq.client.failover.AVOID_S", 0)
 
     @app.task("jobs")
     async def outlast_a_lease(task: Task) -> None:
@@ -135,7 +135,6 @@ async def test_a_long_task_stays_with_its_worker_when_the_manager_freezes(
         assert ((await watcher.wait("jobs", task)).state, attempts) == ("done", [1])
         caplog.clear()
         cluster.resume("manager-a")
-        monkeypatch.setattr(managers, "AVOID_S", 0)
         await until(lambda: f"connected to manager {a}" in caplog.text)
         app.stop()
         await running

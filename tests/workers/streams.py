@@ -12,7 +12,7 @@ OK, INVALID_ARGUMENT, ABORTED = 0, 3, 10
 
 async def exchange(client: Client, queue: str = "q", **request: Any) -> pb.WorkResponse:
     """All responses of a new stream with one request."""
-    work = (await client.managers.choose()).methods["Work"]
+    work = client.managers.choose().methods["Work"]
     stream = work([pb.WorkRequest(**{"queues": {queue: 1}, **request})], metadata=client.managers.metadata())
     whole = pb.WorkResponse()
     async for response in stream:

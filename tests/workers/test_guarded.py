@@ -61,7 +61,7 @@ async def test_only_good_tokens_count(cluster: LocalCluster) -> None:
         return jwt.encode({"aud": "shadowq", "exp": time.time() + 600, **claims}, secret, algorithm, {"kid": kid})
 
     async with connect(cluster, ADMIN) as client:
-        method = (await client.managers.choose()).methods["CreateQueue"]
+        method = client.managers.choose().methods["CreateQueue"]
         bad = ["", "a.b.c", token("y" * 40), token(kid="other"), token(None, algorithm="none"), token(exp=None)]
         bad += [token(exp=time.time() - 1), token(exp=time.time() + 9999), watch_token(ADMIN, "q")]
         bad += [token(aud=["other"]), token(nbf=time.time() + 500)]
@@ -90,7 +90,7 @@ async def test_a_throttled_submission_goes_on_where_it_stopped(cluster: LocalClu
         await admin.create_queue("slow")
         assert len(set(await slow.submit_many("slow", map(NewTask, range(50))))) == 50
         assert await admin.counts("slow") == (50, 0, 0)
-        stream = (await admin.managers.choose()).channel.unary_stream(
+        stream = admin.managers.choose().channel.unary_stream(
             "/xds.service.orca.v3.OpenRcaService/StreamCoreMetrics", response_deserializer=LoadReport.FromString
         )(b"")
         while not (load := await stream.read()).rps_fractional:
@@ -109,7 +109,7 @@ async def test_a_worker_over_its_limit_can_reconnect_and_keep_its_task(cluster: 
 
 async def test_a_call_without_a_request_counts_as_a_connection(cluster: LocalCluster) -> None:
     async with connect(cluster, SINGLE) as client:
-        work = (await client.managers.choose()).methods["Work"]
+        work = client.managers.choose().methods["Work"]
         calls = [work(metadata=client.managers.metadata()) for _ in range(2)]
         codes = asyncio.as_completed([call.code() for call in calls])
         assert await next(codes) is grpc.StatusCode.RESOURCE_EXHAUSTED

@@ -1,0 +1,205 @@
+"""Blocking HTTP requests to several managers, which end early when their manager is unreachable or not ready.
+
+Model: while requests are made, a thread ticks, and starts a thread for each probe. A request is abandoned by shutting
+its socket down, in any phase from connecting on.
+Invariant: a connection serves one request at a time. A forked child takes over no connection, lock or probe.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import os
+import socket
+import ssl
+import struct
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from shadowq.client.attempts import Attempt, Attempts
+from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S
+
+CONNECT_S_MAX: Final = 5.0
+IDLE_S_MAX: Final = 50.0
+"""An older connection is not used again: managers close theirs after 75 s, many load balancers after 60 s."""
+FAILURES: Final = (OSError, http.client.HTTPException)
+
+_DISCARD_UNSENT: Final = struct.pack("ii", 1, 0)
+"""For SO_LINGER. Otherwise the kernel would deliver an abandoned request minutes later, when its manager is back."""
+_Idle = deque[tuple[http.client.HTTPConnection, float]]
+"""(connection, when it was last used)"""
+
+
+class HangUp:
+    """Lets another thread end a long poll. An answer that is on its way still arrives, so its messages can go back."""
+
+    def __init__(self) -> None:
+        self.wanted = threading.Event()
+        self._socket: socket.socket | None = None
+        self._lock = threading.Lock()
+
+    def __call__(self) -> None:
+        with self._lock:
+            self.wanted.set()
+            self._shut()
+
+    def watch(self, connected: socket.socket | None) -> None:
+        with self._lock:
+            self._socket = connected
+            if self.wanted.is_set():
+                self._shut()
+
+    def _shut(self) -> None:
+        if self._socket is not None:
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(self._socket, socket.SHUT_WR)  # a TLS socket's own method stops decrypting
+
+
+class _Request:
+    """``abandoned``: why, or ""."""
+
+    def __init__(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]) -> None:
+        self.parts = method, path, body, headers
+        self.abandoned = ""
+        self.socket: socket.socket | None = None
+        self._lock = threading.Lock()
+
+    def abandon(self, reason: str) -> None:
+        with self._lock:
+            if self.socket is not None:
+                self.abandoned = reason
+                with contextlib.suppress(OSError):
+                    self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _DISCARD_UNSENT)
+                    socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
+
+    def uses(self, used: socket.socket | None) -> None:
+        with self._lock:
+            self.socket = used
+
+
+class Connections:
+    """Of the process ``pid``. Threads may share it."""
+
+    def __init__(self, hosts: Sequence[tuple[str, int]], tls: ssl.SSLContext | None) -> None:
+        self.pid = os.getpid()
+        self._hosts = hosts
+        self._tls = tls
+        self._attempts = Attempts(len(hosts))
+        self.failover = self._attempts.failover
+        self._idle: list[_Idle] = [deque() for _ in hosts]
+        weakref.finalize(self, _close, self._idle)
+
+    def post(
+        self, index: int, headers: Mapping[str, str], body: bytes, timeout_s: float, hang_up: HangUp
+    ) -> tuple[int, bytes]:
+        """Returns the status and the body. Raises FAILURES."""
+        request = _Request("POST", "/", body, headers)
+        attempt = Attempt(index, time.monotonic(), request.abandon)
+        try:
+            if self._attempts.begin(attempt) and not _start(self._keep_ticking):
+                self._attempts.no_ticker()
+            answer = self._exchange(index, request, timeout_s, hang_up)
+        finally:
+            self._attempts.end(attempt)
+        self.failover.heard(index)
+        return answer
+
+    def _keep_ticking(self) -> None:
+        while (due := self._attempts.tick(time.monotonic())) is not None:
+            for index in due:
+                if not _start(self._probe, index):
+                    self._probe(index)
+            time.sleep(TICK_S)
+
+    def _probe(self, index: int) -> None:
+        """Release 0.2 answers with a 4xx, which is a sign of life. The connection is then ready for a failover."""
+        request, problem = _Request("GET", "/readyz", None, {}), "the probe has failed"
+        try:
+            try:
+                status, _ = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
+            except ConnectionError:  # perhaps only an idle connection was closed
+                status, _ = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
+            problem = "" if status < 500 else f"not ready: HTTP {status}"
+        except FAILURES as error:
+            problem = str(error) or problem
+        finally:
+            self.failover.probed(index, time.monotonic(), problem)
+
+    def _exchange(self, index: int, request: _Request, timeout_s: float, hang_up: HangUp) -> tuple[int, bytes]:
+        connection, reusable = self._connection(index), False
+        try:
+            if connection.sock is None:
+                self._connect(connection, request, min(timeout_s, CONNECT_S_MAX))
+            request.uses(connection.sock)
+            connection.sock.settimeout(timeout_s)
+            connection.request(*request.parts)
+            hang_up.watch(connection.sock)
+            with connection.getresponse() as response:
+                answer = response.status, response.read()
+            reusable = True
+        except FAILURES:
+            if not hang_up.wanted.is_set():
+                _close([self._idle[index]])
+            if not request.abandoned:
+                raise
+        finally:
+            hang_up.watch(None)
+            request.uses(None)
+            if reusable and not (hang_up.wanted.is_set() or request.abandoned):
+                self._idle[index].append((connection, time.monotonic()))
+            else:
+                connection.close()
+        if request.abandoned:  # an answer may be cut short
+            raise ConnectionAbortedError(request.abandoned)
+        return answer
+
+    def _connection(self, index: int) -> http.client.HTTPConnection:
+        with contextlib.suppress(IndexError):
+            while True:
+                connection, used_s = self._idle[index].pop()
+                if time.monotonic() - used_s < IDLE_S_MAX:
+                    return connection
+                connection.close()
+        return http.client.HTTPConnection(*self._hosts[index])
+
+    def _connect(self, connection: http.client.HTTPConnection, request: _Request, timeout_s: float) -> None:
+        """http.client would show its socket only once that is connected."""
+        addresses = socket.getaddrinfo(connection.host, connection.port, type=socket.SOCK_STREAM)
+        for number, (family, kind, protocol, _, address) in enumerate(addresses, 1):
+            try:
+                connection.sock = socket.socket(family, kind, protocol)
+                request.uses(connection.sock)
+                connection.sock.settimeout(timeout_s)
+                connection.sock.connect(address)
+                break
+            except OSError:
+                if request.abandoned or number == len(addresses):
+                    raise
+                request.uses(None)
+                connection.close()
+        connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._tls is not None:
+            connection.sock = self._tls.wrap_socket(
+                connection.sock, server_hostname=connection.host, do_handshake_on_connect=False
+            )
+            request.uses(connection.sock)
+            connection.sock.do_handshake()
+
+
+def _start(function: Callable[..., None], *arguments: object) -> bool:
+    try:
+        threading.Thread(target=function, args=arguments, name="shadowq-probe", daemon=True).start()
+    except RuntimeError:  # Python is exiting, or has no more threads
+        return False
+    return True
+
+
+def _close(pools: list[_Idle]) -> None:
+    for idle in pools:
+        with contextlib.suppress(IndexError):
+            while True:
+                idle.pop()[0].close()
