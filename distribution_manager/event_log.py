@@ -12,6 +12,7 @@ from distribution_manager.core.events import (
     PrimaryMove,
     QueueRecordRestored,
     QueuesUnlisted,
+    ReachChanged,
     ReadabilityChanged,
     RecordChanged,
     RecordRestored,
@@ -80,6 +81,15 @@ def log_event(event: Event, key_prefix: str) -> None:
             log.info("the shards of queue %s: %s", queue.name, ", ".join(shards))
         case ReadabilityChanged(key, found):
             _log_readability(key_prefix + key, found)
+        case ReachChanged(cut_off):
+            _log_reach(cut_off)
+
+
+def _log_reach(cut_off: str) -> None:
+    if cut_off:
+        log.warning("this manager is cut off: %s. It is not ready, and refuses what it cannot serve", cut_off)
+    else:
+        log.info("this manager is no longer cut off")
 
 
 def _log_move(move: PrimaryMove | ReplicaMove) -> None:

@@ -8,7 +8,7 @@ import logging
 import os
 import signal
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -43,6 +43,7 @@ from distribution_manager.core.cluster.records import (
     manager_key,
 )
 from distribution_manager.core.cluster.transactions import Put, Transaction
+from distribution_manager.core.events import Event, ReachChanged
 from distribution_manager.core.limits import LONG_POLL_SLICE_MS
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.core.placement.learned_forecast import Network
@@ -146,6 +147,8 @@ class Manager:
         self.metrics.registry.register(self.certificates)
         self.metrics.registry.register(self.files)
         self.health = ManagerHealth(self.driver.core, len(config.nodes))
+        text = "1: this manager cannot reach a majority, and is not ready"
+        self.metrics.add_gauge("shadowq_cut_off", text, lambda: bool(self.health.cut_off()))
         self.admin = AdminApi(
             self.driver,
             self.metrics,
@@ -163,6 +166,7 @@ class Manager:
         await self._listen_for_clients()
         await self.coordination.start()
         self.coordination.on_session(self._begin_session)
+        self.driver.on_event = partial(self._note_event, self.driver.on_event)
         self.driver.start()
         self._tasks.start(self._stay_registered())
         self._tasks.start(self.files.watch())
@@ -172,6 +176,11 @@ class Manager:
             self._tasks.start(self.nodes.introduce(str(address)))
         if config.share_port:
             self._tasks.start(self._take_clients_when_ready())
+
+    def _note_event(self, log_event: Callable[[Event], None], event: Event) -> None:
+        log_event(event)
+        if isinstance(event, ReachChanged):
+            self.clients.turn_away(on=bool(event.cut_off))
 
     async def _take_clients_when_ready(self) -> None:
         """No load balancer can keep clients away from one of the managers that share a port."""
@@ -305,7 +314,9 @@ class Manager:
         tls = None
         if cert is not None and key is not None:
             tls = self.certificates.add("tls-cert", partial(server_tls, str(cert), str(key)), cert, key)
-        self.clients = HttpServer(endpoint, bounds, behind_tls_proxy=config.behind_tls_proxy)
+        self.clients = HttpServer(
+            endpoint, bounds, behind_tls_proxy=config.behind_tls_proxy, not_ready=self.health.in_doubt
+        )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
         self.metrics.add_gauge("shadowq_client_connections_max", "More are refused", lambda: bounds.connections_max)
         with _named(config.listen):
@@ -335,7 +346,9 @@ class Manager:
         self._stream_servers: list[GrpcServer | WebSocketServer] = []
         if config.grpc_listen is not None:
             load = LoadMeter(self.metrics.request_totals, lambda: self.driver.core.router.open_requests)
-            grpc = GrpcServer(gate, config.connections_max, self.health.not_ready, load)
+            grpc = GrpcServer(
+                gate, config.connections_max, self.health.starts_or_stops, load, cut_off=self.health.cut_off
+            )
             if (cert := config.tls_cert) and (key := config.tls_key):
                 self.files.add("tls-cert", partial(grpc.load_certificate, cert, key), cert, key)
             with _named(config.grpc_listen):

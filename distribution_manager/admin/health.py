@@ -1,8 +1,7 @@
 """Whether a manager is alive, and ready for clients.
 
-Model: a manager that answers is alive. It is unready for reasons of its own only: then clients are better served by
-another manager. What all managers lack, such as nodes or etcd, makes none of them unready. Clients then get a 503 that
-says what is missing, and a load balancer keeps its targets.
+Model: a manager that answers is alive. It is unready while it starts or stops, and while it is cut off
+(core/reach.py): then clients are better served by another manager. A restart does not help one that is cut off.
 """
 
 from __future__ import annotations
@@ -45,6 +44,19 @@ class ManagerHealth:
         return ""
 
     def not_ready(self) -> str:
+        return self.starts_or_stops() or self.cut_off()
+
+    def in_doubt(self) -> str:
+        """As ``not_ready``, but it does not wait until it is sure."""
+        doubt = self._core.reach.doubt
+        return self.not_ready() or (doubt and f"this manager may be cut off: {doubt}")
+
+    def cut_off(self) -> str:
+        """Such a manager still serves the queues that it can."""
+        reason = self._core.reach.cut_off
+        return reason and f"this manager is cut off: {reason}"
+
+    def starts_or_stops(self) -> str:
         if self.stopping:
             return "this manager is stopping"
         if not self._core.directory.synchronized:
@@ -54,9 +66,6 @@ class ManagerHealth:
             if missing:
                 return missing
             self._started = True
-        links, managers = self._core.env.links, self._core.directory.managers
-        if not links.nodes and not links.managers and any(name != self._core.config.manager for name in managers):
-            return "this manager is cut off: it has no link to any node or manager"
         return ""
 
     def _missing_links(self) -> str:

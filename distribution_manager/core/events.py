@@ -144,6 +144,12 @@ class LayoutChanged(msgspec.Struct, frozen=True):
     queue: QueueMetadata
 
 
+class ReachChanged(msgspec.Struct, frozen=True):
+    """``cut_off``: why this manager is cut off (reach.py); "" if it no longer is."""
+
+    cut_off: str
+
+
 OwnerEvent = (
     RecordIdle
     | Serving
@@ -166,4 +172,5 @@ Event = (
     | QueueRecordRestored
     | QueuesUnlisted
     | LayoutChanged
+    | ReachChanged
 )

@@ -58,6 +58,7 @@ from distribution_manager.core.placement.node_balance import NodeBalance
 from distribution_manager.core.placement.promoter import Promoter, PromotionConfig
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
+from distribution_manager.core.reach import Reach
 from distribution_manager.core.restored.deleted_queues import DeletedQueues
 from distribution_manager.core.restored.gone_sources import GoneSources
 from distribution_manager.core.restored.queue_records import INSPECT_REQUEST, QueueRecords
@@ -113,7 +114,9 @@ class ManagerCore:
         me = ManagerProcess(manager=config.manager, process_id=config.process_id)
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
+        self.reach = Reach(env)
         self.router = Router(env, self.ownership.own, self.ownership.disowned, self.ownership.unreached)
+        self.router.refuses = self.reach.refuses
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(config.manager, config.region, self.directory, env.links)
         self.handoffs = Handoffs(env, self.ownership)
@@ -219,6 +222,7 @@ class ManagerCore:
         for manager, other in links.managers.items():
             other.round_trip.under_way += 1
             self.env.send_to_manager(manager, ManagerPing(now_ms))
+        self.reach.tick()
         self._report_latencies()
         self.ownership.tell_a_few()
         self.ownership.adopt_orphans(self._needs_owner)
@@ -492,6 +496,7 @@ class ManagerCore:
         self.router.reconsider(shard)
 
     def _shard_changed(self, shard: ShardKey) -> None:
+        self.reach.shard_changed(shard)
         if shard_record_key(shard) in self.directory.unreadable:
             return  # it has come after the change: the last known owner goes on
         owner = self.ownership.owners.get(shard)

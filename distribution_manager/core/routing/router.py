@@ -98,6 +98,8 @@ class Router:
         self._own = own
         self._disowned = disowned
         self._unreached = unreached
+        self.refuses: Callable[[ShardKey], bool] = lambda _: False
+        """Whether our own clients' requests for a shard end at once, with an unknown outcome: see reach.py."""
         self._counter = 0
         self._forward_number = 0
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
@@ -257,6 +259,8 @@ class Router:
     def _route(self, request: Request) -> None:
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
+        elif self.refuses(request.shard):
+            request.finish(Verdict.EXPIRED)
         elif not self._own(request) and not self._pass_on(request):
             self._found_no_way(request)
             self.wait(request)
@@ -377,6 +381,7 @@ class Router:
         now_ms = self._env.now.monotonic_ms
         everything = [*(request for mine in self._mine.values() for request in mine.values()), *self._passing.values()]
         late = [request for request in everything if request.expires_ms <= now_ms]
+        late += [request for shard, mine in self._mine.items() if self.refuses(shard) for request in mine.values()]
         for request in late:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)

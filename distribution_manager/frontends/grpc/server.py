@@ -37,11 +37,22 @@ log = logging.getLogger(__name__)
 
 
 class GrpcServer:
-    """``not_ready``: why this manager should get no calls, or "". Needs a running event loop."""
+    """``not_ready``: why this manager should get no calls, or "". Needs a running event loop.
+
+    ``cut_off``: why it should get none, though it goes on serving what it can. Workers are sent away when that begins.
+    The stream of one that returns ends by itself if all its queues are refused.
+    """
 
     def __init__(
-        self, gate: Gate, connections_max: int, not_ready: Callable[[], str] = lambda: "", load: LoadMeter | None = None
+        self,
+        gate: Gate,
+        connections_max: int,
+        not_ready: Callable[[], str] = lambda: "",
+        load: LoadMeter | None = None,
+        *,
+        cut_off: Callable[[], str] = lambda: "",
     ) -> None:
+        self._cut_off = cut_off
         self.tasks = TasksService(gate, not_ready, load)
         self._not_ready = not_ready
         self._load = load
@@ -88,11 +99,12 @@ class GrpcServer:
     async def _follow_health(self) -> None:
         told = None
         while True:
-            if (reason := self._not_ready()) != told:
-                told = reason
-                self._open.set_health(serving=not reason)
-                if reason:
-                    self._send_workers_away(reason)
+            reason, cut_off = self._not_ready(), self._cut_off()
+            if (reason, bool(cut_off)) != told:
+                told = reason, bool(cut_off)
+                self._open.set_health(serving=not (reason or cut_off))
+                if reason or cut_off:
+                    self._send_workers_away(reason or cut_off)
             await asyncio.sleep(HEALTH_LOOK_S)
 
     def _send_workers_away(self, reason: str) -> None:

@@ -17,6 +17,7 @@ import socket
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
@@ -43,6 +44,8 @@ TLS_COPIES = 3
 LINGER_SECONDS = 5.0
 """How long a refused client may go on sending. What it sends is dropped. If the connection were closed at once, the
 client could lose the answer: closing a socket with unread data resets the connection."""
+READY_PATH = "/readyz"
+"""For clients that know no other port of the server. With a query, it is the path of a queue of that name."""
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", None)
 """Linux only: how long sent data may stay unacknowledged, or the window closed, before the connection ends."""
@@ -205,6 +208,12 @@ class HttpConnection(asyncio.Protocol):
         self._exchanges.clear()
         self._unread = memoryview(b"")
         if self._running is None:
+            self._end()
+
+    def close_if_idle(self) -> None:
+        """A new connection stays: its first request is on its way, and clients do not expect it to be closed."""
+        busy = self._running is not None or self._exchanges or self._unread or self._reader.bytes_held
+        if self._last_status and not (busy or self._ending):
             self._end()
 
     # --- reading ---------------------------------------------------------------------------------------------------
@@ -371,7 +380,10 @@ class HttpConnection(asyncio.Protocol):
         if self.transport is None:
             return
         try:
-            self._work = self._server.application.begin(request, self._respond)
+            if request.method == "GET" and request.target == READY_PATH:
+                self._respond(request, self._server.readiness())
+            else:
+                self._work = self._server.application.begin(request, self._respond)
         except Exception:
             _log.exception("a request could not begin")
             self.cut_off()
@@ -401,6 +413,8 @@ class HttpConnection(asyncio.Protocol):
         self._last_status = response.status
         if self._most_at_a_time and response.status >= REFUSALS_FROM:
             stays = False  # a stranger's connection would keep the buffers for TLS
+        elif self._server.turns_away and response.status == HTTPStatus.SERVICE_UNAVAILABLE:
+            stays = False
         data = response.encode(method, self._server.lines(version, stays=stays))
         if len(data) <= ANSWER_PIECE_BYTES or response.status >= REFUSALS_FROM:
             transport.write(data)

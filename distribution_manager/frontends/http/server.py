@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from email.utils import formatdate
 from functools import partial
@@ -76,9 +76,20 @@ class ConnectionBounds:
 
 
 class HttpServer:
-    """A protocol factory, for ``loop.create_server``. Needs a running loop."""
+    """A protocol factory, for ``loop.create_server``. Needs a running loop.
 
-    def __init__(self, application: Application, bounds: ConnectionBounds, *, behind_tls_proxy: bool = False) -> None:
+    ``not_ready``: why clients should use another server, or "". It is the answer to READY_PATH.
+    """
+
+    def __init__(
+        self,
+        application: Application,
+        bounds: ConnectionBounds,
+        *,
+        behind_tls_proxy: bool = False,
+        not_ready: Callable[[], str] = lambda: "",
+    ) -> None:
+        self._not_ready = not_ready
         self.behind_tls_proxy = behind_tls_proxy
         self.application = application
         self.bounds = bounds
@@ -89,6 +100,8 @@ class HttpServer:
         self.unchecked = ByteBudget(bounds.unchecked_bytes_max)
         self.unread = ByteBudget(bounds.unread_bytes_max, _UNREAD_WARNING)
         self.ending = False
+        self.turns_away = False
+        """Whether an answer with status 503 ends its connection."""
         self._waiting: list[tuple[HttpConnection, HttpRequest]] = []
         self._empty = asyncio.Event()
         self._second = 0
@@ -119,6 +132,19 @@ class HttpServer:
         waiting, self._waiting = self._waiting, []
         for connection, request in waiting:
             connection.begin(request)
+
+    def readiness(self) -> HttpResponse:
+        headers = {"Content-Type": "text/plain; charset=utf-8"}
+        if reason := self._not_ready():
+            return HttpResponse(f"not ready: {reason}\n".encode(), headers, 503)
+        return HttpResponse(b"ready\n", headers)
+
+    def turn_away(self, *, on: bool) -> None:
+        """Makes clients choose a server again, by DNS or a balancer: idle ones at once, others with their next 503."""
+        if on and not self.turns_away:
+            for connection in list(self.connections):
+                connection.close_if_idle()
+        self.turns_away = on
 
     async def shutdown(self, seconds_max: float) -> None:
         """Closes idle connections at once. Closes others after their current answer, or after ``seconds_max``.

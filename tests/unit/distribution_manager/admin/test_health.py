@@ -1,4 +1,4 @@
-"""When a manager is ready for clients. Only reasons of its own make it unready."""
+"""When a manager is ready for clients. core/test_reach.py has when it is cut off."""
 
 from __future__ import annotations
 
@@ -8,9 +8,6 @@ from collections.abc import AsyncIterator
 import pytest
 
 from distribution_manager.admin.health import NEAR_NODES_SECONDS, START_SECONDS, ManagerHealth
-from distribution_manager.core.cluster.manager_messages import Greeting
-from distribution_manager.core.cluster.records import ManagerRecord, encode_record, manager_key
-from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.manager import CoreConfig, ManagerCore
 from shadowq.protocol.node_messages import Welcome
 from tests.unit.distribution_manager.memory_manager import LIFE, REGIONS, MemoryManager, start_memory_manager
@@ -36,11 +33,6 @@ class Cluster:
         for node in nodes:
             self.links.node_up(node, Welcome(1, "c", node, node, "1", 0), 0)
 
-    def add_manager(self) -> None:
-        record = ManagerRecord(manager="other", process_id=LIFE, region="b", address="127.0.0.1:1", endpoint="", pid=1)
-        self.manager.etcd.transact(Transaction([], [Put(manager_key("other"), encode_record(record))]))
-        assert "other" in self.manager.core.directory.managers
-
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[Cluster]:
@@ -59,7 +51,7 @@ def test_a_manager_that_starts_waits_for_most_nodes(cluster: Cluster) -> None:
     cluster.link("ab")
     assert cluster.health.not_ready() == "this manager starts: 2 of 4 nodes linked, 1 of this region's 1"
     cluster.now_s = START_SECONDS
-    assert cluster.health.not_ready() == "", "the nodes may be away for all managers"
+    assert cluster.health.not_ready() == "", "from now on, it depends on what the manager reaches"
     cluster.restart()
     assert cluster.health.not_ready()
     cluster.link("abc")
@@ -73,24 +65,16 @@ def test_a_manager_that_starts_waits_less_for_the_node_of_its_region(cluster: Cl
     assert cluster.health.not_ready() == ""
 
 
-def test_nodes_that_are_away_make_no_manager_unready(cluster: Cluster) -> None:
-    cluster.add_manager()
+def test_a_manager_that_is_cut_off_is_alive_but_not_ready(cluster: Cluster) -> None:
     cluster.link("abcd")
+    assert cluster.health.not_ready() == cluster.health.in_doubt() == ""
+    reach = cluster.manager.core.reach
+    reach.doubt = "it reaches no node"
     assert cluster.health.not_ready() == ""
-    cluster.link("d")
-    assert cluster.health.not_ready() == ""
-    cluster.links.manager_up(Greeting(1, "c", "other", LIFE, "b"), 0)
-    cluster.link("")
-    assert cluster.health.not_ready() == "", "clients get a 503 that says what is missing"
-
-
-def test_a_manager_that_alone_is_cut_off(cluster: Cluster) -> None:
-    cluster.link("abcd")
-    assert cluster.health.not_ready() == ""
-    cluster.link("")
-    assert cluster.health.not_ready() == "", "there is no manager that could serve instead"
-    cluster.add_manager()
-    assert cluster.health.not_ready() == "this manager is cut off: it has no link to any node or manager"
+    assert cluster.health.in_doubt() == "this manager may be cut off: it reaches no node"
+    reach.cut_off = reach.doubt
+    assert cluster.health.not_ready() == cluster.health.in_doubt() == "this manager is cut off: it reaches no node"
+    assert cluster.health.starts_or_stops() == ""
     assert cluster.health.not_alive() == "", "a restart would not help"
 
 

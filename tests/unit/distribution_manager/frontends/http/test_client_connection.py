@@ -307,6 +307,37 @@ async def test_neither_a_bug_nor_pipelining_delays_other_connections(caplog: pyt
     assert application.seen[2:] == ["/second"]
 
 
+async def test_a_server_that_turns_clients_away_ends_idle_connections_and_those_that_it_refuses() -> None:
+    reasons = [""]
+    application = AtOnce()
+    server = HttpServer(application, ConnectionBounds(), not_ready=lambda: reasons[-1])
+    idle, served, refused, halfway, new = transports = [Mock() for _ in range(5)]
+    connections = {transport: server() for transport in transports}
+    for transport, connection in connections.items():
+        connection.connection_made(transport)
+        if transport is not new:
+            connection.data_received(get("/readyz"))
+    await asyncio.sleep(0)
+    assert idle.write.call_args.args[0].endswith(b"\r\n\r\nready\n")
+    for transport, data in ((served, get("/served")), (refused, get("/readyz")), (halfway, get("/")[:5])):
+        connections[transport].data_received(data)
+    reasons.append("cut off")
+    server.turn_away(on=True)
+    await asyncio.sleep(0)
+    assert [transport for transport in transports if transport.close.called] == [idle, refused]
+    refusal = refused.write.call_args.args[0]
+    assert refusal.startswith(b"HTTP/1.1 503 ")
+    assert b"Connection: close\r\n" in refusal
+    assert refusal.endswith(b"not ready: cut off\n")
+    assert application.seen == ["/served"]
+
+    server.turn_away(on=False)
+    connections[new].data_received(get("/readyz"))
+    await asyncio.sleep(0)
+    assert new.write.call_args.args[0].startswith(b"HTTP/1.1 503 ")
+    assert not new.close.called
+
+
 async def test_a_send_a_receive_and_a_delete_need_no_task(start: Start) -> None:
     manager = await start_memory_manager()
     await manager.queues.create_queue("q", {}, {})
