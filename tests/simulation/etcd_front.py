@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.transactions import Outcome, Put, Transaction
 from tests.cluster.etcd_client import Answer, EtcdClient
 from tests.cluster.loop import MS, SECOND
@@ -86,21 +85,21 @@ class EtcdFront(EtcdClient):
             return
         self._calling_until_us = now_us + CALL_US
         self._call_number += 1
-        number = self._call_number
+        self._renew(self._call_number)
 
+    def _renew(self, number: int) -> None:
         def call() -> None:
-            if self.cut():
-                return
-            now_ms = self.world.loop.now_us // MS
-            try:
-                lease = self.lease
-                if lease is None or not self.cluster.keep_alive(lease, now_ms):
-                    lease = self.cluster.grant(ttl_ms, now_ms)
-            except CoordinationUnavailable:
-                return
-            process.input(self._delay_us(), self._answered, lease, number)
+            if self.cluster.available and not self.cut():
+                lease = self._kept_or_granted()
+                self.process.input(self._delay_us(), self._answered, lease, number)
 
         self.world.loop.later(self._delay_us(), call)
+
+    def _kept_or_granted(self) -> int:
+        now_ms = self.world.loop.now_us // MS
+        if self.lease is not None and self.cluster.keep_alive(self.lease, now_ms):
+            return self.lease
+        return self.cluster.grant(self.world.plan.lease_ms, now_ms)
 
     def _answered(self, lease: int, number: int) -> None:
         if number != self._call_number or self.world.loop.now_us >= self._calling_until_us:

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 from tests.simulation.etcd_front import ETCD
 from tests.simulation.history import Disturbance
+from tests.simulation.manager_process import ManagerProcess
+from tests.simulation.node_process import NodeProcess
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -17,6 +19,8 @@ class FaultBase:
         self.world = world
         self.happened: dict[str, int] = {}
         """The number of faults that happened, by kind."""
+        self.victims: list[str] = []
+        """Processes that were crashed, paused or cut off."""
         self.cut_from_etcd: list[str] = []
         """Managers that were cut off from etcd alone. They could change no attributes."""
         self._undo_by_number: dict[int, Callable[[], None]] = {}
@@ -45,6 +49,20 @@ class FaultBase:
 
     def _count(self, kind: str) -> None:
         self.happened[kind] = self.happened.get(kind, 0) + 1
+
+    def _restart(self, process: NodeProcess | ManagerProcess) -> Callable[[], None]:
+        def undo() -> None:
+            if not process.alive and not (isinstance(process, NodeProcess) and (process.dead or process.lost)):
+                process.start()
+
+        return undo
+
+    def _pause(self, process: NodeProcess | ManagerProcess) -> Callable[[], None] | bool:
+        if not process.alive or process.paused:
+            return False
+        self.victims.append(process.name)
+        process.pause()
+        return process.resume
 
     def _names(self) -> list[str]:
         return [*self.world.processes, ETCD]

@@ -25,8 +25,8 @@ from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
+from tests.simulation.outages.faults import OutageFaults
 from tests.simulation.plan import LOAD_KINDS, PLANNED_KINDS, Fault
-from tests.simulation.rare_faults import RareFaults
 from tests.simulation.shards.faults import ShardFaults
 
 if TYPE_CHECKING:
@@ -34,17 +34,18 @@ if TYPE_CHECKING:
 
 BEYOND_MS = 60_000
 """A clock that jumps this far is wrong by more than CLOCK_SKEW_MAX_MS."""
-HARMLESS_KINDS = frozenset({*PLANNED_KINDS, *LOAD_KINDS, "finish_upgrade", "read_operations", "factor", "compact"})
+HARMLESS_KINDS = frozenset(
+    {*PLANNED_KINDS, *LOAD_KINDS, "finish_upgrade", "read_operations", "factor", "compact"}
+    | {"evacuation", "etcd_leader_moved"}
+)
 """These make no owner look gone."""
 
 
-class Faults(RareFaults, ShardFaults):
+class Faults(OutageFaults, ShardFaults):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self.beyond: str = ""
         """The only process whose clock may be wrong by more than CLOCK_SKEW_MAX_MS. "": none."""
-        self.victims: list[str] = []
-        """Processes that were crashed, paused or cut off."""
         for fault in world.plan.faults:
             world.loop.later(fault.at_us, self._begin, fault)
 
@@ -100,13 +101,6 @@ class Faults(RareFaults, ShardFaults):
         self.victims.append(one)
         return self._cut_apart([one])
 
-    def _restart(self, process: NodeProcess | ManagerProcess) -> Callable[[], None]:
-        def undo() -> None:
-            if not process.alive and not (isinstance(process, NodeProcess) and (process.dead or process.lost)):
-                process.start()
-
-        return undo
-
     # --- processes -------------------------------------------------------------------------------------------------
 
     def _node_crash(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
@@ -127,13 +121,6 @@ class Faults(RareFaults, ShardFaults):
 
     def _manager_pause(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         return self._pause(self._manager(random))
-
-    def _pause(self, process: NodeProcess | ManagerProcess) -> Callable[[], None] | bool:
-        if not process.alive or process.paused:
-            return False
-        self.victims.append(process.name)
-        process.pause()
-        return process.resume
 
     def _manager_crash(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         manager = self._manager(random)

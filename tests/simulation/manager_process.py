@@ -20,6 +20,7 @@ from tests.cluster.connection import Connection
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.manager import Manager
 from tests.simulation.etcd_front import EtcdFront
+from tests.simulation.outages.member_front import MemberFront
 
 if TYPE_CHECKING:
     from tests.simulation.world import World
@@ -49,7 +50,7 @@ class ManagerProcess(Manager):
         self.timer(REGISTRATION_LOOK_US, self._stay_registered)
 
     def etcd_client(self) -> EtcdFront:
-        return EtcdFront(self)
+        return EtcdFront(self) if self.world.members is None else MemberFront(self, self.world.members)
 
     def config(self) -> CoreConfig:
         plan = self.world.plan

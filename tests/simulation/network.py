@@ -2,13 +2,13 @@
 
 Model: a connection is two pipes. A pipe keeps its order and loses nothing, but may stall. Messages then wait until the
 stall ends. They are lost if the connection is reset, or if one end closes it after a long silence. There is no order
-between different connections.
+between different connections. A lost packet delays its message, and all later ones, until it is retransmitted.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from distribution_manager.core.cluster.manager_messages import decode_manager_frame, encode_manager_frame
 from shadowq.protocol.node_messages import decode_to_manager, decode_to_node, encode_frame
@@ -26,6 +26,15 @@ LISTENER_SILENCE_US = 7_500 * MS
 DIAL_US = 3 * SECOND
 """The same as DIAL_TIMEOUT_S in distribution_manager/links/."""
 SWEEP_US = 1 * SECOND
+RETRANSMISSION_US = 200 * MS
+"""Linux retransmits after a round trip and this time. Each further attempt waits twice as long."""
+
+
+class Place(Protocol):
+    """A process, or a member of etcd."""
+
+    name: str
+    region: str
 
 
 class Pipe:
@@ -47,7 +56,13 @@ class Pipe:
     def send(self, payload: Any) -> None:
         network = self.connection.network
         now_us = network.world.loop.now_us
-        self.last_us = max(self.last_us, now_us + network.delay_us(self.source, self.target))
+        due_us = now_us + network.delay_us(self.source, self.target)
+        if network.loss and due_us >= self.last_us:  # otherwise it travels with the retransmission of an earlier one
+            lost_us = network.lost_us(self.source, self.target)
+            if lost_us and isinstance(self.target, Node):
+                network.hold_ups.append((due_us, due_us + lost_us))
+            due_us += lost_us
+        self.last_us = max(self.last_us, due_us)
         network.world.loop.later(self.last_us - now_us, self._arrive, self.sent, payload)
         self.sent += 1
 
@@ -65,8 +80,19 @@ class Pipe:
     def release(self) -> None:
         """The stall or cut has ended. The waiting messages are delivered when TCP retransmits."""
         if self.held_since_us is not None and not self._stuck():
-            network = self.connection.network
-            network.world.loop.later(network.world.random.expovariate(1 / (200 * MS)), self._recover)
+            world = self.connection.network.world
+            if world.plan.etcd_leader:
+                wait_us = self._backed_off_us(world.loop.now_us - self.held_since_us)
+            else:
+                wait_us = world.random.expovariate(1 / RETRANSMISSION_US)
+            world.loop.later(wait_us, self._recover)
+
+    def _backed_off_us(self, held_us: int) -> float:
+        """The time until the next retransmission of a message that has been held up for this long."""
+        timeout_us, next_us = self.connection.network.retransmission_us(self.source, self.target), 0
+        while next_us <= held_us:
+            next_us = 2 * next_us + timeout_us
+        return next_us - held_us
 
     def _recover(self) -> None:
         if self.held_since_us is not None and not self._stuck():
@@ -137,6 +163,8 @@ class Network:
         self.connections: dict[int, TcpConnection] = {}
         self.slow: dict[tuple[str, str], float] = {}
         """How many times slower than usual messages are, by (sender, receiver)."""
+        self.loss: dict[tuple[str, str], float] = {}
+        """The share of packets that are lost, by (sender, receiver)."""
         self.hold_ups: list[tuple[int, int]] = []
         """From when to when messages for a node have waited in a connection, before they were delivered."""
         self._cuts: dict[tuple[str, str], int] = {}
@@ -145,7 +173,7 @@ class Network:
 
     # --- ways
 
-    def delay_us(self, source: Process, target: Process) -> int:
+    def delay_us(self, source: Place, target: Place) -> int:
         plan, random = self.world.plan, self.world.random
         base_us = plan.latency_us[source.region][target.region]
         delay_us = base_us * (1 + plan.jitter * random.random())
@@ -154,7 +182,17 @@ class Network:
         slower = self.slow.get((source.name, target.name))
         return int(delay_us * slower if slower else delay_us)
 
-    def cut(self, source: Process, target: Process) -> bool:
+    def retransmission_us(self, source: Place, target: Place) -> int:
+        return RETRANSMISSION_US + 2 * self.world.plan.latency_us[source.region][target.region]
+
+    def lost_us(self, source: Place, target: Place) -> int:
+        """How much later a packet arrives because it is lost, perhaps several times."""
+        share, lost_us = self.loss.get((source.name, target.name)), 0
+        while share and lost_us < LISTENER_SILENCE_US and self.world.random.random() < share:
+            lost_us = 2 * lost_us + self.retransmission_us(source, target)
+        return lost_us
+
+    def cut(self, source: Place, target: Place) -> bool:
         return (source.name, target.name) in self._cuts
 
     def cut_ways(self, ways: list[tuple[str, str]]) -> None:

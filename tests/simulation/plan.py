@@ -16,6 +16,7 @@ from shadow_nodes.storage.segments import BLOCK_BYTES
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows, policy
+from tests.simulation.outages import schedule
 from tests.simulation.tasks.queues import (
     TASK_SIZES,
     TaskPlan,
@@ -118,13 +119,15 @@ ALL_KINDS = (
 )
 
 
-class Fault(msgspec.Struct, frozen=True):
+class Fault(msgspec.Struct, frozen=True, repr_omit_defaults=True):
     """``pick`` seeds the random choice of victims, which is made when the fault begins."""
 
     at_us: int
     kind: str
     lasts_us: int
     pick: int
+    regions: tuple[str, ...] = ()
+    """The victims of a scripted outage."""
 
 
 class Plan(msgspec.Struct):
@@ -180,6 +183,8 @@ class Plan(msgspec.Struct):
     visible_ms_min: int = 0
     """A manager rightly fails a receive whose visibility timeout ends on its way, again and again. So where no
     operation may fail, clients ask for no less than this."""
+    etcd_leader: str = ""
+    """The region of etcd's first leader. "": etcd belongs to no region, and TCP recovers from a cut without backoff."""
 
 
 def make_plan(seed: int, profile: str = "all") -> Plan:
@@ -221,6 +226,8 @@ def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
         return _with_tasks(_plan(seed, "all"), random, draw_tasks(random))
     if profile == "mixed-tasks":
         return _with_mixed_tasks(_plan(seed, "all"), random)
+    if profile == "outages":
+        return _with_outages(_basic_plan(seed, profile, random), random)
     if profile in ACTS:
         return _with_flows(_plan(seed, "all"), profile, random)
     if profile in SHARD_PROFILES:
@@ -230,7 +237,7 @@ def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
 
 def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
     """For a profile that is not made of another."""
-    count = random.choice((3, 3, 3, 4, 5, 5, 6, 7))
+    count = random.choice(schedule.REGIONS if profile == "outages" else (3, 3, 3, 4, 5, 5, 6, 7))
     regions = [f"r{number}" for number in range(count)]
     nodes = {f"n{region[1:]}": region for region in regions}
     managers = {}
@@ -369,6 +376,37 @@ def _asynchronous(plan: Plan, random: Random) -> Plan:
         faults=sorted(faults, key=_order),
         clients=7,
         think_us=100 * MS,
+    )
+
+
+def _with_outages(plan: Plan, random: Random) -> Plan:
+    """A short run with few clients. Regions are apart, and each has a manager and a member of etcd."""
+    mixture = random.choice(schedule.MIXTURES)
+    for queue in plan.queues:
+        queue["factor"] = max(2, queue["factor"])
+    plan.weights |= {"recreate": 0, "delete": 8}
+    if mixture == "shards":
+        plan = _with_shards(plan, random)
+    elif mixture == "async":
+        plan = _asynchronous(plan, random)
+    elif mixture == "deletions":
+        plan.weights["recreate"] = 8
+    elif mixture == "sets" and len(plan.regions) < 5:  # replicas need somewhere to go
+        plan.nodes |= {f"{node}x": plan.nodes[node] for node in random.sample(sorted(plan.nodes), 5 - len(plan.nodes))}
+    faults = [Fault(*fault, random.getrandbits(32)) for fault in schedule.draw_faults(random, mixture)]
+    return msgspec.structs.replace(
+        plan,
+        version=NEWEST,
+        managers={f"m{region[1:]}a": region for region in plan.regions},
+        latency_us=_latencies(random, plan.regions, (20_000, 40_000, 60_000)),
+        jitter=min(plan.jitter, 0.2),
+        etcd_leader=random.choice(plan.regions),
+        etcd_us=min(plan.etcd_us, 5_000),
+        faults=sorted(faults, key=_order),
+        load_us=schedule.LOAD_US,
+        clients=5,
+        think_us=150 * MS,
+        timeouts_us=(SECOND, SECOND, 3 * SECOND),
     )
 
 
@@ -605,9 +643,11 @@ def _without_retention(attributes: dict[str, str]) -> dict[str, str]:
     return {name: value for name, value in attributes.items() if name != "MessageRetentionPeriod"}
 
 
-def _latencies(random: Random, regions: list[str]) -> dict[str, dict[str, int]]:
+def _latencies(
+    random: Random, regions: list[str], scales: tuple[int, ...] = (1_000, 10_000, 60_000)
+) -> dict[str, dict[str, int]]:
     """One-way latencies in microseconds. They are symmetric, and grow with the distance of random places on a map."""
-    scale = random.choice((1_000, 10_000, 60_000))
+    scale = random.choice(scales)
     places = {region: (random.random(), random.random()) for region in regions}
 
     def way(one: str, other: str) -> int:
@@ -731,6 +771,7 @@ def _faults(random: Random, load_us: int, profile: str) -> list[Fault]:
     kinds = {
         "none": (),
         "single": (),
+        "outages": (),
         "quiet": ("owner_cut",),
         "all": ALL_KINDS,
         "nodes": NODE_KINDS,

@@ -16,6 +16,7 @@ KINDS = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "dis
 SEEDS = {
     "all": (30, 200),
     "tasks": (4, 30),
+    "outages": (5, 100),
     **dict.fromkeys((*KINDS, "moves", "restores", "single", *AIMED_KINDS), (1, 5)),
     **dict.fromkeys((*SHARD_PROFILES, *ASYNC_PROFILES), (1, 15)),
     **dict.fromkeys(BALANCE_PROFILES, (1, 8)),

@@ -5,6 +5,7 @@ Invariants checked here:
 - An applied entry is the same on all replicas, and an owner had committed it before.
 - A promise that a node has sent survives a crash.
 - Two owners never commit different entries under the same sequence number.
+- Of the tokens of one epoch, at most one appends (owners.py).
 - A committed entry is on the disks of a quorum, both of the set in etcd and of the sets that the owner counts.
 - A node that joins a set holds all committed entries. No member retires.
 - No receive is answered empty while messages are there.
@@ -21,18 +22,26 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
+import distribution_manager.core.manager as manager_module
 import distribution_manager.core.shard.leader as leader_module
 import shadow_nodes.core.node as node_module
 import shadow_nodes.core.replica as replica_module
 from distribution_manager.core.cluster.quorum import quorum
+from distribution_manager.core.cluster.records import (
+    QueueMetadata,
+    ShardRecord,
+    decode_record,
+    queue_id_of,
+    shard_record_key,
+)
 from distribution_manager.core.cluster.records import ReplicaId as ReplicaName
-from distribution_manager.core.cluster.records import ShardRecord, decode_record, queue_id_of, shard_record_key
-from distribution_manager.core.cluster.transactions import Transaction
+from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.change_reasons import BUSIER_NODE, FULLER_NODE
 from distribution_manager.core.shard.membership import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.sharding.keeper import Keeper
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.kept_results import with_contents
 from shadow_nodes.core.replica import EntryResults, Replica
@@ -261,14 +270,18 @@ class Watch:
                     epochs = decode_entry(known).epoch, item.position.epoch
                     self.violation("owners", f"{shard}: epochs {epochs} committed different entries {place}")
         record = self.record(shard)
-        ours = record is not None and record.token == replication.token and not self.world.etcd_is_outdated()
-        in_force = [record.replicas] if record is not None and ours else []
+        ours = record is not None and (
+            record.token == replication.token or self.world.owners.is_ahead(replication.token, record)
+        )
+        in_force = [record.replicas] if record is not None and ours and not self.world.etcd_is_outdated() else []
         for voters in {*replication.voters.sets, *in_force}:
             self._check_held(replication, voters)
 
     def on_change(self, replication: Replication, before: ShardRecord, after: ShardRecord) -> None:
         """An owner asks etcd to change the replica set. A new member must already hold all committed entries."""
         shard, seq = replication.shard, replication.commit_seq
+        if after.replicas != before.replicas:
+            self.world.owners.changes(shard, replication.token, "replica set")
         for newcomer in set(after.replicas) - set(before.replicas):
             node = self.world.nodes[newcomer.node]
             if node.corrupted or node.lost or node.incarnation != newcomer.incarnation or self.world.is_deleted(shard):
@@ -368,6 +381,8 @@ class WatchedReadIndex(ReadIndex):
 
 class WatchedReplication(Replication):
     def append(self, data: bytes) -> int:
+        if Watch.current is not None:
+            Watch.current.world.owners.appends(self.shard, self.token, self._env.me)
         if Watch.current is not None and Watch.current.world.losses:
             Watch.current.world.losses.made(self.shard, decode_entry(data))
         return super().append(data)
@@ -393,9 +408,17 @@ class WatchedMembership(Membership):
         return super()._begin(wanted)
 
 
+class WatchedKeeper(Keeper):
+    def _write(self, before: QueueMetadata, after: QueueMetadata, records: list[Put]) -> None:
+        if Watch.current is not None and after.layout_number > before.layout_number:
+            Watch.current.world.owners.changes(before.home, self._ownership.owners[before.home].record.token, "layout")
+        super()._write(before, after, records)
+
+
 @contextmanager
 def watching(watch: Watch) -> Iterator[None]:
     places: list[tuple[Any, str, Any]] = [
+        (manager_module, "Keeper", WatchedKeeper),
         (node_module, "Replica", WatchedReplica),
         (replica_module, "Machine", WatchedMachine),
         (leader_module, "Replication", WatchedReplication),

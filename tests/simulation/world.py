@@ -41,6 +41,7 @@ from tests.simulation.flows.payloads import scaled_bounds
 from tests.simulation.history import History, Op, QueueFacts
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
+from tests.simulation.outages.members import Members
 from tests.simulation.owners import Owners
 from tests.simulation.plan import Plan
 from tests.simulation.shards.clients import ShardsClient, ShardsDrainer, ShardsTaskClient
@@ -89,6 +90,7 @@ class World(Chance):
     def __init__(self, plan: Plan, tracing: bool = False) -> None:
         super().__init__(plan, tracing)
         self.cluster = SimulatedEtcd()
+        self.members = Members(self, plan.etcd_leader) if plan.etcd_leader else None
         self.watch = Watch(self)
         self.leftovers = ExitStack()
         self.losses = AllowedLosses(self) if plan.asynchronous else None
@@ -197,14 +199,7 @@ class World(Chance):
             process.start()
         self.loop.run(2 * SECOND)
         plain = ShardsClient if self.plan.shards else Client
-        creator = plain(self, "creator")
-        waiting = list(self.plan.queues)
-
-        def create_next() -> None:
-            if waiting:
-                creator.create(waiting.pop(0), create_next)
-
-        create_next()
+        self._create_queues(plain)
         while len(self.history.queues) < len(self.plan.queues) and self.loop.now_us < 60 * SECOND:
             self.loop.run(self.loop.now_us + 100 * MS)
         self.names = [queue["name"] for queue in self.plan.queues if not queue["name"].startswith("d")]
@@ -217,6 +212,16 @@ class World(Chance):
         if self._closer is not None:
             self._closer.start()
         self._drain()
+
+    def _create_queues(self, kind: Callable[[World, str], Client]) -> None:
+        creator = kind(self, "creator")
+        waiting = list(self.plan.queues)
+
+        def create_next() -> None:
+            if waiting:
+                creator.create(waiting.pop(0), create_next)
+
+        create_next()
 
     def _start_clients(self, kind: Callable[[World, str], Client]) -> None:
         tasks, flows = self.plan.tasks, self.plan.flows
@@ -319,6 +324,8 @@ class World(Chance):
         faults = self.faults.happened if hasattr(self, "faults") else {}
         faults |= self._layouts.steps if self._layouts else {}
         faults |= self.watch.replica_moves
+        faults |= self.owners.happened
+        faults |= {"etcd_elections": self.members.elections} if self.members else {}
         faults |= self._flows.happened if self._flows else {}
         faults |= self.losses.happened if self.losses else {}
         return Report(
@@ -354,4 +361,5 @@ class World(Chance):
 
     def _lease_tick(self) -> None:
         self.cluster.tick(self.loop.now_us // MS)
+        self.owners.check_recorded()
         self.loop.later(LEASE_TICK_US, self._lease_tick)
