@@ -31,6 +31,8 @@ INTERNAL = (
     commands.Redrive,
     commands.Export,
     commands.Upgrade,
+    commands.ListBars,
+    commands.Bars,
 )
 """Commands that managers issue by themselves. All others come from clients."""
 
@@ -106,7 +108,12 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
             ids = [{"id": message_id(*sent_id(entry, operation, place))} for place in range(len(contents))]
             return {"operation": "send", "messages": _joined(ids, contents)}
         case commands.Receive():
-            return {"operation": "receive"} | msgspec.structs.asdict(command)
+            fields = msgspec.structs.asdict(command).items()
+            return {"operation": "receive"} | {name: one for name, one in fields if name not in ("calls", "attempt")}
+        case commands.Recall():
+            return {"operation": "retry"}
+        case commands.ListBars() | commands.Bars():
+            return {"operation": "copy-retries"}
         case commands.Delete():
             handles = [{"number": key, "delivery": delivery} for key, delivery in command.handles]
             return {"operation": "delete", "messages": handles}
@@ -211,6 +218,11 @@ def _result(  # noqa: PLR0911 - a table
                 for key, delivery, identity in outcome.messages
             ]
             return {"result": "ok", "given": given}
+        case commands.Sent() if isinstance(command, commands.Recall):
+            first = [{"id": message_id(*sent[1])} for sent in outcome.messages if isinstance(sent, tuple)]
+            return {"result": "repeated", "messages": first}
+        case commands.Items(outcomes=[]) if "messages" not in record:
+            return {"result": "ok"}
         case commands.Sent():
             return _per_message(record, [_sent(sent, place, record) for place, sent in enumerate(outcome.messages)])
         case commands.Items():

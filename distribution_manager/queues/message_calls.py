@@ -29,6 +29,7 @@ from distribution_manager.queues.errors import (
     OperationRefusedError,
 )
 from distribution_manager.queues.finder import QueueFinder
+from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, without
 from distribution_manager.queues.message_rules import (
     check_receive,
     check_references,
@@ -89,32 +90,57 @@ class MessageCalls(QueueFinder):
         messages: list[Content],
         principal: Principal,
         conditions: Mapping[str, str] = NO_CONDITIONS,
+        invocation: Invocation = NO_INVOCATION,
     ) -> Later[SendOutcomes]:
         """One outcome for each message, in order: an invalid message fails alone.
 
         The front end has set ``sender_id`` to the principal's, and has checked the attributes. Raises
         InvalidMessageError if the messages are too many or too large together, and OperationRefusedError.
         ``conditions``: for the permission to send to a message's reply queue. Raises AccessDeniedError.
+        ``invocation``: a retry stores nothing that an earlier attempt has stored, and gets the outcomes of that.
         """
         errors = errors_of(queue, messages)
         if any(errors) or may_ask(messages) or (queue.shards > 1 and queue.fifo):
-            return Later.of(self._sort_and_send(queue, messages, errors, (principal, conditions)))
-        return self.send_checked(queue, messages, principal)
+            return Later.of(self._sort_and_send(queue, messages, errors, (principal, conditions), invocation))
+        return self.send_checked(queue, messages, principal, invocation)
 
-    def send_checked(self, queue: QueueMetadata, messages: list[Content], principal: Principal) -> Later[SendOutcomes]:
+    def send_checked(
+        self,
+        queue: QueueMetadata,
+        messages: list[Content],
+        principal: Principal,
+        invocation: Invocation = NO_INVOCATION,
+    ) -> Later[SendOutcomes]:
         """As ``send``, for valid messages that have no task options, and may go to the same shard."""
 
         def sent(answer: Answer) -> OrCoroutine[SendOutcomes]:
             try:
                 result = self._result(answer, queue)
             except NoSuchQueueError:
-                return self._at_successor(queue, lambda other: self.send(other, messages, principal))
+                return self._at_successor(
+                    queue, lambda other: self.send(other, messages, principal, NO_CONDITIONS, invocation)
+                )
             return sent_messages(answer.session, answer.counter, len(messages), result, answer.shard, fifo=queue.fifo)
 
-        return self._driver.submit(queue.home, Send(messages), principal.access_key_id).then(sent)
+        command = self._send_command(Send, queue, messages, invocation)
+        return self._driver.submit(queue.home, command, principal.access_key_id).then(sent)
+
+    def _send_command(
+        self, kind: type[Send], queue: QueueMetadata, messages: list[Content], invocation: Invocation
+    ) -> Send:
+        """A FIFO queue knows a retry by its deduplication ids."""
+        calls, attempt = invocation
+        if not calls or queue.fifo or self._core.env.version < 3:
+            return kind(messages)
+        return kind(messages, calls=calls, attempt=attempt)
 
     async def _sort_and_send(
-        self, queue: QueueMetadata, messages: list[Content], errors: list[InvalidMessageError | None], asker: Asker
+        self,
+        queue: QueueMetadata,
+        messages: list[Content],
+        errors: list[InvalidMessageError | None],
+        asker: Asker,
+        invocation: Invocation,
     ) -> SendOutcomes:
         """Some messages are invalid, or tasks, or belong to different shards."""
         principal, conditions = asker
@@ -126,14 +152,16 @@ class MessageCalls(QueueFinder):
             valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
             if not valid:
                 return [error for error in errors if error is not None]
+        of_valid = without(invocation, [error is not None for error in errors]) if any(errors) else invocation
         try:
             if queue.shards > 1 and queue.fifo:
                 sent = await self._send_by_group(queue, command(valid), principal)
             else:
-                session, counter, result = await self.execute(queue, queue.home, command(valid), principal)
+                whole = self._send_command(command, queue, valid, of_valid)
+                session, counter, result = await self.execute(queue, queue.home, whole, principal)
                 sent = sent_messages(session, counter, len(valid), result, queue.home, fifo=queue.fifo)
         except NoSuchQueueError:
-            return await self.send(await self._successor(queue), messages, principal, conditions)
+            return await self.send(await self._successor(queue), messages, principal, conditions, invocation)
         if valid is messages:
             return sent
         outcomes = iter(sent)
@@ -170,18 +198,23 @@ class MessageCalls(QueueFinder):
         attempt_id: str = "",
         client: str = "",
         conditions: Mapping[str, str] = NO_CONDITIONS,
+        invocation: Invocation = NO_INVOCATION,
     ) -> Later[list[Message]]:
         """At most ``max_messages`` messages; waits up to ``wait_ms`` for the first. Raises OperationRefusedError.
 
         ``visibility_timeout_ms``, ``wait_ms``: None takes the queue's. ``attempt_id``: for FIFO queues; a receive that
         is repeated with the same id gets the same messages again. ``client``: its address, for messages' statuses.
+        ``invocation``: a retry gets the messages that an earlier attempt has got, while they are in flight.
         The permission is checked again while it waits, and before it answers. Raises the errors of ``check_again``.
         """
         if wait_ms is None:
             wait_ms = 1000 * int(queue.attributes.get("ReceiveMessageWaitTimeSeconds", 0))
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
-        command = Receive(max_messages, visibility_timeout_ms, attempt_id, consumer=consumer)
+        call, attempt = invocation if self._core.env.version > 2 else NO_INVOCATION
+        command = Receive(
+            max_messages, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt
+        )
         if not self.access.enforced or principal is INTERNAL:
             return self._receive(queue, command, wait_ms, principal.access_key_id, self._driver.receive)
 

@@ -37,6 +37,7 @@ class RefusalReason(enum.Enum):
         "Too many messages of this queue are on their way to other queues, which are slow, full or out of reach. "
         "Try again later."
     )
+    RETRIED = "Another attempt of this call, with the same invocation id, has taken its place. Try again."
 
 
 REASONS = {
@@ -52,6 +53,7 @@ REASONS = {
     Refusal.NOT_WAITING: RefusalReason.NOT_WAITING,
     Refusal.OUTBOX_FULL: RefusalReason.OUTBOX_FULL,
     Refusal.ADOPTING: RefusalReason.ADOPTING,
+    Refusal.RETRIED: RefusalReason.RETRIED,
 }
 """What the refusals of shards mean. For the others, see ``errors.refusal_error``."""
 

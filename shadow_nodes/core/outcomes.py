@@ -11,7 +11,18 @@ from collections.abc import Iterable
 
 import msgspec
 
-from shadowq.protocol.commands import Batch, Command, Entry, Exported, Items, Readiness, Result, Statuses
+from shadowq.protocol.commands import (
+    Bars,
+    Batch,
+    Command,
+    Entry,
+    Exported,
+    Items,
+    Readiness,
+    Recalled,
+    Result,
+    Statuses,
+)
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.log_pages import EntryOutcomes, Given, OperationOutcome
 
@@ -97,5 +108,7 @@ def _compact(result: Result) -> OperationOutcome:
         return Given([(one.number, 0, one.message_id) for one in result.messages])
     if isinstance(result, Statuses):  # results of tasks are as private as bodies
         return Items([None] * len(result.found))
+    if isinstance(result, Recalled | Bars):
+        return Items([])
     assert not isinstance(result, Readiness), "only owners answer so"
     return result

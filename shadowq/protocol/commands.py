@@ -199,7 +199,23 @@ class Configure(Value, frozen=True, tag=2):
     queue: QueueRecord = NO_QUEUE_RECORD
 
 
-class Send(Value, frozen=True, tag=3):
+FINGERPRINT_BYTES = 12
+FIRST_ATTEMPT = 1
+
+
+class Attempted(Value, frozen=True, kw_only=True):
+    """A command that its client may retry: docs/design/retries.md. Since version 3.
+
+    ``calls``: the fingerprint of the client's call; in a bundle, one for each message. Empty: retries are not known.
+    ``attempt``: it does nothing if a Recall has named a higher one.
+    These fields are encoded after those of a subclass, so no subclass can get another.
+    """
+
+    calls: bytes = b""
+    attempt: int = FIRST_ATTEMPT
+
+
+class Send(Attempted, frozen=True, tag=3):
     """One client call, or a bundle of calls: see BATCH_MESSAGES_MAX and BUNDLE_MESSAGES_MAX."""
 
     messages: list[Content]
@@ -220,7 +236,7 @@ class Watch(Value, frozen=True, tag=51):
     """Waits at the owner until messages are ready. It is answered by Readiness, and never logged. Since version 2."""
 
 
-class Receive(Value, frozen=True, tag=4):
+class Receive(Attempted, frozen=True, tag=4):
     max_messages: int = 1
     visibility_timeout_ms: int | None = None
     """None: the queue's."""
@@ -233,6 +249,28 @@ class Receive(Value, frozen=True, tag=4):
     """
     consumer: str = ""
     """Who receives; only if the queue keeps the status of its messages."""
+
+
+class Recall(Value, frozen=True, tag=61):
+    """Asks what earlier attempts of a call have done, and bars lower ones than ``attempt``. Since version 3.
+
+    ``attempt`` 0: the shard chooses one, above all that it has chosen before. ``messages``: of a send, how many it has.
+    The result is Sent if the shard has stored them, and otherwise Recalled.
+    """
+
+    call: bytes
+    attempt: int
+    messages: int = 0
+
+
+class ListBars(Value, frozen=True, tag=62):
+    """Its result is Bars. Since version 3."""
+
+
+class Bars(Value, frozen=True, tag=63):
+    """(fingerprint, attempt) of recent Recalls. As a command, it bars the same attempts here. Since version 3."""
+
+    bars: list[tuple[bytes, int]]
 
 
 class Delete(Value, frozen=True, tag=5):
@@ -445,6 +483,9 @@ Command = (
     | Recur
     | Repair
     | Receive
+    | Recall
+    | ListBars
+    | Bars
     | Delete
     | ChangeVisibility
     | Purge
@@ -577,6 +618,8 @@ class Refusal(enum.IntEnum):
     """The messages would not fit into the shard's size."""
     WAITING_FULL = 52
     """Too many bytes wait in the client's own manager for their commit. It is never sent to another process."""
+    RETRIED = 60
+    """The client has retried this call, and the retry was here first."""
 
 
 class Refused(Value, frozen=True, tag=20):
@@ -617,6 +660,18 @@ class Batch(Value, frozen=True, tag=22):
 
     messages: list[Received]
     until_ms: int = 0
+
+
+class Recalled(Value, frozen=True, tag=64):
+    """The shard has stored nothing of the call, and bars attempts below ``attempt``.
+
+    ``shards``: from a home shard, the numbers of the others that may have taken a send. ``handles``: (key, delivery) of
+    the messages that an earlier attempt of a receive has got, and no other receive since.
+    """
+
+    attempt: int
+    shards: list[int]
+    handles: list[tuple[int, int]]
 
 
 class Items(Value, frozen=True, tag=23):
@@ -668,7 +723,7 @@ class Readiness(Value, frozen=True, tag=52):
     rate: float
 
 
-Result = Readiness | Refused | Sent | Batch | Items | Redriven | Statuses | Exported | Reached
+Result = Readiness | Refused | Sent | Batch | Items | Redriven | Statuses | Exported | Reached | Recalled | Bars
 """None means plain success: Open, Configure, Purge, Tick, Seal, Accept, Settle, Note, Upgrade, a standard queue's Send,
 and a Delete or ChangeVisibility without refusals."""
 
@@ -714,6 +769,8 @@ class Summary(Value, frozen=True):
     """As in the log's QueueRecord. By these a manager finds the queue's other shards without etcd."""
     held_bytes: int = 0
     """What the ``held`` messages count against a size in bytes."""
+    has_bars: bool = False
+    """With a layout: ListBars may find some."""
 
     @property
     def blocked(self) -> int:

@@ -53,6 +53,13 @@ BUNDLE_MESSAGES_MAX = 64
 RECEIVE_MESSAGES_MAX = 10
 DEDUPLICATION_WINDOW_MS = 300_000
 RECEIVE_ATTEMPT_WINDOW_MS = 300_000
+RETRY_WINDOW_MS = 300_000
+"""How long a shard knows what a client's call has done, for its retries: docs/design/retries.md."""
+CALL_LOG_BYTES_MAX = 32 * MIB
+"""Per shard, on disk: the records of those calls. Beyond it the oldest are forgotten early."""
+BARS_BYTES_MAX = 2 * MIB
+"""Per shard, in memory: the recent retries, each of BAR_BYTES. Beyond it the oldest are forgotten early."""
+BAR_BYTES = 256
 VISIBILITY_TIMEOUT_MAX_MS = 43_200_000
 """12 hours, counted from the receive, as in SQS."""
 IN_FLIGHT_MAX_STANDARD = 120_000

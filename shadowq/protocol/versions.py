@@ -22,6 +22,7 @@ an upgrade is finished, the former release can read everything.
        A digest has only the first contents of the outbox. Statements of policies may have any Resource, or none.
        Secrets of access keys are encrypted without their passphrase's byte order mark.
        Schedules may have cron expressions that cronsim does not read, such as @daily.
+       Retries of sends and receives are recognised (Attempted, Recall, Bars).
 
 docs/design/versions.md has the rules for changes.
 """

@@ -38,6 +38,7 @@ from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard_scan import ShardScan
 from distribution_manager.core.sharding.demand import Demand
 from distribution_manager.core.sharding.planner import Planner
+from distribution_manager.core.sharding.recalling import copy_bars
 from distribution_manager.core.sharding.steps import choose_open, has_layout, next_state
 from shadowq.protocol.commands import Readiness, Result, ShardKey, Summary, Watch
 
@@ -151,7 +152,17 @@ class Keeper:
             self._write(queue, replace(queue, version=queue.version + 1), [])  # or that log would never take it
         elif queue.home not in behind:
             with suppress(NotEnoughRegionsError):  # repair reports that the cluster lacks nodes
-                self._write(queue, self._next(ended, leader), self._missing_records(queue))
+                self._step(ended, self._next(ended, leader))
+
+    def _step(self, ended: _Round, after: QueueMetadata) -> None:
+        """A shard opens only when it has the home shard's bars: it may have missed Recalls while it was idle."""
+        queue = ended.queue
+        write = partial(self._write, queue, after, self._missing_records(queue))
+        opening = [shard for shard in after.shards_in("open") if shard not in queue.shards_in("open")]
+        if opening and ended.summaries[queue.home].has_bars:
+            copy_bars(self._router, queue.home, opening, write)
+        else:
+            write()
 
     def _take_stuck_shards(self, ended: _Round) -> None:
         """An owner that is cut off from etcd would never open its shard, so the queue could not grow.

@@ -10,13 +10,16 @@ from __future__ import annotations
 
 from math import inf
 
+from msgspec.structs import replace
+
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.shard_layout import evicts, has_size, is_closed, most_shards
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
-from shadowq.protocol.commands import Offer, Refusal, Refused, Result, Send, ShardKey, Summary
+from distribution_manager.core.sharding.recalling import recall_send
+from shadowq.protocol.commands import FIRST_ATTEMPT, Offer, Refusal, Refused, Result, Send, ShardKey, Summary
 
 _TRY_ANOTHER = frozenset({Refusal.CLOSED, Refusal.NO_ROOM, Refusal.FULL})
 _THIS_PROCESS, _THIS_REGION = -2.0, -1.0
@@ -47,6 +50,10 @@ def _unknown_open_shards(queue: QueueMetadata, home: Summary) -> list[ShardKey]:
     return [shard for shard in named if is_closed(queue, shard)]
 
 
+def _as_offer(command: Send, *, may_evict: bool) -> Offer:
+    return Offer(command.messages, may_evict, calls=command.calls, attempt=command.attempt)
+
+
 class NearShards:
     def __init__(self, env: Environment, router: Router) -> None:
         self._env = env
@@ -66,6 +73,20 @@ class NearShards:
         if len(shards) > 1 or (evicts(queue) and most_shards(queue) > 1):
             shards = [*shards, shards[0]]
         self._offer(queue, shards, command, answered, (key, origin), learns=True)
+
+    def retry(self, home: ShardKey, command: Send, answered: OnAnswer, key: str, origin: Origin) -> None:
+        """A client's retry is sent only if no shard has an earlier attempt. It may be barred, so it needs a result."""
+
+        def missing(attempt: int) -> None:
+            numbered, queue = replace(command, attempt=attempt), self._env.directory.metadata(home)
+            if type(command) is not Send:
+                self._router.send(home, numbered, answered, key=key, origin=origin)
+            elif queue is not None and may_refuse(queue):
+                self.send(queue, numbered, answered, key, origin)
+            else:
+                self._router.send(home, _as_offer(numbered, may_evict=True), answered, key=key, origin=origin)
+
+        recall_send(self._router, home, command, (key, origin), answered=answered, missing=missing)
 
     def _in_order(self, queue: QueueMetadata) -> list[ShardKey]:
         if queue.queue_id in self._orders:
@@ -102,6 +123,6 @@ class NearShards:
             else:
                 answered(request, verdict, result, summary)
 
-        is_certain = shards[0] == queue.home and not has_size(queue)
-        offer = command if is_certain else Offer(command.messages, may_evict=len(shards) == 1)
+        is_certain = shards[0] == queue.home and not has_size(queue) and command.attempt == FIRST_ATTEMPT
+        offer = command if is_certain else _as_offer(command, may_evict=len(shards) == 1)
         self._router.send(shards[0], offer, ended, key=caller[0], origin=caller[1])

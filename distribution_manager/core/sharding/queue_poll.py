@@ -13,12 +13,13 @@ from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.shard_layout import live_shards_with
 from distribution_manager.core.limits import SHARD_SILENT_MS
 from distribution_manager.core.routing.long_poll import LongPoll
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer
 from distribution_manager.core.sharding.dispatcher import NOTHING, Consumer, Dispatchers
-from shadowq.protocol.commands import Batch, Receive, Result, ShardKey, Summary
+from shadowq.protocol.commands import FIRST_ATTEMPT, Batch, Recall, Recalled, Receive, Result, ShardKey, Summary
 
 
 class QueuePoll(Consumer):
@@ -48,6 +49,12 @@ class QueuePoll(Consumer):
         self.until_ms = self._env.now.monotonic_ms + wait_ms
 
     def begin(self) -> None:
+        if self._command.attempt > FIRST_ATTEMPT:
+            self._recall()
+        else:
+            self._seek()
+
+    def _seek(self) -> None:
         queue = self._spread_queue()
         if queue is None:
             wait_ms = self.until_ms - self._env.now.monotonic_ms
@@ -92,6 +99,46 @@ class QueuePoll(Consumer):
     def _home_answered(self, request: Request, verdict: Verdict, result: Result | None, _: Summary | None) -> None:
         if result == NOTHING and (queue := self._spread_queue()) is not None:
             self._dispatchers.of(queue).add(self)
+        else:
+            self.end(request, verdict, result)
+
+    def _recall(self) -> None:
+        """A client's retry first bars the earlier attempts in every shard, and takes over the messages that they got.
+
+        Of several shards, one that fails or is silent is left out.
+        """
+        queue, (key, origin) = self._spread_queue(), self._caller
+        shards = [self._home] if queue is None else live_shards_with(queue, self._env.directory.hinted_shards(queue))
+        awaited = set(shards)
+
+        def go_on() -> None:
+            if awaited and not self.ended:
+                awaited.clear()
+                self._seek()
+
+        def back(request: Request, verdict: Verdict, result: Result | None, _: Summary | None) -> None:
+            if self.ended or not awaited:
+                return
+            if isinstance(result, Recalled) and result.handles:
+                awaited.clear()
+                again = replace(self._command, again=result.handles)
+                self._visit = self._poll(request.shard, again, self._got_again, self.wanted)
+                self._visit.ask()
+            elif queue is None and not isinstance(result, Recalled):
+                self.end(request, verdict, result)
+            elif awaited == {request.shard}:
+                go_on()
+            awaited.discard(request.shard)
+
+        if queue is not None:
+            self._env.later(SHARD_SILENT_MS, go_on)
+        for shard in shards:
+            recall = Recall(self._command.calls, self._command.attempt)
+            self._dispatchers.router.send(shard, recall, back, key=key, origin=origin)
+
+    def _got_again(self, request: Request, verdict: Verdict, result: Result | None, _: Summary | None) -> None:
+        if result == NOTHING and not self.ended:
+            self._seek()
         else:
             self.end(request, verdict, result)
 

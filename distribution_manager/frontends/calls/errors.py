@@ -71,6 +71,7 @@ _REFUSALS = {
     RefusalReason.FULL: Code.UNAVAILABLE,
     RefusalReason.OUTBOX_FULL: Code.UNAVAILABLE,
     RefusalReason.ADOPTING: Code.UNAVAILABLE,
+    RefusalReason.RETRIED: Code.UNAVAILABLE,
     RefusalReason.RECEIPT_EXPIRED: Code.ABORTED,
     RefusalReason.RECEIPT_OF_OTHER_QUEUE: Code.ABORTED,
     RefusalReason.NOT_IN_FLIGHT: Code.ABORTED,

@@ -1,13 +1,14 @@
 """Submit: up to a hundred tasks in one call.
 
 Model: all are checked first. Then they are sent in SQS's batches, one after the other, so that each finds those that
-it waits for.
+it waits for. To a retry, each batch is a call of its own: those that were stored give their ids, the others are sent.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from hashlib import sha256
 
 from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
@@ -16,27 +17,33 @@ from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
 from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, invocation_of
 from distribution_manager.queues.message_rules import ATTRIBUTES_MAX, content_bytes
 from distribution_manager.queues.results import RefusalReason
-from shadowq.protocol.commands import Content
+from shadowq.protocol.commands import Content, encode
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
 
 
-async def submit(caller: Caller, request: pb.SubmitRequest) -> pb.SubmitResponse:
+async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[str, str]) -> pb.SubmitResponse:
     ids: list[str] = []
     spans = caller.gate.spans
+
+    async def send(call: Call, queue: QueueMetadata, batch: list[Content]) -> None:
+        invocation = _invocation(caller, metadata, batch, len(request.tasks) - len(ids))
+        await _send(caller, call, queue, batch, ids, invocation=invocation)
+
     try:
         with caller.call("SendMessage") as call:
             queue = await call.queue(request.queue)
             with spans.submit(call.record, caller.parent) if spans else contextlib.nullcontext(caller.parent) as span:
                 batches = _batches(await _checked(caller, queue, request.tasks, span.x_ray if span else ""))
-                await _send(caller, call, queue, next(batches), ids)
+                await send(call, queue, next(batches))
         for batch in batches:
             with caller.call("SendMessage") as call:
-                await _send(caller, call, await call.queue(request.queue), batch, ids)
+                await send(call, await call.queue(request.queue), batch)
     except CallError as error:
         error.stored = ids
         raise
@@ -75,8 +82,18 @@ def _batches(contents: list[Content]) -> Iterator[list[Content]]:
     yield batch
 
 
-async def _send(caller: Caller, call: Call, queue: QueueMetadata, batch: list[Content], ids: list[str]) -> None:
-    outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions)
+def _invocation(caller: Caller, metadata: Mapping[str, str], batch: list[Content], tasks_left: int) -> Invocation:
+    """A batch is known by its distance from the end: a retry may leave out the tasks that were reported as stored."""
+    if "shadowq-invocation-id" not in metadata:
+        return NO_INVOCATION
+    essence = encode([tasks_left, *((content.body, content.attributes, content.group_id) for content in batch)])
+    return invocation_of(metadata, caller.principal.access_key_id, sha256(essence).hexdigest())
+
+
+async def _send(
+    caller: Caller, call: Call, queue: QueueMetadata, batch: list[Content], ids: list[str], *, invocation: Invocation
+) -> None:
+    outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions, invocation)
     for content, outcome in zip(batch, outcomes, strict=True):
         if isinstance(outcome, InvalidMessageError):
             raise invalid_task(len(ids), outcome)

@@ -52,7 +52,7 @@ class TasksService:
         methods: dict[str, Method] = {
             "CreateQueue": self._create_queue,
             "GetQueueStatus": self._get_queue_status,
-            "Submit": lambda caller, request, _: submit(caller, request),
+            "Submit": lambda caller, request, context: submit(caller, request, dict(context.invocation_metadata())),
             "Cancel": self._cancel,
             "Watch": self._watch,
             "Work": self._work,

@@ -223,7 +223,13 @@ def refusal_error(reason: RefusalReason, receipt: str = "") -> SqsError:  # noqa
     match reason:
         case RefusalReason.TOO_MANY_IN_FLIGHT:
             return SqsError(errors.OVER_LIMIT, reason.value)
-        case RefusalReason.NO_ROOM | RefusalReason.FULL | RefusalReason.OUTBOX_FULL | RefusalReason.ADOPTING:
+        case (
+            RefusalReason.NO_ROOM
+            | RefusalReason.FULL
+            | RefusalReason.OUTBOX_FULL
+            | RefusalReason.ADOPTING
+            | RefusalReason.RETRIED
+        ):
             return SqsError(errors.SERVICE_UNAVAILABLE, reason.value)
         case RefusalReason.GROUP_ID_MISSING:
             return missing_parameter("MessageGroupId")

@@ -19,7 +19,7 @@ _new_md5 = md5(usedforsecurity=False).copy
 
 def text_md5(text: str) -> str:
     digest = _new_md5()
-    digest.update(text.encode())
+    digest.update(text.encode("utf-8", "surrogatepass"))  # a body is checked later
     return digest.hexdigest()
 
 

@@ -42,6 +42,7 @@ from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS
 from distribution_manager.later import Later
 from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
 from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.invocations import NO_FINGERPRINT, Invocation, invocation_of
 from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
 from distribution_manager.queues.message_rules import (
     Attribute,
@@ -54,11 +55,11 @@ from distribution_manager.queues.message_rules import (
 from distribution_manager.queues.option_validation import may_ask
 from distribution_manager.queues.results import Message, RefusalReason, SentMessage
 from distribution_manager.queues.texts import utf8_length
-from shadowq.protocol.commands import Content, ShardKey
+from shadowq.protocol.commands import FIRST_ATTEMPT, Content, ShardKey
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
-Prepared: TypeAlias = tuple[Content, str | None, str | None]
-"""(message, MD5 of its attributes, MD5 of its system attributes)"""
+Prepared: TypeAlias = tuple[Content, str, str | None, str | None]
+"""(message, MD5 of its body, of its attributes, of its system attributes)"""
 _HTTP_TRACE = "x-amzn-trace-id"
 
 
@@ -74,7 +75,20 @@ def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) 
             raise result
         return result
 
-    return call.queues.send(queue, [prepared[0]], call.principal, call.conditions).then(answer)
+    invocation = _invocation(call, _essence(prepared))
+    return call.queues.send(queue, [prepared[0]], call.principal, call.conditions, invocation).then(answer)
+
+
+def _invocation(call: Call, content: str) -> Invocation:
+    return invocation_of(call.request.headers, call.principal.access_key_id, content)
+
+
+def _essence(prepared: Prepared) -> str:
+    """What the client has said of a message. Not the trace of the HTTP request: each attempt may have its own."""
+    content, body, attributes, system_attributes = prepared
+    if attributes or system_attributes or content.group_id or content.delay_ms is not None:
+        return f"{body} {attributes} {system_attributes} {content.delay_ms} {content.group_id!r}"
+    return body
 
 
 def _send_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]] | None:
@@ -83,7 +97,14 @@ def _send_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]
     # a queue with a size may have room for one message, but not for all
     if has_size(queue) or may_ask(contents) or any(errors_of(queue, contents)):
         return None
-    sending = calls[0].queues.send_checked(queue, contents, calls[0].principal)
+    key, fingerprints = calls[0].principal.access_key_id, list[bytes]()
+    for call, one in zip(calls, prepared, strict=True):
+        fingerprint, attempt = invocation_of(call.request.headers, key, _essence(one))
+        if attempt > FIRST_ATTEMPT:
+            return None
+        fingerprints.append(fingerprint)
+    joined = b"".join([one or NO_FINGERPRINT for one in fingerprints]) if any(fingerprints) else b""
+    sending = calls[0].queues.send_checked(queue, contents, calls[0].principal, (joined, FIRST_ATTEMPT))
     return sending.then(lambda outcomes: list(map(_send_result, calls, prepared, outcomes)))
 
 
@@ -106,10 +127,10 @@ def _prepare_single(call: Call, queue: QueueMetadata, request: SendMessageReques
 def _send_result(call: Call, prepared: Prepared, sent: SendOutcome) -> SendMessageResult | Exception:
     if not isinstance(sent, SentMessage):
         return refusal_error(sent) if isinstance(sent, RefusalReason) else sent
-    content, attributes, system_attributes = prepared
+    content, md5, attributes, system_attributes = prepared
     call.used.sent, call.used.sent_bytes = 1, content_bytes(content)
     number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
-    return SendMessageResult(sent.message_id, text_md5(content.body), attributes, system_attributes, number)
+    return SendMessageResult(sent.message_id, md5, attributes, system_attributes, number)
 
 
 def send_message_batch(
@@ -133,13 +154,12 @@ def send_message_batch(
 
     def answer(outcomes: SendOutcomes) -> SendMessageBatchResult:
         successful: list[SendResultEntry] = []
-        for sent, (entry_id, (content, attributes, system_attributes)) in zip(outcomes, valid, strict=True):
+        for sent, (entry_id, (content, md5, attributes, system_attributes)) in zip(outcomes, valid, strict=True):
             if not isinstance(sent, SentMessage):
                 why = refusal_error(sent) if isinstance(sent, RefusalReason) else sqs_error(sent)
                 failed.append(failed_entry(entry_id, why))
                 continue
             call.used.sent_bytes += content_bytes(content)
-            md5 = text_md5(content.body)
             number = None if sent.sequence_number is None else f"{sent.sequence_number:020d}"
             successful.append(SendResultEntry(entry_id, sent.message_id, md5, attributes, system_attributes, number))
         call.used.sent = len(successful)
@@ -150,7 +170,8 @@ def send_message_batch(
 
     if not contents:
         return Later.done(answer([]))
-    return call.queues.send(queue, contents, call.principal, call.conditions).then(answer)
+    invocation = _invocation(call, "\n".join([_essence(prepared) for _, prepared in valid]))
+    return call.queues.send(queue, contents, call.principal, call.conditions, invocation).then(answer)
 
 
 def failed_entry(entry_id: str, error: SqsError) -> FailedEntry:
@@ -204,7 +225,7 @@ def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | Sen
         trace or call.trace_header or (_http_trace(call) if _HTTP_TRACE in call.request.headers else ""),
         None if message.delay_seconds is None else _delay_ms(queue, message.delay_seconds),
     )
-    return content, md5, system_md5
+    return content, text_md5(content.body), md5, system_md5
 
 
 def _check_no_empty_ids(queue: QueueMetadata, message: SendMessageRequest | SendEntry) -> None:
@@ -303,6 +324,7 @@ def receive_message(call: Call, queue: QueueMetadata, request: ReceiveMessageReq
         attempt_id=attempt_id,
         client=call.request.remote or "",
         conditions=call.conditions,
+        invocation=_invocation(call, f"receive {count} {visibility} {attempt_id}"),
     ).then(answer)
 
 

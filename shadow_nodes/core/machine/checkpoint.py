@@ -12,8 +12,9 @@ from collections.abc import Iterable
 
 import msgspec
 
-from shadow_nodes.core.machine import kept_results
-from shadow_nodes.core.machine.dedup_window import Attempt, Duplicate
+from shadow_nodes.core.machine import kept_results, retries
+from shadow_nodes.core.machine.call_log import CallLog
+from shadow_nodes.core.machine.dedup_window import Attempt, Bar, Duplicate
 from shadow_nodes.core.machine.outbox import Outbox
 from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import (
@@ -43,6 +44,7 @@ from shadowq.protocol.errors import UnreadableError
 _decode_outbox_message = msgspec.msgpack.Decoder(OutboxMessage).decode
 _decode_duplicate = msgspec.msgpack.Decoder(Duplicate).decode
 _decode_attempt = msgspec.msgpack.Decoder(Attempt).decode
+_decode_bar = msgspec.msgpack.Decoder(Bar).decode
 
 
 # --- to rows -------------------------------------------------------------------------------------------------------
@@ -56,6 +58,8 @@ def changed_rows(state: State) -> int:
         + state.outbox.changed_rows()
         + state.duplicates.changed_rows()
         + state.attempts.changed_rows()
+        + state.call_log.changed_rows()
+        + state.bars.changed_rows()
         + len(state.accepted.changed)
         + len(state.accepted.deleted)
         + state.turns.changed_rows()
@@ -73,6 +77,7 @@ def take_changes(state: State) -> RowChanges:
     _take_turns(state, changes)
     _take_outbox(state, changes)
     _take_dedup_windows(state, changes)
+    _take_retries(state, changes)
     return changes
 
 
@@ -99,6 +104,7 @@ def _header(state: State) -> HeaderRow:
         state.schedules,
         state.skipped_runs,
         state.table.held_bytes,
+        state.retries_row(),
     )
 
 
@@ -159,6 +165,15 @@ def _take_dedup_windows(state: State, changes: RowChanges) -> None:
         changes.drop.append((Kind.ATTEMPT, first_attempt))
 
 
+def _take_retries(state: State, changes: RowChanges) -> None:
+    state.call_log.take_changes(changes)
+    if state.next_bar > 1:
+        bars, first_bar = state.bars.checkpoint(state.next_bar)
+        changes.puts.extend([(Kind.BAR, bar.number, encode(bar)) for bar in bars])
+        if first_bar:
+            changes.drop.append((Kind.BAR, first_bar))
+
+
 def _take_sessions(state: State, changes: RowChanges) -> None:
     """Sessions with results are always rewritten: a message in a result may have been deleted since."""
     sessions = state.sessions
@@ -205,6 +220,8 @@ def _load_row(state: State, kind: int, key: int, value: bytes) -> None:
             state.duplicates.load(_decode_duplicate(value), state.now_ms)
     elif kind == Kind.ATTEMPT:
         state.attempts.load(_decode_attempt(value), state.now_ms)
+    elif kind == Kind.BAR:
+        _load_bar(state, key, value)
     elif kind == Kind.OUTBOX:
         _load_outbox(state, key, value)
     elif kind == Kind.SESSION:
@@ -243,6 +260,9 @@ def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
     state.task_mode, state.schedules, state.skipped_runs = row.task_mode, row.schedules, row.skipped_runs
     if row.index is not None:
         state.open_index(row.index)
+    if row.retries is not None:
+        state.call_log = CallLog(reader, row.retries.first_page, row.retries.began_ms)
+        state.next_bar, state.idle_since_ms = row.retries.next_bar, row.retries.idle_since_ms
     state.outbox = Outbox(row.outbox_first, row.outbox_id, row.version, reader)
     state.outbox.next = state.outbox.checkpoint_next = row.outbox_next
 
@@ -252,6 +272,11 @@ def _load_outbox(state: State, number: int, value: bytes) -> None:
         state.outbox.next = number
         state.outbox.put(_decode_outbox_message(value), state.settings.fifo)
         state.outbox.loaded_last()
+
+
+def _load_bar(state: State, number: int, value: bytes) -> None:
+    if number >= retries.first_bar(state):
+        state.bars.load(_decode_bar(value), state.now_ms)
 
 
 def _load_turn(state: State, place: int, value: bytes) -> None:

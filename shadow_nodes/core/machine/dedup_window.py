@@ -1,4 +1,4 @@
-"""Windows of five minutes in which repeats are recognised: of deduplication ids, and of receive attempt ids.
+"""Windows of five minutes in which repeats are recognised: of deduplication ids, receive attempt ids, and retries.
 
 Model: records sorted by number, which is also the order of their times; and for each name its latest record.
 Invariant: whether a name is remembered depends only on its record's time and the clock. It does not depend on when
@@ -34,6 +34,12 @@ class Attempt(WindowRecord, array_like=True, eq=False, gc=False):
 
     until_ms: int
     handles: list[tuple[int, int]]
+
+
+class Bar(WindowRecord, array_like=True, eq=False, gc=False):
+    """A call that was retried: lower attempts than this do nothing. ``name`` is its fingerprint, in hexadecimal."""
+
+    attempt: int
 
 
 R = TypeVar("R", bound=WindowRecord)

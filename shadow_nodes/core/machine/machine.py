@@ -23,6 +23,7 @@ from shadow_nodes.core.machine import (
     prerelease,
     receipt_handles,
     receiving,
+    retries,
     sending,
     size,
     window,
@@ -41,6 +42,7 @@ from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol.browsing import Browse, Browsed
 from shadowq.protocol.commands import (
     Accept,
+    Bars,
     Cancel,
     ChangeVisibility,
     Command,
@@ -50,6 +52,7 @@ from shadowq.protocol.commands import (
     Entry,
     Export,
     Forget,
+    ListBars,
     Note,
     Offer,
     Open,
@@ -57,6 +60,7 @@ from shadowq.protocol.commands import (
     OutboxMessage,
     Purge,
     QueueRecord,
+    Recall,
     Receive,
     Received,
     Recur,
@@ -243,6 +247,8 @@ class Machine:
                 return receipt_handles.change_visibility(state, command)
             case Tick():
                 maintenance.tick(state)
+            case Recall() | ListBars() | Bars():
+                return _SEALED if state.sealed else retries.execute(state, command)
             case Export():
                 return _SEALED if state.sealed else bridging.export(state, command)
             case Accept(after=int(after)):
@@ -336,6 +342,8 @@ class Machine:
         if state.queue.layout:
             queue, head = state.queue, head_ms(state, summary)
             summary = replace(summary, layout=queue.layout, closed=queue.closed, states=queue.states, head_ms=head)
+            if state.bars.end_ms():
+                summary = replace(summary, has_bars=True)
         if settings.acknowledges_first and state.version > 1:
             has_size = settings.messages_max or settings.bytes_max
             may_refuse = settings.fifo or has_size or state.queue.closed or state.sealed
@@ -425,6 +433,7 @@ class Machine:
         self._state.table.checkpoint_written()
         self._state.tail.checkpoint_written()
         self._state.outbox.checkpoint_written()
+        self._state.call_log.checkpoint_written()
         if self._state.has_index:
             self._state.index.pages.checkpoint_written()
 
@@ -439,10 +448,10 @@ class Machine:
 
     @property
     def contents_bytes(self) -> int:
-        """What the contents and the index's pages in memory take."""
+        """What the contents, the index's pages and the call log in memory take."""
         state = self._state
         pages_bytes = PAGE_MEMORY_BYTES * state.index.pages.kept if state.task_mode else 0
-        return state.table.contents_bytes + state.outbox.unwritten_bytes + pages_bytes
+        return state.table.contents_bytes + state.outbox.unwritten_bytes + pages_bytes + state.call_log.memory_bytes()
 
     def release_contents(self, bytes_max: int) -> int:
         """Releases contents that are in a checkpoint from memory, until at most ``bytes_max`` remain.
@@ -453,6 +462,8 @@ class Machine:
         left_bytes = bytes_max - state.table.release(bytes_max)
         if state.task_mode:
             state.index.pages.release(max(0, left_bytes) // PAGE_MEMORY_BYTES)
+        if state.call_log.memory_bytes() > bytes_max:  # the last to go: a retry would have to read all its pages
+            state.call_log.release()
         return self.contents_bytes
 
     @classmethod

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine import window
+from shadow_nodes.core.machine import retries, window
 from shadow_nodes.core.machine.late_deletes import LateDeletes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import lanes
 from shadowq.protocol.commands import Configure, Settle, Upgrade
 from shadowq.protocol.errors import UnreadableError
-from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
+from shadowq.protocol.limits import BAR_BYTES, BARS_BYTES_MAX, EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.versions import NEWEST
 
 
@@ -22,6 +22,8 @@ def configure(state: State, command: Configure) -> None:
     settings come from a client's change that another change has overtaken.
     """
     if command.queue.version > state.queue.version:
+        if state.version > 2:
+            retries.note_layout(state, command.queue)
         state.queue = command.queue
     settings = command.settings
     if settings == state.settings or (state.version == 1 and settings.version <= state.settings.version):
@@ -136,6 +138,8 @@ def tick(state: State) -> None:
     state.budget -= expire(state, state.budget)
     state.duplicates.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
     state.attempts.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
+    state.bars.sweep(now_ms, BARS_BYTES_MAX // BAR_BYTES)
+    state.call_log.forget(now_ms)
     state.sessions.end_idle(now_ms)
     state.ticked_ms = now_ms
 

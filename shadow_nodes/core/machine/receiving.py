@@ -7,13 +7,25 @@ MOVED_PER_ENTRY_BYTES_MAX. So a receive may return fewer messages than there are
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine import window
+from operator import attrgetter
+
+from shadow_nodes.core.machine import retries, window
 from shadow_nodes.core.machine.dedup_window import Attempt
 from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.tasks import taking
-from shadowq.protocol.commands import Batch, Content, Receive, Received, Redrive, Redriven, Refusal, Refused
+from shadowq.protocol.commands import (
+    FIRST_ATTEMPT,
+    Batch,
+    Content,
+    Receive,
+    Received,
+    Redrive,
+    Redriven,
+    Refusal,
+    Refused,
+)
 from shadowq.protocol.limits import (
     IN_FLIGHT_MAX_FIFO,
     IN_FLIGHT_MAX_FIFO_VERSION_2,
@@ -28,8 +40,21 @@ group."""
 SWEPT_PER_RECEIVE_MAX = 2
 """Ended attempt records that each receive with an attempt id deletes: more than it can add."""
 
+_HANDLE = attrgetter("key", "delivery")
+
 
 def receive(state: State, command: Receive) -> Batch | Refused:
+    if not command.calls or state.version < 3:
+        return _receive(state, command)
+    if retries.barred(state, command):
+        return Refused(Refusal.RETRIED)
+    result = _receive(state, command)
+    if type(result) is Batch and result.messages:
+        state.call_log.add((command.calls, 0, 0, None, list(map(_HANDLE, result.messages))), state.now_ms)
+    return result
+
+
+def _receive(state: State, command: Receive) -> Batch | Refused:
     """With too many messages in flight, a standard queue refuses and a FIFO queue returns no messages, as in SQS."""
     settings, now_ms = state.settings, state.now_ms
     timeout_ms = command.visibility_timeout_ms
@@ -71,7 +96,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
     deliveries_max = settings.max_receive_count if settings.dead_letter_queue else 0
     in_flight = until_ms > now_ms
     first = Delivery(1, now_ms, now_ms, until_ms)
-    taken = _give_again(state, again, until_ms) if again else []
+    taken = _give_again(state, command, until_ms) if again else []
     while len(taken) < wanted:
         message = order.pop(now_ms) or window.pop_from_tail(state)
         if message is None:
@@ -127,18 +152,22 @@ def _make_dead_letter(state: State, command: Receive, message: Message) -> None:
 
 
 def _take_tasks(state: State, command: Receive, room: int, until_ms: int) -> list[Received]:
-    renewed = _give_again(state, command.again, until_ms)
+    renewed = _give_again(state, command, until_ms)
     wanted = min(command.max_messages, RECEIVE_MESSAGES_MAX, room) - len(renewed)
     return renewed + [_for_result(state, task) for task in taking.take(state, command, wanted, until_ms)]
 
 
-def _give_again(state: State, again: list[tuple[int, int]], until_ms: int) -> list[Received]:
-    """Delivers messages again that this receive got too late before, if they are still in flight."""
+def _give_again(state: State, command: Receive, until_ms: int) -> list[Received]:
+    """Delivers messages again that this receive got before, if they are still in flight.
+
+    A retry shortens no timeout: it may come late, when its client has the messages from another retry.
+    """
     renewed: list[Received] = []
-    for key, number in again:
+    for key, number in command.again:
         message = state.find(key)
         if message is not None and message.delivery.number == number and message.delivery.until_ms > state.now_ms:
-            _extend(state, message, until_ms)
+            is_retry = command.attempt > FIRST_ATTEMPT
+            _extend(state, message, max(until_ms, message.delivery.until_ms) if is_retry else until_ms)
             renewed.append(_for_result(state, message))
     return renewed
 

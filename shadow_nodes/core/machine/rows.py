@@ -16,10 +16,12 @@ from shadow_nodes.core.store_interface import Row
 from shadowq.protocol.commands import (
     NO_QUEUE_RECORD,
     NO_REPLICA_SET,
+    Bars,
     Exported,
     Items,
     QueueRecord,
     Reached,
+    Recalled,
     Received,
     Redriven,
     Refused,
@@ -61,10 +63,14 @@ class Kind(enum.IntEnum):
     """Tasks, which have no MESSAGE rows: see task_index.py. Only at version 2."""
     INDEX_PAGE = 12
     """A page of any other tree of that index."""
+    CALL_PAGE = 13
+    """See call_log.py. Since version 3."""
+    BAR = 14
+    """The key is its number: see retries.py. Since version 3."""
 
 
-READ_ON_DEMAND = frozenset({Kind.CONTENT, Kind.PAGE, Kind.PASSED_PAGE, Kind.TASK_PAGE, Kind.INDEX_PAGE})
-"""Loading leaves these out: they grow with the backlog."""
+READ_ON_DEMAND = frozenset({Kind.CONTENT, Kind.PAGE, Kind.PASSED_PAGE, Kind.TASK_PAGE, Kind.INDEX_PAGE, Kind.CALL_PAGE})
+"""Loading leaves these out: they grow with the backlog, or with the traffic."""
 
 
 class TailRow(Value, frozen=True):
@@ -99,6 +105,15 @@ class IndexRow(Value, frozen=True):
     passed_since_ms: int = 0
 
 
+class RetriesRow(Value, frozen=True):
+    """A part of the header. ``first_page``, ``began_ms``: of the call log. The others: see State."""
+
+    first_page: int = 1
+    began_ms: tuple[int, ...] = ()
+    next_bar: int = 1
+    idle_since_ms: dict[int, int] = {}
+
+
 class HeaderRow(Value, frozen=True):
     """``version``: at which the shard works, and by which all its rows are to be read: see versions.py.
 
@@ -126,6 +141,7 @@ class HeaderRow(Value, frozen=True):
     schedules: dict[str, int] = {}
     skipped_runs: dict[str, tuple[int, int]] = {}
     held_bytes: int = 0
+    retries: RetriesRow | None = None
 
 
 class AcceptedRow(Value, frozen=True):
@@ -179,7 +195,7 @@ class KeptBatch(Value, frozen=True, tag=30):
     until_ms: int = 0
 
 
-KeptResult = Refused | Sent | Items | Redriven | Statuses | Exported | Reached | KeptBatch
+KeptResult = Refused | Sent | Items | Redriven | Statuses | Exported | Reached | Recalled | Bars | KeptBatch
 
 
 class SessionRow(Value, frozen=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from operator import attrgetter
 
-from shadow_nodes.core.machine import passing_on, window
+from shadow_nodes.core.machine import passing_on, retries, window
 from shadow_nodes.core.machine.dedup_window import Duplicate
 from shadow_nodes.core.machine.message import FRESH, Delivery, Past
 from shadow_nodes.core.machine.state import State
@@ -30,6 +30,28 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
     """
     if state.settings.fifo:
         return send_fifo(state, command, session, counter)
+    if not command.calls or state.version < 3:
+        return _send_standard(state, command, session, counter)
+    if barred := retries.barred_messages(state, command):
+        return _send_unbarred(state, command, barred, (session, counter))
+    sent = _send_standard(state, command, session, counter)
+    record = (command.calls, session, counter)
+    state.call_log.add(record if sent is None else (*record, sent), state.now_ms)
+    return sent
+
+
+def _send_unbarred(state: State, command: Send, barred: list[bool], operation: tuple[int, int]) -> Sent:
+    """Only a bundle has some messages left. They keep their ids, which the commit may have given to their clients."""
+    outcomes: list[tuple[int, tuple[int, int, int]] | Refusal] = []
+    for index, (content, is_barred) in enumerate(zip(command.messages, barred, strict=True)):
+        message_id = (*operation, index)
+        outcomes.append(Refusal.RETRIED if is_barred else (_add(state, content, message_id, []), message_id))
+    sent = Sent(outcomes)
+    retries.note_partly_barred(state, command, sent)
+    return sent
+
+
+def _send_standard(state: State, command: Send, session: int, counter: int) -> Sent | None:
     batch: dependencies.Batch = []
     if type(command) is not Submit:
         if len(command.messages) > 1 and _need_no_attention(state, command.messages):

@@ -13,8 +13,9 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine.call_log import CallLog
 from shadow_nodes.core.machine.consumer_load import ConsumerLoad
-from shadow_nodes.core.machine.dedup_window import Attempt, DedupWindow, Duplicate
+from shadow_nodes.core.machine.dedup_window import Attempt, Bar, DedupWindow, Duplicate
 from shadow_nodes.core.machine.fifo import FifoOrder
 from shadow_nodes.core.machine.late_deletes import LateDeletes
 from shadow_nodes.core.machine.message import Message, Past
@@ -22,7 +23,7 @@ from shadow_nodes.core.machine.message_table import MessageTable
 from shadow_nodes.core.machine.order import Order
 from shadow_nodes.core.machine.outbox import Accepted, Outbox
 from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import IndexRow, TailRow
+from shadow_nodes.core.machine.rows import IndexRow, RetriesRow, TailRow
 from shadow_nodes.core.machine.sessions import Sessions
 from shadow_nodes.core.machine.standard import StandardOrder
 from shadow_nodes.core.machine.stored_content import LARGE_BYTES, StoredContent, size_of, stored
@@ -31,7 +32,12 @@ from shadow_nodes.core.machine.task_index import TaskIndex
 from shadow_nodes.core.machine.turns import Turns
 from shadowq.protocol.commands import NO_QUEUE_RECORD, NO_REPLICA_SET, Content, OutboxMessage, Settings
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
+from shadowq.protocol.limits import (
+    DEDUPLICATION_WINDOW_MS,
+    MOVED_PER_ENTRY_BYTES_MAX,
+    RECEIVE_ATTEMPT_WINDOW_MS,
+    RETRY_WINDOW_MS,
+)
 from shadowq.protocol.versions import OLDEST
 
 TICK_INTERVAL_MS = 60_000
@@ -48,15 +54,19 @@ class State:
         "_rows",
         "accepted",
         "attempts",
+        "bars",
         "budget",
+        "call_log",
         "dead_lettered",
         "duplicates",
         "has_index",
+        "idle_since_ms",
         "index",
         "late_deletes",
         "looks",
         "moved_bytes",
         "next_attempt",
+        "next_bar",
         "now_ms",
         "order",
         "outbox",
@@ -114,6 +124,11 @@ class State:
         """Before this time, ``duplicates`` may have ids of both scopes. Only the speed of sends depends on it."""
         self.attempts: DedupWindow[Attempt] = DedupWindow(RECEIVE_ATTEMPT_WINDOW_MS)
         self.next_attempt = 1
+        self.call_log = CallLog(rows)
+        self.bars: DedupWindow[Bar] = DedupWindow(RETRY_WINDOW_MS)
+        self.next_bar = 1
+        self.idle_since_ms: dict[int, int] = {}
+        """In a home shard: when each other shard, by its number, last became idle."""
         self.turns = Turns(self.table)
         self.order: Order = self.new_order()
 
@@ -139,6 +154,11 @@ class State:
         have receipt handles with such keys, and other queues know such outbox numbers.
         """
         return self.now_ms * NUMBERS_PER_MS
+
+    def retries_row(self) -> RetriesRow | None:
+        """None if the shard has never known a call."""
+        row = RetriesRow(self.call_log.first, tuple(self.call_log.began_ms), self.next_bar, self.idle_since_ms)
+        return None if row == RetriesRow() else row
 
     # --- tasks
 
@@ -280,6 +300,8 @@ class State:
         oldest_ms = self.table.oldest_ms()
         retention_ms = 0 if oldest_ms is None else oldest_ms + self.settings.retention_ms
         ends = [end for end in (self.duplicates.end_ms(), self.attempts.end_ms(), self.sessions.due_ms()) if end]
+        if not ends:  # while there is a session, ticks come anyway
+            ends = [end for end in (self.call_log.end_ms(), self.bars.end_ms()) if end]
         if not ends:
             return retention_ms
         window_ms = max(min(ends), self.ticked_ms + TICK_INTERVAL_MS)

@@ -1,0 +1,54 @@
+"""Tells from a request's headers, or gRPC's metadata, which call it belongs to and whether it is a retry.
+
+Model: all attempts of a call have the same invocation id. Its *fingerprint* is a hash of that id, the caller and the
+content. So another caller, or other content, with the same id is another call.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from hashlib import blake2b
+
+from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT
+
+Invocation = tuple[bytes, int]
+"""(``calls``, ``attempt``) of a command: see ``commands.Attempted``."""
+NO_INVOCATION: Invocation = (b"", FIRST_ATTEMPT)
+NO_FINGERPRINT = bytes(FINGERPRINT_BYTES)
+"""In a bundle, for a call without an id."""
+
+_REPEATS_MAX = 999
+"""Of one attempt of an SDK, by a proxy. Further ones share a number."""
+_ATTEMPT = re.compile(r"attempt=([0-9]{1,6})")
+_REPEAT = re.compile(r"[0-9]{1,3}")
+
+
+def invocation_of(headers: Mapping[str, str], access_key_id: str, content: str) -> Invocation:
+    """``content``: a short text that differs if the requests differ."""
+    name = headers.get("amz-sdk-invocation-id") or headers.get("shadowq-invocation-id")
+    if not name:
+        return NO_INVOCATION
+    call = blake2b(f"{access_key_id}\n{name}\n{content}".encode("utf-8", "surrogatepass")).digest()[:FINGERPRINT_BYTES]
+    sdk = headers.get("amz-sdk-request")
+    if "shadowq-retry" not in headers and (sdk is None or "attempt=1;" in sdk or sdk == "attempt=1"):
+        return call, FIRST_ATTEMPT
+    return call, _attempt(sdk or "", headers.get("shadowq-retry", "0"))
+
+
+def _attempt(sdk: str, repeat: str) -> int:
+    """An unreadable ``repeat`` counts as a retry: to take a first attempt for one costs only time."""
+    found = _ATTEMPT.search(sdk)
+    sdk_retries = max(0, int(found[1]) - 1) if found else 0
+    return (
+        FIRST_ATTEMPT + sdk_retries * (_REPEATS_MAX + 1) + (int(repeat) if _REPEAT.fullmatch(repeat) else _REPEATS_MAX)
+    )
+
+
+def without(invocation: Invocation, failed: list[bool]) -> Invocation:
+    """For the valid messages of a call or bundle. Which are valid may change between attempts, with the queue."""
+    calls, attempt = invocation
+    if len(calls) == FINGERPRINT_BYTES:
+        return blake2b(calls + bytes(failed)).digest()[:FINGERPRINT_BYTES], attempt
+    starts = (place * FINGERPRINT_BYTES for place, has_failed in enumerate(failed) if not has_failed)
+    return b"".join(calls[start : start + FINGERPRINT_BYTES] for start in starts), attempt
