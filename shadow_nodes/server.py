@@ -254,6 +254,7 @@ class NodeServer:
         try:
             if len(messages) > 1:
                 driver.step(link, messages[1:])
+            socket.on_progress = lambda: driver.step(link, [])
             await socket.read(lambda frame: driver.step(link, decode_to_node(frame)))
         finally:
             driver.disconnected(link)

@@ -125,6 +125,23 @@ results of all later operations."""
 
 TAKEOVER_STAGGER_MS = 40
 """If an owner is gone, the other managers try to take its lock one after the other, this far apart, nearest first."""
+SUCCESSOR_STAGGER_MS = 1_000
+"""The same if the shard can be claimed. Then nobody waits for it: requests go to the first successor."""
+CLAIM_REPLICAS_MIN = 3
+"""A smaller replica set has no quorum when a region is lost, so a claim would gain nothing."""
+CLAIMS_RECORDED_MAX = 32
+"""Claimed shards whose records are being written to etcd at a time. Clients need the processor more."""
+QUICK_PULSES_MS = 2_000
+"""For how long after its last request a manager sends a pulse every PULSE_INTERVAL_MS."""
+STALL_MARGIN = 1.5
+STALL_REMEMBERED_MS = 600_000
+"""A manager asks for so many times the patience that its longest stall needed, and for half of it after this long."""
+LAPSE_COUNTS_MS = 3_000
+"""For how long a node's suspicion counts after it has ended. A lossy region's links stall often, but seldom at once."""
+WELL_AFTER_MS = 10_000
+"""A manager that a majority of the nodes has suspected is not well for this long. A failback's wait begins after it."""
+CUT_LINK_MS = 10_000
+"""If most of a shard's clients have had to go around a cut link for this long, the shard moves."""
 TAKEOVER_RETRY_MS = 250
 """A takeover repeats a step that had no result for this long."""
 LOCK_OVERDUE_MS = 1_000
@@ -148,6 +165,8 @@ MEMBERSHIP_RETRY_MS = 500
 """How long an owner waits before it tries a change of its shard's record again."""
 SET_LOGGED_TIMEOUT_MS = 3_000
 """How long an owner waits for the commit of the entry that logs a changed replica set. Operations may wait as well."""
+SETTLE_AFTER_MS = 5_000
+"""If an announced change of a replica set has not been wanted for this long, successors may claim the shard again."""
 HEAL_AFTER_MS_DEFAULT = 300_000
 """If a replica's node has been out of reach for this long, a replica on another node takes its place."""
 BALANCE_AFTER_MS_DEFAULT = 300_000

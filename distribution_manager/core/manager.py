@@ -24,6 +24,7 @@ from distribution_manager.core.cluster.manager_messages import (
     ManagerMessage,
     ManagerPing,
     ManagerPong,
+    ManagerPulse,
     Origin,
     Owners,
     Reply,
@@ -58,6 +59,7 @@ from distribution_manager.core.placement.node_balance import NodeBalance
 from distribution_manager.core.placement.promoter import Promoter, PromotionConfig
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
+from distribution_manager.core.pulses import Pulses
 from distribution_manager.core.reach import Reach
 from distribution_manager.core.restored.deleted_queues import DeletedQueues
 from distribution_manager.core.restored.gone_sources import GoneSources
@@ -69,6 +71,7 @@ from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
+from distribution_manager.core.shard.succession import has_failed
 from distribution_manager.core.sharding.dispatcher import Dispatchers
 from distribution_manager.core.sharding.keeper import Keeper
 from distribution_manager.core.sharding.near_shards import NearShards, may_refuse
@@ -115,8 +118,11 @@ class ManagerCore:
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
         self.reach = Reach(env)
-        self.router = Router(env, self.ownership.own, self.ownership.disowned, self.ownership.unreached)
+        self.router = Router(
+            env, self.ownership.own, self.ownership.disowned, self.ownership.unreached, self.ownership.next_owner
+        )
         self.router.refuses = self.reach.refuses
+        self._pulses = Pulses(env, self.router.go_around)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(config.manager, config.region, self.directory, env.links)
         self.handoffs = Handoffs(env, self.ownership)
@@ -159,6 +165,9 @@ class ManagerCore:
         }
         self._latency_report = LatencyReport(config.manager, config.region, self.directory, env.links)
         self._read_index = ReadIndexRounds(env, self.ownership.leader)
+        self._in_question: set[ShardKey] = set()
+        self._managers_in_question: set[str] = set()
+        """The shards whose owners may have changed in this turn, and the managers that may have failed."""
         self._swept_ms = 0
         self._ticked_ms: int | None = None
 
@@ -172,13 +181,15 @@ class ManagerCore:
         """Ends the turn: flushes every shard that has changed, then begins a read-index round."""
         timers, owners = self.env.timers, self.ownership.owners
         env = self.env
-        while timers.changed or env.reported or self.directory.changed:
+        while timers.changed or env.reported or self.directory.changed or self._managers_in_question:
             changed, self.directory.changed = self.directory.changed, []
             for kind, name in changed:
                 self._changes[kind](name)
             events, env.reported = env.reported, []
             for event in events:
                 self._handle(event)
+            if self._in_question or self._managers_in_question:
+                self._reroute()
             shards, timers.changed = timers.changed, {}
             for shard in shards:
                 owner = owners.get(shard)
@@ -187,6 +198,8 @@ class ManagerCore:
                     if owner.flush():
                         self._read_index.want(shard)
         self._read_index.begin()
+        if self.router.is_busy:
+            self._pulses.quicken()
 
     def take_work(self) -> Work:
         """Returns what is to be done now: messages, transactions, events for the log."""
@@ -223,7 +236,9 @@ class ManagerCore:
             other.round_trip.under_way += 1
             self.env.send_to_manager(manager, ManagerPing(now_ms))
         self.reach.tick()
+        self._pulses.tick()
         self._report_latencies()
+        self.ownership.record_claims()
         self.ownership.tell_a_few()
         self.ownership.adopt_orphans(self._needs_owner)
         self._owner_search.tick()
@@ -347,7 +362,7 @@ class ManagerCore:
 
     def _sighted(self, link: NodeLink, message: Sightings) -> None:
         for sighting in message.sightings:
-            link.sightings[sighting.manager] = sighting
+            self.env.links.sighted(link, sighting, self.env.now.monotonic_ms)
             self._manager_changed(sighting.manager)
 
     # --- managers --------------------------------------------------------------------------------------------------
@@ -366,7 +381,7 @@ class ManagerCore:
         link = self.env.links.managers.get(manager)
         if link is None:
             return
-        link.heard_ms = self.env.now.monotonic_ms
+        link.heard_ms, link.lapsed = self.env.now.monotonic_ms, False
         for message in messages:
             if isinstance(message, Reply):
                 self.router.replied(message)
@@ -377,10 +392,14 @@ class ManagerCore:
                 link.round_trip.add(self.env.now.monotonic_ms - message.sent_at)
 
     def manager_asks(self, connection: ConnectionId, messages: list[ManagerMessage]) -> None:
-        """Questions of a manager that has dialled us."""
+        """Questions of a manager that has dialled us. No messages: a part of a large frame has come."""
+        if not messages and self.env.version > 2:
+            self.env.reply(connection, ManagerPulse())
         for message in messages:
             if isinstance(message, Forward):
                 self.router.asked(connection, message)
+            elif isinstance(message, ManagerPulse):
+                self.env.reply(connection, message)
             elif isinstance(message, Handoff):
                 self.handoffs.offered(message)
             elif isinstance(message, Withdraw):
@@ -405,7 +424,9 @@ class ManagerCore:
         ``answered`` is called when the outcome is known or given up. ``key``: the client's access key id.
         A plain Send for a standard queue is addressed to its home shard. A nearer shard may take it.
         """
-        if type(command) is Send and (queue := self.directory.metadata(shard)) and may_refuse(queue):
+        if isinstance(command, Send) and command.attempt > 1:
+            self._near_shards.retry(shard, command, answered, key, origin)
+        elif type(command) is Send and (queue := self.directory.metadata(shard)) and may_refuse(queue):
             self._near_shards.send(queue, command, answered, key, origin)
         else:
             self.router.send(shard, command, answered, key=key, origin=origin)
@@ -455,6 +476,7 @@ class ManagerCore:
             case OutboxRead() if leader is not None:
                 deliver(self.env, self.router, self.unlisted, leader, event)
             case Serving():
+                self.ownership.serving(shard)
                 self.repair.serving(shard, owner.record)
                 self._strays.retire(shard)
                 self._keeper.consider(shard)
@@ -478,19 +500,24 @@ class ManagerCore:
         if owner is not None:
             self.env.log(event)
             self.repair.lost(event.shard)
-        self._reconsider(event.shard)
+        self._in_question.add(event.shard)
 
     # --- what etcd says --------------------------------------------------------------------------------------------
 
-    def _reconsider(self, shard: ShardKey) -> None:
-        """The shard's owner may be gone or replaced: routes the requests that wait for it again."""
-        known = self.directory.shards.get(shard)
-        _, holder = self.directory.epoch_and_owner(shard)
-        ours = holder is None or holder.manager == self.config.manager
-        links, now_ms = self.env.links, self.env.now.monotonic_ms
-        if known is not None and holder is not None and not ours and links.owner_gone(known[0], holder, now_ms):
-            self.router.recall_from(shard, None)
-        self.router.reconsider(shard)
+    def _reroute(self) -> None:
+        """Routes again what was sent to owners that have failed or were replaced. One pass serves all shards."""
+        shards, self._in_question = self._in_question, set()
+        managers, self._managers_in_question = self._managers_in_question, set()
+
+        def is_former(shard: ShardKey, asked: ManagerProcess) -> bool:
+            known = self.directory.shards.get(shard) if shard in shards or asked.manager in managers else None
+            if known is None:
+                return False
+            replaced = shard in shards and asked != self.directory.epoch_and_owner(shard)[1]
+            return replaced or has_failed(self.env, shard, known[0], asked)
+
+        self.router.recall_from(is_former)
+        self.router.reconsider_all()
 
     def _retry(self, shard: ShardKey) -> None:
         self.router.reconsider(shard)
@@ -505,11 +532,10 @@ class ManagerCore:
             if known is None or known[0].epoch > owner.record.epoch:
                 owner.lose()
             self.env.wake(shard, self.env.now.monotonic_ms)
-        if known is not None:
-            self.router.recall_from(shard, known[0].owner)
-        elif not self.directory.is_deleted(shard):
+        if known is None and not self.directory.is_deleted(shard):
             self._suspect_restore()
-        self.router.reconsider(shard)
+        self.ownership.record_changed(shard)
+        self._in_question.add(shard)
 
     def _suspect_restore(self) -> None:
         self._shard_lists.ask_again()
@@ -533,8 +559,7 @@ class ManagerCore:
             self._spread_news()
 
     def _manager_changed(self, manager: str) -> None:
-        for shard in self.router.shards_waiting_for(manager):
-            self._reconsider(shard)
+        self._managers_in_question.add(manager)
 
     def _readability_changed(self, key: str) -> None:
         self.env.log(ReadabilityChanged(key, self.directory.unreadable.get(key)))

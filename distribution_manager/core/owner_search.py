@@ -37,7 +37,12 @@ class OwnerSearch:
         self._env.reply(connection, Owners([(shard, record.epoch, record.owner) for shard, record in records]))
 
     def answered(self, message: Owners) -> None:
-        for shard, epoch, owner in message.owners:
-            if self._is_in_doubt(shard) and self._env.directory.hint(shard, epoch, owner):
-                self._router.recall_from(shard, owner)
-                self._router.reconsider(shard)
+        hint = self._env.directory.hint
+        news = {
+            shard: owner
+            for shard, epoch, owner in message.owners
+            if self._is_in_doubt(shard) and hint(shard, epoch, owner)
+        }
+        if news:
+            self._router.recall_from(lambda shard, asked: news.get(shard, asked) != asked)
+            self._router.reconsider_all()

@@ -1,22 +1,32 @@
 """Which shards this process owns, and which it takes over.
 
-Model: a shard is taken if a quorum of its nodes sees its owner gone. A request for the shard leads to this check, or a
-regular scan of all shards. Managers try one after the other, the nearest to the primary first.
+Model: a shard is taken if a quorum of its nodes finds that its owner has failed. A request for the shard leads to this
+check, or a regular scan of all shards. Managers try one after the other: see shard/succession.py.
 An owner that runs loses a shard, too, if its lease has ended and it turns requests down or cannot be reached.
-Invariant: whoever holds the lock in etcd owns the shard. A wrong guess here costs time, never safety.
+Invariant: whoever holds the lock in etcd owns the shard, or a successor until it has written the lock or met a later
+one. A wrong guess here costs time, never safety.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import islice
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import ADOPTION_SLOT_MS, ADOPTIONS_MAX, IDLE_OWNERS_TOLD_MAX, TAKEOVER_STAGGER_MS
+from distribution_manager.core.limits import (
+    ADOPTION_SLOT_MS,
+    ADOPTIONS_MAX,
+    CLAIMS_RECORDED_MAX,
+    IDLE_OWNERS_TOLD_MAX,
+    SUCCESSOR_STAGGER_MS,
+    TAKEOVER_STAGGER_MS,
+)
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
+from distribution_manager.core.shard.succession import can_be_claimed, has_failed, successors
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
@@ -37,6 +47,10 @@ class Ownership:
         self._granted: dict[ShardKey, Token] = {}
         self._orphaned_since: dict[ShardKey, tuple[int, int]] = {}
         """The epoch of an owner that is gone, and since when that is known."""
+        self._unclaimable: set[ShardKey] = set()
+        """Shards whose hinted owner does not serve them. Nodes would only name it again, so the lock is taken."""
+        self._claimed: dict[ShardKey, None] = {}
+        """The claimed shards whose records are not written yet, the oldest first."""
         self._scan = ShardScan()
         self._adopting: dict[ShardKey, int] = {}
         """When each takeover of an orphan began, until its owner serves."""
@@ -88,16 +102,17 @@ class Ownership:
         if known is None or directory.metadata(shard) is None:
             return None
         record, revision = known
-        if self._follows_hint(shard, record):
-            return None
         holder = record.owner
         ours = holder is not None and holder.manager == env.me.manager
-        if holder is not None and not ours:
-            if not env.links.owner_gone(record, holder, env.now.monotonic_ms):
-                self._orphaned_since.pop(shard, None)
-                return None
-            if not self._my_turn(shard, record, holder):
-                return None
+        is_others = holder is not None and not ours
+        if self._follows_hint(shard, record) or (is_others and holder and not has_failed(env, shard, record, holder)):
+            self._orphaned_since.pop(shard, None)
+            return None
+        if is_others and not self._my_turn(shard, record):
+            return None
+        if is_others and can_be_claimed(env, record) and env.registered and shard not in self._unclaimable:
+            place = successors(env, record).index(env.me.manager)
+            return self._take(Takeover(env, shard, record, revision, granted=False, place=place), change_reasons.GONE)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
         is_new = granted or (holder == env.me and record.token == Token(1, 0))  # see Planner.first_record
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else change_reasons.GONE
@@ -113,8 +128,7 @@ class Ownership:
         epoch, holder = env.directory.epoch_and_owner(shard)
         if epoch <= record.epoch:
             return False
-        now_ms = env.now.monotonic_ms
-        if holder is None or holder.manager == env.me.manager or env.links.owner_gone(record, holder, now_ms):
+        if holder is None or holder.manager == env.me.manager or has_failed(env, shard, record, holder):
             env.directory.refute_hint(shard, holder)
             return False
         return True
@@ -131,6 +145,10 @@ class Ownership:
 
     def disowned(self, shard: ShardKey, process: ManagerProcess) -> None:
         """The process says that it does not serve the shard. If its lease has ended, it cannot get the lock either."""
+        directory = self._env.directory
+        known = directory.shards.get(shard)
+        if known is not None and process != known[0].owner and process == directory.epoch_and_owner(shard)[1]:
+            self._unclaimable.add(shard)
         self._take_if_lease_ended(shard, process)
 
     def unreached(self, shard: ShardKey) -> None:
@@ -159,10 +177,34 @@ class Ownership:
     def _take(self, takeover: Takeover, cause: str) -> ShardOwner:
         shard = takeover.shard
         self._orphaned_since.pop(shard, None)
+        self._unclaimable.discard(shard)
         self.takeovers += 1
         owner = self.owners[shard] = ShardOwner(self._env, takeover, cause)
         self.active[shard] = owner
         return owner
+
+    def serving(self, shard: ShardKey) -> None:
+        leader = self.leader(shard)
+        if leader is not None and not leader.membership.recorded:
+            self._claimed[shard] = None
+            if len(self._claimed) <= CLAIMS_RECORDED_MAX:
+                leader.record_claim()
+
+    def record_claims(self) -> None:
+        """Has a few claimed shards written into etcd."""
+        for shard in list(islice(self._claimed, 2 * CLAIMS_RECORDED_MAX)):
+            leader = self.leader(shard)
+            if leader is None or leader.membership.recorded:
+                del self._claimed[shard]
+        for leader in map(self.leader, islice(self._claimed, CLAIMS_RECORDED_MAX)):
+            if leader is not None:
+                leader.record_claim()
+
+    def record_changed(self, shard: ShardKey) -> None:
+        self._unclaimable.discard(shard)
+        owner = self.owners.get(shard)
+        if owner is not None and isinstance(owner.state, Leader):
+            owner.state.name_owner()
 
     def granted(self, shard: ShardKey, token: Token) -> None:
         """A transaction of ours has created the shard with us as its owner: the lock need not be taken again."""
@@ -203,36 +245,34 @@ class Ownership:
 
     # --- taking turns ----------------------------------------------------------------------------------------------
 
-    def _my_turn(self, shard: ShardKey, record: ShardRecord, holder: ManagerProcess) -> bool:
-        """Competing managers try one after the other, the nearest to the primary first."""
-        now_ms = self._env.now.monotonic_ms
+    def _my_turn(self, shard: ShardKey, record: ShardRecord) -> bool:
+        """Competing managers try one after the other."""
+        env, now_ms = self._env, self._env.now.monotonic_ms
+        stagger_ms = SUCCESSOR_STAGGER_MS if can_be_claimed(env, record) else TAKEOVER_STAGGER_MS
+        turn_ms = len(self._before_us(record)) * stagger_ms
         epoch, since_ms = self._orphaned_since.get(shard, (0, now_ms))
         if epoch != record.epoch:
             since_ms = now_ms
             self._orphaned_since[shard] = record.epoch, now_ms
-        wait_ms = self._rank(record, holder) * TAKEOVER_STAGGER_MS - (now_ms - since_ms)
-        if wait_ms > 0:
-            self._env.later(wait_ms, lambda: self._reconsider(shard))
-        return wait_ms <= 0
+            if turn_ms:
+                env.later(turn_ms, lambda: self._reconsider(shard))
+        return now_ms - since_ms >= turn_ms
 
-    def _rank(self, record: ShardRecord, holder: ManagerProcess) -> int:
-        """How many living managers try before us: first the primary's region, then the shadows' regions, then by name.
+    def _before_us(self, record: ShardRecord) -> list[ManagerProcess]:
+        """The living managers that try first."""
+        env, names = self._env, successors(self._env, record)
+        linked = ((name, env.links.managers.get(name)) for name in names[: names.index(env.me.manager)])
+        processes = [ManagerProcess(manager=name, process_id=link.process_id) for name, link in linked if link]
+        if not can_be_claimed(env, record):
+            return processes
+        return [one for one in processes if not env.links.suspected(record, one, env.now.monotonic_ms)]
 
-        Managers of a drained region come last. They take only shards that no other manager can take.
-        """
-        env = self._env
-        regions = [env.directory.region_of(node) for node in (record.primary, *record.shadows)]
-
-        def place(manager: str, region: str) -> tuple[bool, int, str]:
-            distance = regions.index(region) if region in regions else len(regions)
-            return (env.directory.region_draining(region), distance, manager)
-
-        mine = place(env.me.manager, env.region)
-        return sum(
-            1
-            for name, item in env.directory.managers.items()
-            if name in env.links.managers and name != holder.manager and place(name, item.region) < mine
-        )
+    def next_owner(self, shard: ShardKey) -> ManagerProcess | None:
+        """The manager that is about to claim the shard, if ``own`` has just found that another's turn comes first."""
+        known = self._env.directory.shards.get(shard) if shard in self._orphaned_since else None
+        if known is None or not can_be_claimed(self._env, known[0]):
+            return None
+        return next(iter(self._before_us(known[0])), None)
 
     # --- losing ----------------------------------------------------------------------------------------------------
 
@@ -254,4 +294,5 @@ class Ownership:
         if owner is not None:
             owner.lose()
         self._orphaned_since.pop(shard, None)
+        self._unclaimable.discard(shard)
         self._granted.pop(shard, None)

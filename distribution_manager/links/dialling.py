@@ -2,6 +2,7 @@
 
 Model: a task per peer connects, exchanges greetings, and reads until the link breaks. After a pause it connects again.
 If the peer's name gets other addresses in DNS, a link to a new address is opened first. Then it replaces the old link.
+``on_messages`` gets an empty list while a large frame is on its way.
 Invariants: ``on_up`` and ``on_down`` of a peer alternate, and ``on_messages`` comes only between them. All three are
 called from the event loop, never from inside a method that the caller called.
 """
@@ -233,6 +234,7 @@ class Dialler(Generic[Out, In, Welcome]):
             self._on_up(peer, dialled.welcome)
             if dialled.more_messages:
                 self._on_messages(peer, dialled.more_messages)
+            socket.on_progress = lambda: self._on_messages(peer, [])
             await socket.read(lambda frame: self._on_messages(peer, self._decode(frame)))
             log.warning("link to %s is down: %s", peer, link.broken or socket.ended)
         finally:

@@ -73,6 +73,7 @@ class ManagerListener:
         try:
             if messages[1:]:
                 self._on_request(connection, messages[1:])
+            socket.on_progress = lambda: self._on_request(connection, [])
             await socket.read(lambda frame: self._on_request(connection, decode_manager_frame(frame)))
         finally:
             del self._links[connection]

@@ -1,16 +1,20 @@
 """A node's links to managers, and what it reports to each of them about the others.
 
-Model: a manager's link is up, silent or closed. The node tells all managers when that changes. Managers decide from the
-reports of a quorum of nodes whether a shard's owner is dead.
+Model: a manager's link is up, suspect, silent or closed. The node tells all managers when that changes. Managers decide
+from the reports of a quorum of nodes whether a shard's owner has failed.
+Invariant: a node that may have stalled, or that hears nobody, suspects nobody. It looks when a pulse comes.
 """
 
 from __future__ import annotations
 
 from shadow_nodes.core.pending import LinkId, Pending
 from shadowq.now import Now
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
-from shadowq.protocol.node_messages import Hello, LinkState, Sighting, Sightings, Welcome
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
+from shadowq.protocol.node_messages import Echo, Hello, LinkState, Sighting, Sightings, Welcome
 from shadowq.protocol.versions import check_peer
+
+AFTER_STALL_MS = 400
+"""For so long after a stall, nobody is suspected: pulses may wait unread, and managers may still miss our answers."""
 
 
 class _Link:
@@ -19,6 +23,8 @@ class _Link:
         self.process_id = hello.process_id
         self.versions = hello.version, hello.newest
         self.heard_ms = now.monotonic_ms
+        self.bound_ms: int | None = None
+        """That of its last Pulse."""
         self.superseded = False
         """The same manager process has connected again. Messages that still arrive over this link are older, and
         ignored."""
@@ -30,6 +36,8 @@ class ManagerLinks:
         self._links: dict[LinkId, _Link] = {}
         self._sightings: dict[str, Sighting] = {}
         self._ticked_ms: int | None = None
+        self._pulsed_ms = -STALLED_MS - 1
+        self._watchful_from_ms = 0
 
     def __contains__(self, link: LinkId) -> bool:
         return link in self._links
@@ -59,9 +67,31 @@ class ManagerLinks:
             return False
         known.heard_ms = now.monotonic_ms
         sighting = self._sightings[known.manager]
-        if sighting.state != LinkState.UP and sighting.process_id == known.process_id:
+        if sighting.state != LinkState.UP and sighting.process_id == known.process_id and known.bound_ms != 0:
             self._report(Sighting(known.manager, known.process_id, LinkState.UP))
         return True
+
+    def process(self, link: LinkId) -> tuple[str, int]:
+        known = self._links[link]
+        return known.manager, known.process_id
+
+    def echo(self, link: LinkId) -> None:
+        """Shows a manager that sends pulses that it is heard."""
+        if self._links[link].bound_ms is not None:
+            self._pending.sends.append((link, Echo()))
+
+    def pulsed(self, link: LinkId, bound_ms: int, now: Now) -> None:
+        self._links[link].bound_ms = bound_ms
+        self.heard(link, now)
+        self.echo(link)
+        now_ms = now.monotonic_ms
+        if now_ms - self._pulsed_ms > STALLED_MS:
+            self._watchful_from_ms = now_ms + AFTER_STALL_MS
+        self._pulsed_ms = now_ms
+        if now_ms >= self._watchful_from_ms:
+            for known in self._links.values():
+                if known.bound_ms is not None and now_ms - known.heard_ms >= known.bound_ms:
+                    self._worsen(known, LinkState.SUSPECT)
 
     def disconnected(self, link: LinkId) -> None:
         closed = self._links.pop(link, None)
@@ -81,10 +111,14 @@ class ManagerLinks:
         for known in self._links.values():
             if late:
                 known.heard_ms = max(known.heard_ms, now.monotonic_ms - SILENCE_BOUND_MS // 2)
-            elif now.monotonic_ms - known.heard_ms > SILENCE_BOUND_MS and not known.superseded:
-                sighting = self._sightings.get(known.manager)
-                if sighting is not None and sighting.process_id == known.process_id and sighting.state == LinkState.UP:
-                    self._report(Sighting(known.manager, known.process_id, LinkState.SILENT))
+            elif now.monotonic_ms - known.heard_ms > SILENCE_BOUND_MS:
+                self._worsen(known, LinkState.SILENT)
+
+    def _worsen(self, known: _Link, state: LinkState) -> None:
+        sighting = self._sightings[known.manager]
+        is_current = sighting.process_id == known.process_id and not known.superseded
+        if is_current and sighting.state in {LinkState.UP, LinkState.SUSPECT}:
+            self._report(Sighting(known.manager, known.process_id, state))
 
     def _report(self, sighting: Sighting) -> None:
         if self._sightings.get(sighting.manager) != sighting:

@@ -44,6 +44,7 @@ from shadowq.protocol.node_messages import (
     Append,
     Appended,
     Ask,
+    Claim,
     Confirm,
     Confirmed,
     Erase,
@@ -62,6 +63,7 @@ from shadowq.protocol.node_messages import (
     Ping,
     Pong,
     Position,
+    Pulse,
     Quarantined,
     RememberAges,
     Retire,
@@ -71,6 +73,7 @@ from shadowq.protocol.node_messages import (
     Stale,
     TakeIncarnation,
     ToNode,
+    Unsettled,
     Welcome,
 )
 from shadowq.protocol.versions import NEWEST, OLDEST, check_peer
@@ -184,10 +187,12 @@ class NodeCore:
         """Handles the messages of a frame. Raises ProtocolError: close the link.
 
         A process's messages are handled in the order in which it sent them, also over several links: see
-        ``superseded``.
+        ``superseded``. No messages: a part of a large frame has come.
         """
         if not self._links.heard(link, now):
             return
+        if not messages:
+            self._links.echo(link)
         if self._outbox_reads:
             self._read_outboxes(now)
         for message in messages:
@@ -237,6 +242,17 @@ class NodeCore:
             (link, Pong(message.sent_at, now.clock_ms, self.room.load, identity.age, identity.written_ms))
         )
 
+    def _pulse(self, link: LinkId, message: Pulse, now: Now) -> None:
+        self._links.pulsed(link, message.bound_ms, now)
+
+    def _claim(self, link: LinkId, message: Claim, now: Now) -> None:
+        replica = self.replicas.get(message.shard)
+        refusal = Unsettled(message.shard, message.token) if replica is None else replica.refuse_claim(message)
+        if refusal is None:
+            self._fence(link, Fence(message.shard, message.token), now)
+        else:
+            self._pending.after_write.append((link, refusal))
+
     def _fence(self, link: LinkId, message: Fence, now: Now) -> None:
         replica = self.replicas.get(message.shard)
         if self.out_of_room:
@@ -248,6 +264,8 @@ class NodeCore:
             return  # a snapshot is about to replace its log: the new owner will ask again
         self._links.check_version(link, replica.machine.version)  # the link may be older than the shard's version
         answer = replica.fence(message, self._aging.incarnation, now)
+        if replica.promised == message.token and replica.machine.version > 2:
+            replica.holder = message.token, self._links.process(link)
         self._pending.changed(replica)
         self._pending.after_write.append((link, answer))
 
@@ -378,7 +396,9 @@ class NodeCore:
 
     _handlers: dict[type, Callable[..., None]] = {
         Ping: _ping,
+        Pulse: _pulse,
         Fence: _fence,
+        Claim: _claim,
         Ask: _ask,
         Confirm: _confirm,
         Fetch: _fetch,

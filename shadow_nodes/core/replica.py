@@ -29,7 +29,7 @@ from shadow_nodes.core.response_size import first_that_fit, result_bytes
 from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, ShardWrite, Store
 from shadowq.now import Now
-from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Result, decode_entry
+from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Note, Open, ReplicaSet, Result, decode_entry
 from shadowq.protocol.errors import CorruptError, ProtocolError, UnreadableError
 from shadowq.protocol.limits import (
     APPEND_BYTES_MAX,
@@ -49,6 +49,7 @@ from shadowq.protocol.node_messages import (
     Append,
     Applied,
     Ask,
+    Claim,
     ClockRefused,
     Fence,
     Fenced,
@@ -61,6 +62,7 @@ from shadowq.protocol.node_messages import (
     Quarantined,
     Stale,
     Token,
+    Unsettled,
 )
 
 COPY_BYTES_MAX = 256 * KIB
@@ -118,6 +120,8 @@ class Replica:
         """This shard's part of the memory that the node has for contents. It has none while its log is replayed."""
         self.shard = record.shard
         self.promised = record.promised
+        self.holder: tuple[Token, tuple[str, int]] | None = None
+        """A promised token, and the manager and process that got the promise. It is not stored."""
         self._retired = record.retired
         self.quarantined = ""
         self.diverged = False
@@ -215,11 +219,34 @@ class Replica:
         """Whether the promise forbids this token. Only the promised token and greater epochs are allowed."""
         return token != self.promised and token.epoch <= self.promised.epoch
 
+    def _stale(self, token: Token) -> Stale:
+        holder = self.holder[1] if self.holder is not None and self.holder[0] == self.promised else None
+        return Stale(self.shard, token, self.promised, holder)
+
+    def refuse_claim(self, message: Claim) -> Stale | Unsettled | None:
+        """None if it may be treated as a Fence."""
+        if message.token == self.promised:
+            return None
+        if self.refuses(message.token) or self.log.last.epoch > message.replaces:
+            return self._stale(message.token)
+        newest = self._newest_set()
+        if not newest.settled or (newest.version, newest.members) != (message.set_version, message.members):
+            return Unsettled(self.shard, message.token)
+        return None
+
+    def _newest_set(self) -> ReplicaSet:
+        """The entry may be committed, though this replica has not heard of that."""
+        for seq in range(self.log.last.seq, self.committed.seq, -1):
+            for operation in reversed(self._unapplied[seq].entry.operations):
+                if isinstance(operation.command, Open | Note) and operation.command.replica_set.version:
+                    return operation.command.replica_set
+        return self.machine.replica_set
+
     def fence(self, message: Fence, incarnation: str, now: Now) -> Fenced | Stale:
         """Promises the token, unless the present promise forbids it. Send the answer only after the write."""
         token = message.token
         if self.refuses(token):
-            return Stale(self.shard, token, self.promised)
+            return self._stale(token)
         shard_ms = self.shard_ms(now)
         if token != self.promised:
             self.promised = token
@@ -288,7 +315,7 @@ class Replica:
         """The reason to refuse this owner, or entries after this position; None if there is none."""
         token, previous = message.token, message.previous
         if token != self.promised:
-            return Stale(self.shard, token, self.promised)
+            return self._stale(token)
         if token.epoch < self.log.last.epoch:
             # this owner made it copy, and it got entries that a later owner has committed
             return Stale(self.shard, token, Token(self.log.last.epoch, 0))
@@ -395,7 +422,7 @@ class Replica:
     def answer(self, message: Ask, now: Now, room_bytes: int = RESULTS_BYTES_MAX) -> Answered | Stale:
         """The results of operations by their ids, up to the one that fills ``room_bytes``. The others are PENDING."""
         if message.token != self.promised:
-            return Stale(self.shard, message.token, self.promised)
+            return self._stale(message.token)
         answers: list[tuple[int, int, AnswerState, Result | None]] = []
         may_read = not self.installing  # the rows that have its contents are being replaced
         for session, counter in message.operations:
@@ -413,7 +440,7 @@ class Replica:
         An owner asks only after its Fenced, so all of it is written.
         """
         if message.token != self.promised:
-            return Stale(self.shard, message.token, self.promised)
+            return self._stale(message.token)
         if message.after_seq < self.log.start.seq:
             return Log(self.shard, message.token, message.after_seq, [], available=False)
         entries = self._store.read_log(self.shard, message.after_seq, self.log.last.seq, APPEND_BYTES_MAX)

@@ -17,7 +17,7 @@ from struct import Struct
 from aiohttp import WSCloseCode, web
 
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.limits import FRAME_BYTES_MAX
+from shadowq.protocol.limits import FRAME_BYTES_MAX, PULSE_INTERVAL_MS
 
 GREETING_TIMEOUT_S = 5.0
 CLOSE_TIMEOUT_S = 1.0
@@ -45,6 +45,9 @@ class LinkSocket(asyncio.Protocol):
         self.transport = transport
         self.ended = ""
         """Why no frame comes any more."""
+        self.on_progress: Callable[[], object] = lambda: None
+        """Called every PULSE_INTERVAL_MS while parts of a frame come. On a slow link that is no silence."""
+        self._progress_s = 0.0
         self._loop = asyncio.get_running_loop()
         self._handshaker = transport.get_protocol()
         self._mask_bit, self._mask = (_MASKED, _ZERO_MASK) if dialled else (0, b"")
@@ -102,11 +105,16 @@ class LinkSocket(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._heard_s, self._pinged = self._loop.time(), False
+        if not self._unread:
+            self._progress_s = self._heard_s
         self._unread += data
         if self._reading.done():
             self.transport.pause_reading()
-        else:
-            self._take_frames()
+            return
+        self._take_frames()
+        if self._unread and not self._reading.done() and self._heard_s - self._progress_s >= PULSE_INTERVAL_MS / 1000:
+            self._progress_s = self._heard_s
+            self.on_progress()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._timer.cancel()

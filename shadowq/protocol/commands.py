@@ -146,12 +146,14 @@ class ReplicaSet(Value, frozen=True):
     """A replica set that has been in force. The shard's record in etcd must never be older than it.
 
     ``version`` 0: none is known. ``members``: (node, incarnation of its store) of each. ``outside``: nodes that are not
-    members, but may still hold data of the shard.
+    members, but may still hold data of the shard. ``settled``: etcd names this set, and will until a committed entry
+    says otherwise. Since version 3.
     """
 
     version: int = 0
     members: list[tuple[str, str]] = []
     outside: list[str] = []
+    settled: bool = False
 
 
 NO_REPLICA_SET = ReplicaSet()

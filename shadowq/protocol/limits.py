@@ -35,6 +35,10 @@ HEARTBEAT_INTERVAL_MS = 250
 manager falls silent."""
 SILENCE_BOUND_MS = 1_500
 """A node reports a manager as silent after this time without a message."""
+PULSE_INTERVAL_MS = 50
+"""How often a manager with requests shows that it runs. Each pulse says when nodes are to suspect it."""
+STALLED_MS = 3 * PULSE_INTERVAL_MS
+"""A process that has handled no pulse for this long may have stalled itself."""
 CLOCK_SKEW_MAX_MS = 10_000
 """A node refuses entries whose time is further than this ahead of its own clock. So a wrong clock can change
 visibility timeouts by no more than this."""

@@ -84,6 +84,26 @@ class Fence(Value, frozen=True, tag=3):
     token: Token
 
 
+class Pulse(Value, frozen=True, tag=15):
+    """Suspect me if you hear nothing for ``bound_ms``; 0: from now on. Since version 3. Answered by Echo."""
+
+    bound_ms: int
+
+
+class Claim(Value, frozen=True, tag=16):
+    """A Fence with an epoch that etcd has reserved, not granted. Answered by Fenced, Stale or Unsettled.
+
+    Since version 3. Promise only if the newest replica set in your log is settled and is this one, and if no
+    owner after the epoch ``replaces`` has written to it.
+    """
+
+    shard: ShardKey
+    token: Token
+    replaces: int
+    set_version: int
+    members: list[tuple[str, str]]
+
+
 class Append(Value, frozen=True, tag=4):
     """Add ``entries`` (encoded) after ``previous``. Everything up to ``commit_seq`` is committed.
 
@@ -235,7 +255,9 @@ class ListSources(Value, frozen=True, tag=61):
 ToNode = (
     Hello
     | Ping
+    | Pulse
     | Fence
+    | Claim
     | Append
     | Ask
     | Confirm
@@ -330,11 +352,26 @@ class Fenced(Value, frozen=True, tag=42):
 
 
 class Stale(Value, frozen=True, tag=43):
-    """Refused: the node has promised another token, ``promised``. NO_TOKEN: it has no replica of the shard."""
+    """Refused: the node has promised another token, ``promised``. NO_TOKEN: it has no replica of the shard.
+
+    ``holder``: the manager and its process that got the promise, if the node remembers. Since version 3.
+    """
 
     shard: ShardKey
     token: Token
     promised: Token
+    holder: tuple[str, int] | None = None
+
+
+class Unsettled(Value, frozen=True, tag=57):
+    """A Claim is refused: etcd may name another replica set, or none."""
+
+    shard: ShardKey
+    token: Token
+
+
+class Echo(Value, frozen=True, tag=58):
+    """The answer to a Pulse, and to a part of a large frame, behind which pulses wait."""
 
 
 class Appended(Value, frozen=True, tag=44):
@@ -422,6 +459,8 @@ class LinkState(enum.IntEnum):
     UP = 0
     CLOSED = 1
     SILENT = 2
+    SUSPECT = 3
+    """Silent for longer than its last Pulse has allowed, but not yet for SILENCE_BOUND_MS."""
 
 
 class Sighting(Value, frozen=True):
@@ -547,9 +586,22 @@ class Sources(Value, frozen=True, tag=62):
     left: int
 
 
-FromReplica = Fenced | Stale | Appended | Gap | ClockRefused | Applied | Answered | Log | Quarantined | NoRoom | Retired
+FromReplica = (
+    Fenced
+    | Stale
+    | Appended
+    | Gap
+    | ClockRefused
+    | Applied
+    | Answered
+    | Log
+    | Quarantined
+    | NoRoom
+    | Retired
+    | Unsettled
+)
 """Of one shard's replica: each has a ``shard``, and the ``token`` that it is an answer to."""
-ToManager = Welcome | Pong | Confirmed | Sightings | Inspected | Shards | Sources | FromReplica
+ToManager = Welcome | Pong | Echo | Confirmed | Sightings | Inspected | Shards | Sources | FromReplica
 
 # --- frames --------------------------------------------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ an upgrade is finished, the former release can read everything.
        Secrets of access keys are encrypted without their passphrase's byte order mark.
        Schedules may have cron expressions that cronsim does not read, such as @daily.
        Retries of sends and receives are recognised (Attempted, Recall, Bars).
+       Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled).
 
 docs/design/versions.md has the rules for changes.
 """

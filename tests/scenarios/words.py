@@ -14,6 +14,7 @@ from distribution_manager.core.cluster.manager_messages import (
     Handoff,
     ManagerPing,
     ManagerPong,
+    ManagerPulse,
     Reply,
 )
 from distribution_manager.core.cluster.records import NodeRecord, ShardRecord, decode_record
@@ -37,8 +38,10 @@ from shadowq.protocol.node_messages import (
     Appended,
     Applied,
     Ask,
+    Claim,
     Confirm,
     Confirmed,
+    Echo,
     Fence,
     Fenced,
     Fetch,
@@ -50,6 +53,7 @@ from shadowq.protocol.node_messages import (
     Ping,
     Pong,
     Position,
+    Pulse,
     Shards,
     Sightings,
     Stale,
@@ -100,6 +104,12 @@ class Words:
             str: lambda message: message,
             # between managers and nodes
             Ping: lambda message: None,
+            Pulse: lambda message: None,
+            Echo: lambda message: None,
+            ManagerPulse: lambda message: None,
+            Claim: lambda message: (
+                f"Claim {token(message.token)} after epoch {message.replaces}, set {message.set_version}"
+            ),
             ListShards: lambda message: None,
             Shards: lambda message: None,
             Fence: lambda message: f"Fence {token(message.token)}",

@@ -1,18 +1,20 @@
 """Which nodes and managers are linked with this manager, how good the links are, and which managers have failed.
 
-Model: nodes report a Sighting of each manager: whether its link to the node is up, silent or closed. A shard's owner
-counts as failed when a quorum of the shard's nodes see its link silent (for SILENCE_BOUND_MS) or closed.
+Model: nodes report a Sighting of each manager: whether its link to the node is up, suspect, silent or closed. A
+shard's owner is gone when a quorum of the shard's nodes see its link silent (for SILENCE_BOUND_MS) or closed. It is
+suspected when they have missed its pulses (pulses.py), or did a moment ago while one still does.
 Invariant: our own link to the owner has no vote. If it breaks, other managers and nodes may still reach the owner.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Greeting, ManagerLoad
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
-from distribution_manager.core.limits import FIRST_LINKS_MS, UNSEEN_GRACE_MS
+from distribution_manager.core.limits import FIRST_LINKS_MS, LAPSE_COUNTS_MS, UNSEEN_GRACE_MS, WELL_AFTER_MS
 from shadowq.protocol.node_messages import LinkState, Load, Sighting, Welcome
 
 _SMOOTHING = 1 / 8
@@ -21,6 +23,7 @@ _LOSS_SMOOTHING = 1 / 64
 """The weight of one ping. With a ping every HEARTBEAT_INTERVAL_MS the loss covers about the last minute."""
 LATE_MS = 200
 """Linux's shortest retransmission timeout (TCP_RTO_MIN): a lost last segment delays an answer by at least this."""
+_RUNNING = frozenset({LinkState.UP, LinkState.SUSPECT})
 
 
 class RoundTrip:
@@ -36,10 +39,12 @@ class RoundTrip:
     variation and a retransmission timeout together. A peer that stalls for so long therefore looks like packet loss.
     """
 
-    __slots__ = ("jitter_ms", "loss", "samples", "smoothed_ms", "under_way")
+    __slots__ = ("jitter_ms", "least_ms", "loss", "samples", "smoothed_ms", "under_way")
 
     def __init__(self) -> None:
         self.smoothed_ms = 0.0
+        self.least_ms = 0
+        """The shortest lately: the distance, without retransmissions and queues. It rises by 1 ms a sample."""
         self.jitter_ms = 0.0
         self.loss = 0.0
         self.samples = 0
@@ -55,6 +60,7 @@ class RoundTrip:
             self.loss += (late - self.loss) * _LOSS_SMOOTHING
             self.jitter_ms += (abs(self.smoothed_ms - sample_ms) - self.jitter_ms) / 4
             self.smoothed_ms += (sample_ms - self.smoothed_ms) * max(_SMOOTHING, 1 / (self.samples + 1))
+        self.least_ms = min(int(sample_ms), self.least_ms + 1) if self.samples else int(sample_ms)
         self.samples += 1
         self.under_way = max(0, self.under_way - 1)
 
@@ -70,11 +76,13 @@ class NodeLink:
     def __init__(self, welcome: Welcome, round_trip: RoundTrip, now_ms: int) -> None:
         self.welcome = welcome
         self.up_since_ms = now_ms
-        self.heard_ms = now_ms
+        self.heard_ms = self.pulsed_ms = now_ms
         self.round_trip = round_trip
         self.load = Load()
         self.sightings: dict[str, Sighting] = {}
         """What the node reports of each manager."""
+        self.lapses_ended_ms: dict[str, int] = {}
+        """When it last ceased to suspect each manager's present process."""
 
     @property
     def short_of(self) -> str:
@@ -86,7 +94,15 @@ class NodeLink:
         sighting = self.sightings.get(owner.manager)
         if sighting is None:
             return now_ms - self.up_since_ms >= UNSEEN_GRACE_MS
-        return sighting.process_id != owner.process_id or sighting.state is not LinkState.UP
+        return sighting.process_id != owner.process_id or sighting.state not in _RUNNING
+
+    def misses(self, process: ManagerProcess, now_ms: int) -> bool:
+        """Whether the node suspects the process, or sees it gone."""
+        sighting = self.sightings.get(process.manager)
+        return (sighting is not None and sighting.state is LinkState.SUSPECT) or self.sees_gone(process, now_ms)
+
+    def has_missed(self, manager: str, now_ms: int) -> bool:
+        return now_ms - self.lapses_ended_ms.get(manager, -inf) < LAPSE_COUNTS_MS
 
 
 class ManagerLink:
@@ -98,7 +114,9 @@ class ManagerLink:
         self.newest = greeting.newest
         """The newest version that the manager knows."""
         self.load: ManagerLoad | None = None
-        self.heard_ms = now_ms
+        self.heard_ms = self.pulsed_ms = now_ms
+        self.lapsed = False
+        """Its answers to pulses are overdue."""
         self.round_trip = round_trip
 
 
@@ -111,6 +129,8 @@ class FailureDetector:
         self._round_trips: dict[str, RoundTrip] = {}
         self._first_up_ms: int | None = None
         """When this process had its first link to a node."""
+        self._unwell: dict[str, tuple[int, int]] = {}
+        """By manager: a process that a majority of the nodes has suspected, and when that was last seen."""
 
     def node_up(self, node: str, welcome: Welcome, now_ms: int) -> None:
         if self._first_up_ms is None:
@@ -180,7 +200,7 @@ class FailureDetector:
     def is_seen_running(self, process: ManagerProcess) -> bool:
         """Whether some node reports a working link with this process."""
         sightings = filter(None, (link.sightings.get(process.manager) for link in self.nodes.values()))
-        return any(one.process_id == process.process_id and one.state is LinkState.UP for one in sightings)
+        return any(one.process_id == process.process_id and one.state in _RUNNING for one in sightings)
 
     def owner_gone(self, record: ShardRecord, owner: ManagerProcess, now_ms: int) -> bool:
         """Whether a quorum of the shard's nodes have no working link with its owner."""
@@ -190,3 +210,40 @@ class FailureDetector:
             if link is not None and link.sees_gone(owner, now_ms):
                 votes += 1
         return votes >= quorum(len(record.replicas))
+
+    def sighted(self, link: NodeLink, sighting: Sighting, now_ms: int) -> None:
+        manager, before = sighting.manager, link.sightings.get(sighting.manager)
+        if before is None or before.process_id != sighting.process_id:
+            link.lapses_ended_ms.pop(manager, None)
+        elif before.state in {LinkState.SUSPECT, LinkState.SILENT} and sighting.state is LinkState.UP:
+            self._judge(before, now_ms)
+            link.lapses_ended_ms[manager] = now_ms
+        link.sightings[manager] = sighting
+        if sighting.state is LinkState.SUSPECT:
+            self._judge(sighting, now_ms)
+
+    def _judge(self, sighting: Sighting, now_ms: int) -> None:
+        process = ManagerProcess(manager=sighting.manager, process_id=sighting.process_id)
+        if self._suspected_by(self.nodes, process, now_ms) >= max(2, quorum(len(self.nodes))):
+            self._unwell[process.manager] = process.process_id, now_ms
+
+    def _suspected_by(self, nodes: Iterable[str], process: ManagerProcess, now_ms: int) -> int:
+        at_present = lately = 0
+        for link in map(self.nodes.get, nodes):
+            if link is not None and link.misses(process, now_ms):
+                at_present += 1
+            elif link is not None and link.lapses_ended_ms:
+                lately += link.has_missed(process.manager, now_ms)
+        return at_present and at_present + lately
+
+    def suspected(self, record: ShardRecord, process: ManagerProcess, now_ms: int) -> bool:
+        """Whether a quorum of the shard's nodes misses the process or has just missed it, and one still does."""
+        nodes = [replica.node for replica in record.replicas]
+        return self._suspected_by(nodes, process, now_ms) >= quorum(len(nodes))
+
+    def is_well(self, process: ManagerProcess, now_ms: int) -> bool:
+        """Whether no linked node misses the process, and no majority has for WELL_AFTER_MS."""
+        if any(link.misses(process, now_ms) for link in self.nodes.values()):
+            return False
+        process_id, seen_ms = self._unwell.get(process.manager, (None, 0))
+        return process_id != process.process_id or now_ms - seen_ms >= WELL_AFTER_MS

@@ -30,6 +30,10 @@ class ManagerPing(Value, frozen=True, tag=2):
     sent_at: int
 
 
+class ManagerPulse(Value, frozen=True, tag=10):
+    """A quick heartbeat, and its answer: see pulses.py. Since version 3."""
+
+
 class OwnerLoad(Value, frozen=True):
     """``operations``: per second, on the shards that a manager owns. ``gives``: it has shards for a less busy one."""
 
@@ -164,7 +168,9 @@ class Owners(Value, frozen=True, tag=9):
     owners: list[tuple[ShardKey, int, ManagerProcess | None]]
 
 
-ManagerMessage = Greeting | ManagerPing | ManagerPong | Forward | Reply | Withdraw | Handoff | WhoOwns | Owners
+ManagerMessage = (
+    Greeting | ManagerPing | ManagerPong | ManagerPulse | Forward | Reply | Withdraw | Handoff | WhoOwns | Owners
+)
 
 encode_manager_frame = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[ManagerMessage]).decode

@@ -21,6 +21,10 @@ PROMOTION_BOUND_MS = 10_000
 """A promotion that has not happened after this long is given up."""
 
 
+def process_of(item: ManagerRecord) -> ManagerProcess:
+    return ManagerProcess(manager=item.manager, process_id=item.process_id)
+
+
 class Handoffs:
     def __init__(self, env: Environment, ownership: Ownership) -> None:
         self._env = env
@@ -70,6 +74,11 @@ class Handoffs:
         """The other managers of a region (None: of all regions) that can take shards over, sorted by name."""
         draining = self._env.directory.region_draining
         return [item for item in self._others() if region in {None, item.region} and not draining(item.region)]
+
+    def well_managers_in(self, region: str) -> list[ManagerRecord]:
+        """Only these get shards without an operator's word: a region that flaps would lose them again."""
+        links, now_ms = self._env.links, self._env.now.monotonic_ms
+        return [item for item in self.managers_in(region) if links.is_well(process_of(item), now_ms)]
 
     def first_owner(self, queue_id: str, region: str) -> ManagerProcess | None:
         """The first owner of a new queue whose primary is in ``region``: a manager there, or None for this one."""

@@ -4,13 +4,15 @@ Model: the owner's manager checks its shards, a few per tick. The first of these
 (shard_moves.py):
 
 1. drain: an operator drains the primary's node, its region, or this manager's region;
-2. failback: the region that the queue prefers has been well for long enough;
-3. load: a signal is pressing (load_signals.py), and another replica would be better by a margin;
-4. clients: another replica has been nearer to the queue's clients for a long time.
+2. cut link: more of the clients are behind a cut link than in this region, and another replica's region reaches them;
+3. failback: the region that the queue prefers has been well for long enough;
+4. load: a signal is pressing (load_signals.py), and another replica would be better by a margin;
+5. clients: another replica has been nearer to the queue's clients for a long time.
 
-Only a drain moves a shard again within the cool-down. A failed primary is replaced at once (``replace_primary``).
-Invariants: a replica that lags, whose node is unfit, or whose region has no manager does not become primary. Every move
-for load or clients improves something by a margin, so a load that swings around its threshold moves a shard only once.
+Only the first two move a shard again within the cool-down. A failed primary is replaced at once (``replace_primary``).
+Invariants: a replica that lags, whose node is unfit, or whose region has no manager that is well does not become
+primary. Every move for load or clients improves something by a margin, so a load that swings around its threshold
+moves a shard only once.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ import msgspec
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.placement.cut_links import CutLinks
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.learned_forecast import Network
 from distribution_manager.core.placement.load_signals import (
@@ -121,11 +124,13 @@ class Promoter:
         self._node_loads = NodeLoads(topology, config.timing, config.network)
         self.outlooks = QueueOutlooks(ownership, config.timing, config.network)
         self._watched: dict[ShardKey, _WatchedShard] = {}
+        self._cut_links = CutLinks(env)
         self._scan = ShardScan()
 
     def tick(self) -> None:
         """To be called about every HEARTBEAT_INTERVAL_MS."""
         self.moves.tick()
+        self._cut_links.tick()
         self._node_loads.measure(self._env.now.monotonic_ms)
         self.outlooks.tick(self._env.now.monotonic_ms)
         owners = self._ownership.owners
@@ -193,7 +198,7 @@ class Promoter:
         watched.checked_ms = now_ms
         watched.earlier_seq, watched.checked_seq = watched.checked_seq, leader.replication.commit_seq
         self._read_signals(watched, metadata)
-        move = self._leave_drained(leader, metadata)
+        move = self._leave_drained(leader, metadata) or self._leave_cut_link(leader, metadata)
         if move is None and not self._is_cooling_down(leader.record):
             move = (
                 self._fail_back(watched, metadata)
@@ -226,7 +231,7 @@ class Promoter:
         """Under a steady load, a far replica always lacks the last commits. That is no lag."""
         site, watched = placement.sites[0], self._watched.get(leader.shard)
         through_seq = watched.earlier_seq if watched is not None and watched.leader is leader else None
-        has_manager = site.region == self._env.region or bool(self._handoffs.managers_in(site.region))
+        has_manager = site.region == self._env.region or bool(self._handoffs.well_managers_in(site.region))
         return not site.unfit and has_manager and leader.is_current_voter(site.node, through_seq)
 
     def _has_clients(self, leader: Leader) -> bool:
@@ -244,6 +249,22 @@ class Promoter:
                 return ShardMove(shard, options[0].sites[0].node, change_reasons.DRAIN, f"{primary} is being drained")
         if directory.region_draining(self._env.region) and self._handoffs.managers_in(None):
             return ShardMove(shard, primary, change_reasons.DRAIN, f"{self._env.region} is being drained")
+        return None
+
+    # --- cut links -------------------------------------------------------------------------------------------------
+
+    def _leave_cut_link(self, leader: Leader, metadata: QueueMetadata) -> ShardMove | None:
+        cut = self._cut_links.regions
+        if not cut:
+            return None
+        weights = leader.traffic.weights(self._env.now.monotonic_ms)
+        if sum(weights.get(region, 0.0) for region in cut) <= weights.get(self._env.region, 0.0):
+            return None
+        for option in self._compare(leader, metadata)[1]:
+            site = option.sites[0]
+            if site.region != self._env.region and self._cut_links.are_reached_by(site.node):
+                why = f"{self._env.region} has no link to {', '.join(cut)}"
+                return ShardMove(leader.shard, site.node, change_reasons.CUT_LINK, why)
         return None
 
     # --- failback --------------------------------------------------------------------------------------------------
@@ -269,7 +290,7 @@ class Promoter:
         if not wants_failback(metadata):
             return None
         if self._env.directory.region_of(primary) == region:
-            may_follow = region != self._env.region and self._handoffs.managers_in(region)
+            may_follow = region != self._env.region and self._handoffs.well_managers_in(region)
             return primary if may_follow and not self._env.directory.is_draining(primary) else None
         thresholds = thresholds_of(metadata, self.config.defaults)
         nodes = [option.sites[0].node for option in self._compare(leader, metadata)[1] if option.regions[0] == region]

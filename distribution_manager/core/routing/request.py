@@ -36,6 +36,8 @@ class Request(msgspec.Struct, eq=False):
     forwarded: int = 0
     """The number of the Forward that carries it; 0 if none does."""
     forwarded_ms: int = 0
+    forwarded_to: str = ""
+    """The manager that got the Forward: the owner, its successor, or a relay."""
     visible_ms: float = inf
     """From this monotonic time on, other clients may get the received messages. This client must not get them."""
     may_find_more: bool = False

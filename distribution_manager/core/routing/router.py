@@ -2,7 +2,7 @@
 
 Model: a request is in one of three places: with an owner of this process, forwarded to another manager, or waiting here
 until an owner is known and can be reached. If anything goes wrong, it waits here, and is then sent again under the same
-operation id.
+operation id. If the link to the owner is silent or down, a third manager relays it.
 Invariant: every request is finished exactly once, at its deadline at the latest.
 """
 
@@ -85,6 +85,7 @@ class Router:
 
     ``disowned`` is called when the process that was taken for a shard's owner says that it does not serve the shard.
     ``unreached`` is called when a request has not got to the shard's owner for UNREACHED_MS, not even by a relay.
+    ``next_owner`` names the manager that is about to take a shard over, if there is one.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class Router:
         own: Callable[[Request], bool],
         disowned: Callable[[ShardKey, ManagerProcess], None],
         unreached: Callable[[ShardKey], None],
+        next_owner: Callable[[ShardKey], ManagerProcess | None] = lambda shard: None,
     ) -> None:
         self._env = env
         self._own = own
@@ -100,6 +102,7 @@ class Router:
         self._unreached = unreached
         self.refuses: Callable[[ShardKey], bool] = lambda _: False
         """Whether our own clients' requests for a shard end at once, with an unknown outcome: see reach.py."""
+        self._next_owner = next_owner
         self._counter = 0
         self._forward_number = 0
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
@@ -192,7 +195,7 @@ class Router:
             return
         _, owner = self._forwarded.pop(request.forwarded, (request, None))
         if owner is not None and self._env.version > 1:
-            self._env.send_to_manager(owner.manager, Withdraw(request.forwarded))
+            self._env.send_to_manager(request.forwarded_to, Withdraw(request.forwarded))
         request.finish(Verdict.EXPIRED)
 
     # --- other managers' requests ----------------------------------------------------------------------------------
@@ -273,15 +276,18 @@ class Router:
 
     def _pass_on(self, request: Request) -> bool:
         """Forwards to the owner, or to a manager that may reach it. Returns False if there is none."""
-        _, owner = self._env.directory.epoch_and_owner(request.shard)
+        owner = self._next_owner(request.shard) or self._env.directory.epoch_and_owner(request.shard)[1]
         if owner is None or request.hops <= 0:
             return False
-        direct = self._env.links.reachable(owner)
-        manager = owner.manager if direct else self._relay_for(owner)
-        if manager is None or (not direct and request.hops < FORWARD_HOPS_MAX):
-            return False
+        links, manager = self._env.links, None
+        direct = links.reachable(owner)
+        if request.hops == FORWARD_HOPS_MAX and (not direct or links.managers[owner.manager].lapsed):
+            manager = self._relay_for(owner)
         if direct:
-            request.unreached_ms = inf
+            manager, request.unreached_ms = manager or owner.manager, inf
+        if manager is None:
+            return False
+        request.forwarded_to = manager
         self._forward_number += 1
         request.forwarded = self._forward_number
         request.forwarded_ms = self._env.now.monotonic_ms
@@ -310,7 +316,8 @@ class Router:
 
     def _relay_for(self, owner: ManagerProcess) -> str | None:
         """A third manager that may reach an owner that we cannot."""
-        names = sorted(name for name in self._env.links.managers if name != owner.manager)
+        linked = self._env.links.managers
+        names = sorted(name for name, link in linked.items() if name != owner.manager and not link.lapsed)
         self._relayed += 1
         return names[self._relayed % len(names)] if names else None
 
@@ -325,12 +332,14 @@ class Router:
         request.may_find_more = message.may_find_more
         if message.verdict is Verdict.NOT_OWNER:
             self._env.directory.hint(request.shard, message.epoch, message.owner)
-            if self._env.links.reachable(owner):
+            if request.forwarded_to == owner.manager:
                 self._disowned(request.shard, owner)
                 if message.owner != owner:
                     self._env.directory.refute_hint(request.shard, owner)
             else:  # the answer is that of a relay
                 self._found_no_way(request)
+        elif message.owner == owner:  # a successor serves before etcd names it
+            self._env.directory.hint(request.shard, message.epoch, owner)
         request.finish(message.verdict, message.result, message.summary)
 
     def wait(self, request: Request) -> None:
@@ -342,6 +351,9 @@ class Router:
 
     def _look_again(self) -> None:
         self._looking = False
+        self.reconsider_all()
+
+    def reconsider_all(self) -> None:
         for shard in list(self._waiting):
             self.reconsider(shard)
 
@@ -353,24 +365,31 @@ class Router:
                 self._route(request)
 
     def recall(self, manager: str) -> None:
-        """The link to a manager is down: repeats what was forwarded over it, under the same ids."""
-        self._recall(lambda _, owner: owner.manager == manager or not self._env.links.reachable(owner))
+        """The link to a manager is down, or new: repeats what went over it or around it, under the same ids."""
+        reachable = self._env.links.reachable
+        self._recall(lambda request, owner: manager in (request.forwarded_to, owner.manager) or not reachable(owner))
 
-    def recall_from(self, shard: ShardKey, owner: ManagerProcess | None) -> None:
-        """The shard has a new owner: repeats there what was forwarded to the former one."""
-        self._recall(lambda request, asked: request.shard == shard and asked != owner)
+    def go_around(self, manager: str) -> None:
+        """The link to a manager is silent: what our clients wait for goes through another one, if there is any."""
+        if any(not link.lapsed for link in self._env.links.managers.values()):
+            self._recall(lambda request, _: request.forwarded_to == manager and request.hops == FORWARD_HOPS_MAX)
+            self.reconsider_all()
+
+    def recall_from(self, is_former: Callable[[ShardKey, ManagerProcess], bool]) -> None:
+        """Repeats what was forwarded to a shard's former owner. One call should cover all shards that have changed."""
+        self._recall(lambda request, asked: is_former(request.shard, asked))
 
     def _recall(self, concerned: Callable[[Request, ManagerProcess], bool]) -> None:
         numbers = [number for number, (request, owner) in self._forwarded.items() if concerned(request, owner)]
         for number in numbers:
             request, _ = self._forwarded.pop(number)
-            request.forwarded = 0
-            request.finish(Verdict.RETRY)
+            request.forwarded, request.repeated = 0, True
+            if type(request) is _ClientRequest or request.finished or not self._own(request):
+                request.finish(Verdict.RETRY)
 
-    def shards_waiting_for(self, manager: str) -> list[ShardKey]:
-        """Shards with requests that were forwarded to this manager, or wait here. The order is deterministic."""
-        waiting = {request.shard: None for request, owner in self._forwarded.values() if owner.manager == manager}
-        return list(waiting | dict.fromkeys(self._waiting))
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._mine or self._passing)
 
     def busy_shards(self) -> list[ShardKey]:
         """The shards with open requests."""

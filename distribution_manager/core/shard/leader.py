@@ -39,7 +39,6 @@ from distribution_manager.core.routing.request import Request, if_it_names_shard
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
-from distribution_manager.core.shard.logged_members import as_logged
 from distribution_manager.core.shard.membership import Deposed, Membership, RecordChange
 from distribution_manager.core.shard.membership_steps import MembershipStep
 from distribution_manager.core.shard.read_index import ReadIndex
@@ -47,6 +46,7 @@ from distribution_manager.core.shard.replication import Replication
 from distribution_manager.core.shard.results import Results
 from distribution_manager.core.shard.schedule_runs import ScheduleRuns
 from distribution_manager.core.shard.sequencer import Sequencer, UnderWay
+from distribution_manager.core.shard.succession import holder_of
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
@@ -118,7 +118,9 @@ class Leader:
         self._read_index = ReadIndex(env)
         clock_offset_ms = self.replication.clock_offset_ms
         self._results = Results(env, self.replication, self.record.primary, clock_offset_ms, fifo=metadata.fifo)
-        self.membership = Membership(env, self.replication, self._sequencer, takeover.record, takeover.revision)
+        self.membership = Membership(
+            env, self.replication, self._sequencer, takeover.record, takeover.revision, predecessor=takeover.predecessor
+        )
         self._settings = settings_of(metadata, self.shard)
         self._version = env.version
         self._logged_queue_version = takeover.logged_queue_version
@@ -133,7 +135,7 @@ class Leader:
         record, sequencer = self.record, self._sequencer
         nodes = [replica.node for replica in record.replicas]
         opening = Open(
-            self._env.me.manager, cause, record.primary, nodes, record.version, replica_set=as_logged(record)
+            self._env.me.manager, cause, record.primary, nodes, record.version, replica_set=self.membership.to_log()
         )
         sequencer.add(opening)
         if self._version > 1:  # release 0.1 does not know this command
@@ -147,6 +149,12 @@ class Leader:
             self.replication.fenced(node, answer)
         self._results.choose()
         self._env.flush_soon(self.shard)
+        self.name_owner()
+
+    def name_owner(self) -> None:
+        """Until etcd does, a hint tells other managers who serves the shard."""
+        if not self.membership.recorded:
+            self._env.directory.hint(self.shard, self.record.epoch, self._env.me)
 
     # --- requests --------------------------------------------------------------------------------------------------
 
@@ -213,6 +221,7 @@ class Leader:
                 self._version = self._env.version
                 self._sequencer.add(Upgrade(self._version))
                 self._env.flush_soon(self.shard)
+                self._env.wake(self.shard, self._env.now.monotonic_ms)  # the replica set may be settled now
             if self.queue_record_is_outdated:
                 return
             settings, queue = settings_of(metadata, self.shard), self._queue_to_log(metadata)
@@ -356,6 +365,8 @@ class Leader:
         """A greater promise means that another owner has been elected."""
         if message.promised.epoch >= message.token.epoch:
             self.deposed = True
+            if message.holder is not None:  # etcd may still name us, and we would take the shard back
+                self._env.directory.hint(self.shard, message.promised.epoch, holder_of(message))
         else:
             self.replication.link_up(node)
 
@@ -627,6 +638,9 @@ class Leader:
         self._ask_etcd(transaction)
         return transaction is not None
 
+    def record_claim(self) -> None:
+        self._ask_etcd(self.membership.record_claim())
+
     def _ask_etcd(self, transaction: Transaction | None) -> None:
         if transaction is not None:
             self._env.transact(transaction, self._etcd_answered)
@@ -656,7 +670,7 @@ class Leader:
                 nodes_before,
                 nodes,
                 record.version,
-                replica_set=as_logged(record),
+                replica_set=self.membership.to_log(),
             )
         )
         self._env.report(RecordChanged(self.shard, record))

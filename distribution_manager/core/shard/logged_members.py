@@ -15,10 +15,10 @@ from distribution_manager.core.cluster.records import ReplicaId, ShardRecord
 from shadowq.protocol.commands import ReplicaSet
 
 
-def as_logged(record: ShardRecord) -> ReplicaSet:
+def as_logged(record: ShardRecord, *, settled: bool = False) -> ReplicaSet:
     """The record's replica set, as it is written to the log."""
     members = [(replica.node, replica.incarnation) for replica in record.replicas]
-    return ReplicaSet(record.version, members, list(record.outside))
+    return ReplicaSet(record.version, members, list(record.outside), settled)
 
 
 def members_of(known: ReplicaSet) -> tuple[ReplicaId, ...]:

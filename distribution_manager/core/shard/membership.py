@@ -2,6 +2,7 @@
 
 Model: one change at a time. To add a member, the node first becomes a learner, and copies the log. Then
 
+    0. an entry says that the set is not settled any more. Once it is committed, no successor can claim the shard;
     1. commits need a quorum of the old set and one of the new set;
     2. a transaction writes the record to etcd, with the new set;
     3. the next log entry holds the new set as well. When that entry is committed, the new set alone decides.
@@ -9,6 +10,7 @@ Model: one change at a time. To add a member, the node first becomes a learner, 
 Invariants: a transaction compares the whole record, which is also the lock, so only the shard's owner can change it. A
 set comes into force only when a quorum of it holds everything committed. Until the new set is in the log, each commit
 needs a quorum of the old one as well. This ends after SET_LOGGED_TIMEOUT_MS, since too many of the old may be gone.
+An owner that has claimed its shard changes nothing until the record names it.
 Sources: Ongaro & Ousterhout 2014, section 6; Lamport, Malkhi & Zhou 2009.
 """
 
@@ -19,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from distribution_manager.core.cluster.quorum import always_meet
+from distribution_manager.core.cluster.quorum import always_meet, quorum
 from distribution_manager.core.cluster.records import (
     ReplicaId,
     ShardRecord,
@@ -31,14 +33,16 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored
-from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, SET_LOGGED_TIMEOUT_MS
+from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, SET_LOGGED_TIMEOUT_MS, SETTLE_AFTER_MS
 from distribution_manager.core.shard import change_reasons
+from distribution_manager.core.shard.logged_members import as_logged, corrected
 from distribution_manager.core.shard.membership_steps import MembershipStep, after, cause_of
 from distribution_manager.core.shard.pacer import Pacer
 from distribution_manager.core.shard.replication import Replication
 from distribution_manager.core.shard.retirement import Retirement
 from distribution_manager.core.shard.sequencer import Sequencer
-from shadowq.protocol.commands import Tick
+from distribution_manager.core.shard.succession import can_be_claimed
+from shadowq.protocol.commands import Note, ReplicaSet, Tick
 
 
 class RecordChange(NamedTuple):
@@ -64,10 +68,20 @@ class Membership:
         sequencer: Sequencer,
         record: ShardRecord,
         revision: int,
+        *,
+        predecessor: ShardRecord | None = None,
     ) -> None:
+        """``predecessor``: the record in etcd, if the shard was claimed."""
         self.record = record
         self.revision = revision
-        self._value = encode_record(record)
+        self.recorded = predecessor is None
+        """Whether the record in etcd has named this owner."""
+        self._settled = False
+        """What the newest entry about the set says."""
+        self._unsettled_seq = 0
+        """When this entry is committed, the set may change, unless it is settled."""
+        self._unsettled_until_ms = 0
+        self._value = encode_record(predecessor or record)
         """The record's bytes in etcd, as last read. The next transaction compares them, and the revision."""
         self._env = env
         self._shard = replication.shard
@@ -109,6 +123,45 @@ class Membership:
         self._logged_by_ms = self._env.now.monotonic_ms + SET_LOGGED_TIMEOUT_MS
         self._former = () if always_meet(former, self.record.replicas) else former
         replication.set_voters(*([self._former] if self._former else []), self.record.replicas)
+
+    def to_log(self) -> ReplicaSet:
+        """The record's set for the next entry. Only while no change of it is under way."""
+        self._settled = can_be_claimed(self._env, self.record)
+        self._unsettled_seq = self._replication.last.seq + 1
+        return as_logged(self.record, settled=self._settled)
+
+    def _note(self, cause: str, known: ReplicaSet) -> None:
+        record, nodes = self.record, [replica.node for replica in self.record.replicas]
+        self._sequencer.add(Note(cause, record.primary, record.primary, nodes, nodes, record.version, known))
+        self._env.flush_soon(self._shard)
+
+    def _rules_out_claims(self) -> bool:
+        """Whether no successor can serve with the present set any more. If one can, begins to prevent it.
+
+        Stores that were replaced promise nothing. If too few others are left, no entry can be committed either.
+        """
+        env, replicas = self._env, self.record.replicas
+        if sum(env.incarnation(one.node) in {None, one.incarnation} for one in replicas) < quorum(len(replicas)):
+            return True
+        self._unsettled_until_ms = env.now.monotonic_ms + SETTLE_AFTER_MS
+        if self._settled:
+            self._settled, self._unsettled_seq = False, self._replication.last.seq + 1
+            self._note(change_reasons.UNSETTLED, as_logged(self.record))
+        if not can_be_claimed(env, self.record) or self._replication.commit_seq >= self._unsettled_seq:
+            return True
+        self._awaited_seq = max(self._awaited_seq, self._unsettled_seq)
+        return False
+
+    def _settle(self) -> None:
+        """After an upgrade, or if an announced change has not come."""
+        if self._settled or not can_be_claimed(self._env, self.record):
+            return
+        if self._replication.commit_seq < self._unsettled_seq:
+            self._awaited_seq = max(self._awaited_seq, self._unsettled_seq)
+        elif self._env.now.monotonic_ms < self._unsettled_until_ms:
+            self._env.wake(self._shard, self._unsettled_until_ms)
+        else:
+            self._note(change_reasons.SETTLED, self.to_log())
 
     def awaits(self, commit_seq: int) -> bool:
         """Whether something is to be done now that the log is committed up to here."""
@@ -153,7 +206,7 @@ class Membership:
     @property
     def idle(self) -> bool:
         """Whether a change may begin."""
-        return self._change is None and self._may_begin
+        return self._change is None and self._may_begin and self.recorded
 
     @property
     def _may_begin(self) -> bool:
@@ -167,6 +220,9 @@ class Membership:
         now_ms = self._env.now.monotonic_ms
         if self._change is not None:
             return self._read_again() if now_ms - self._asked_ms >= MEMBERSHIP_RETRY_MS else None
+        if not self.recorded:
+            return None
+        self._settle()
         self.retirement.follow_members(self.record, self._replication)
         former_members = self.retirement.to_retire(self.record)
         if former_members:
@@ -186,10 +242,16 @@ class Membership:
         """Begins the change, unless the last one began a moment ago."""
         if change is None:
             return None
+        if change.record.replicas != self.record.replicas and not self._rules_out_claims():
+            return None
         if self._env.now.monotonic_ms - self._asked_ms >= MEMBERSHIP_RETRY_MS:
             return self._begin(change)
         self._env.wake(self._shard, self._asked_ms + MEMBERSHIP_RETRY_MS)
         return None
+
+    def record_claim(self) -> Transaction | None:
+        """Begins to write this owner into the record. It is repeated until it is there, or another owner is."""
+        return None if self.recorded or self._change else self._begin(RecordChange(self.record, change_reasons.CLAIMED))
 
     def _older_record(self) -> tuple[ShardRecord, int] | None:
         """The record in etcd and its mod_revision, if it differs from ours and has no greater epoch.
@@ -305,6 +367,8 @@ class Membership:
             record = decode_shard(found.key, found.value)
         except UnreadableValueError:
             return None  # nothing is known until the record in etcd changes
+        if not self.recorded:
+            return self._claim_answered(record, found)
         if found.mod_revision == self.revision and (found.value == self._value or record == self.record):
             # After an unknown outcome, the first transaction may still be on its way. So it is repeated with the same
             # comparison until the record has changed: only one of them can succeed.
@@ -316,6 +380,23 @@ class Membership:
             return Deposed.DEPOSED
         self.revision, self._value = found.mod_revision, found.value
         return self._begin(RecordChange(self.record, change_reasons.RESTORED))
+
+    def _claim_answered(self, record: ShardRecord, found: KeyValue) -> RecordChange | Transaction | Deposed | None:
+        """A later lock in etcd wins, and so does an operator's decision. What an earlier owner has written is kept."""
+        ours = self.record
+        if record.token == ours.token:
+            self.recorded = True
+            if record != ours:
+                return self._complete(record, found, change_reasons.CLAIMED, succeeded=True)
+            self.revision, self._value, self._change = found.mod_revision, found.value, None
+            self._asked_ms -= MEMBERSHIP_RETRY_MS
+            self._env.wake(self._shard, self._env.now.monotonic_ms)
+            return None
+        if record.epoch >= ours.epoch or record.owner is None or record.replicas != ours.replicas:
+            return Deposed.DEPOSED
+        self.revision, self._value = found.mod_revision, found.value
+        wanted = msgspec.structs.replace(record, epoch=ours.epoch, attempt=ours.attempt, owner=ours.owner)
+        return self._begin(RecordChange(corrected(wanted, as_logged(ours)), change_reasons.CLAIMED))
 
     def _complete(self, record: ShardRecord, found: KeyValue, cause: str, *, succeeded: bool) -> RecordChange:
         """The record in etcd is ours. The next entry writes it to the log."""

@@ -7,10 +7,13 @@ Model: the steps follow each other. Each asks a question, and ends with the answ
     FETCH  -> the end of the most recent log among them is fetched from its replica
     DONE   -> the caller becomes the Leader, with this log
 
+A successor leaves LOCK out, and claims the shard with the epoch that is reserved for it (succession.py). Replicas
+promise that only while their logs prove that etcd still names this set. If they refuse, it takes the lock after all.
+
 If a replica or the chosen log knows a newer replica set than the record, etcd was restored from a backup. Then the
 record is corrected while the lock is taken anew, and the newer set is fenced (logged_members.py).
-Invariants: an epoch is used only if this process knows that it has won it. A log is chosen only after a quorum has
-promised, and only if it names no newer replica set than the one that voted.
+Invariants: an epoch is used only if this process knows that it has won it, or if a quorum has granted its claim. A log
+is chosen only after a quorum has promised, and only if it names no newer replica set than the one that voted.
 Sources: Lamport, Malkhi & Zhou 2009 (Vertical Paxos); Ongaro & Ousterhout 2014, section 5.4.
 """
 
@@ -36,12 +39,24 @@ from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyV
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
 from distribution_manager.core.limits import TAKEOVER_RETRY_MS
-from distribution_manager.core.shard.logged_members import corrected, members_of
+from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.replication import WindowEntry
 from distribution_manager.core.shard.shard_time import ShardTime
+from distribution_manager.core.shard.succession import has_failed, holder_of
 from shadowq.protocol.commands import NO_REPLICA_SET, Configure, Note, Open, ReplicaSet, ShardKey, decode_entry
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
-from shadowq.protocol.node_messages import LOG_START, Fence, Fenced, Fetch, FromReplica, Log, Position, Stale
+from shadowq.protocol.node_messages import (
+    LOG_START,
+    Claim,
+    Fence,
+    Fenced,
+    Fetch,
+    FromReplica,
+    Log,
+    Position,
+    Stale,
+    Unsettled,
+)
 
 
 class Step(enum.Enum):
@@ -76,10 +91,12 @@ class Takeover:
         *,
         granted: bool,
         unless_registered: str = "",
+        place: int | None = None,
     ) -> None:
         """``granted``: this process has the lock already, because it has created the queue.
 
         ``unless_registered``: the lock is taken only while etcd itself has no manager of this name.
+        ``place``: this process's place among the successors, if it may claim the shard.
         """
         self.shard = shard
         self.record = record
@@ -103,8 +120,17 @@ class Takeover:
         """The newest replica set in the chosen log, as far as it has been read."""
         self.logged_queue_version = 0
         """The same for the queue's record: its version; 0 if that is not known."""
+        self.predecessor: ShardRecord | None = None
+        """While the shard is claimed: the record in etcd. ``record`` then has our token, which etcd does not know."""
+        self._place = place or 0
+        self._replaces = 0
+        self._unsettled: set[str] = set()
+        """The replicas that have refused the claim."""
         if granted:
             self._begin_fence()
+        elif place is not None:
+            self.predecessor = record
+            self._begin_claim(record.epoch)
         else:
             self._begin_lock()
 
@@ -115,6 +141,43 @@ class Takeover:
             self.on_log(node, message)
         elif isinstance(message, Stale):
             self.on_stale(message)
+        elif isinstance(message, Unsettled) and self.predecessor is not None and message.token == self.record.token:
+            self._unsettled.add(node)
+            if len(self.record.replicas) - len(self._unsettled) < quorum(len(self.record.replicas)):
+                self._lock_instead()
+
+    # --- claim -----------------------------------------------------------------------------------------------------
+
+    def _begin_claim(self, replaces: int) -> None:
+        """The attempt is new each time. So a replica promises an epoch once, even to a process that has forgotten."""
+        self._replaces, self._fence_asked_ms, self._unsettled = replaces, {}, set()
+        self.record = msgspec.structs.replace(
+            self.record, epoch=replaces + 1 + self._place, attempt=self._env.random_bits(), owner=self._env.me
+        )
+        self._begin_fence()
+
+    def _claim_refused(self, message: Stale) -> None:
+        """Another owner has come after the one that we replace. If that has failed too, we replace that one."""
+        env, epoch = self._env, message.promised.epoch
+        holder = holder_of(message)
+        if holder is None or epoch <= self._replaces:
+            self._epoch_floor = max(self._epoch_floor, epoch)
+            self._lock_instead()
+        elif holder.manager == env.me.manager or has_failed(env, self.shard, self.record, holder):
+            self._begin_claim(epoch)
+        else:
+            env.directory.hint(self.shard, epoch, holder)
+            self.step = Step.LOST
+
+    def _end_claim(self) -> None:
+        if self.predecessor is not None:
+            if self.fenced:
+                self._epoch_floor = max(self._epoch_floor, self.record.epoch)
+            self.record, self.predecessor = self.predecessor, None
+
+    def _lock_instead(self) -> None:
+        self._end_claim()
+        self._begin_lock()
 
     # --- lock ------------------------------------------------------------------------------------------------------
 
@@ -204,9 +267,15 @@ class Takeover:
             link = self._env.links.nodes.get(node)
             if link is not None and self._fence_asked_ms.get(node, -inf) < link.up_since_ms:
                 self._fence_asked_ms[node] = self._env.now.monotonic_ms
-            self._env.send(node, Fence(self.shard, self.record.token))
+            self._env.send(node, self._question())
         elif self.step is Step.FETCH and node == self._log_source:
             self._fetch()
+
+    def _question(self) -> Fence | Claim:
+        record = self.record
+        if self.predecessor is None:
+            return Fence(self.shard, record.token)
+        return Claim(self.shard, record.token, self._replaces, record.version, as_logged(record).members)
 
     def on_fenced(self, node: str, message: Fenced) -> None:
         """An answer counts as a vote only if the set names this very store: a new store has promised nothing.
@@ -246,6 +315,12 @@ class Takeover:
         record = corrected(self.record, known)
         if record is self.record:
             return False
+        if self.predecessor is not None:  # only our copy of the record may be old
+            if known.version == self.record.version and record.replicas == self.record.replicas:
+                self.record = record
+                return False
+            self._lock_instead()
+            return True
         self.record = record
         self._env.report(RecordRestored(self.shard, self.record))
         self._begin_lock()
@@ -301,7 +376,9 @@ class Takeover:
         """
         if self.step is Step.LOST or message.token != self.record.token:
             return
-        if message.promised.epoch >= self.record.epoch:
+        if self.predecessor is not None:
+            self._claim_refused(message)
+        elif message.promised.epoch >= self.record.epoch:
             self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
             self.step = Step.LOCK
             if not self._transacting:
@@ -324,7 +401,7 @@ class Takeover:
         if len(timely) >= quorum(len(self.record.replicas)):
             votes = timely
         self.time.floor_ms = max(vote.time_ms for vote in votes.values())
-        self._log_source = max(votes, key=lambda node: (votes[node].last, node))
+        self._log_source = max(votes, key=lambda node: (votes[node].last, -self._env.distance_ms(node), node))
         best = votes[self._log_source]
         self._logged_set = best.replica_set
         self.logged_queue_version = best.queue_version
@@ -387,6 +464,8 @@ class Takeover:
             self._read_again()
         elif self.step is Step.FENCE and self._has_quorum() and not self._links_missing():
             self._choose()
+        elif self.step is Step.FENCE and self.predecessor is not None and (self._unsettled or self._record_changed()):
+            self._lock_instead()
         elif self.step is Step.FENCE and self._record_changed():
             self.step = Step.LOCK
             self._read_again()

@@ -143,6 +143,8 @@ class Keeper:
         leader = self._ownership.leader(queue.home)
         if was_over or leader is None or leader.sealed or queue.home not in summaries:
             return
+        if not leader.membership.recorded:
+            return
         if any(summary.settings_version > queue.version for summary in summaries.values()):
             return  # this manager hears of the newer record soon, or restored/queue_records.py puts it back
         self._measure(ended)

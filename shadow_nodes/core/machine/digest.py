@@ -60,7 +60,8 @@ def digest(state: State, applied: Position) -> str:
     if newer:
         add((state.version, state.unix_offset_ms, state.queue, table.held_bytes))
         add(list(state.turns.groups.items()))
-    add(state.replica_set)
+    known = state.replica_set
+    add(known if state.version > 2 else (known.version, known.members, known.outside))
     add(len(table.messages))
     if state.tail.count:
         add(state.tail.row())

@@ -1,0 +1,56 @@
+"""Who may replace a shard's owner without asking etcd, and when.
+
+Model: the lock on an epoch reserves the following epochs for the other managers in etcd's registry, in an order that
+the shard's record gives: the primary's region, the shadows' regions, the rest. When the owner has failed, the first
+successor that is alive claims the shard at its replicas (takeover.py), serves, and then writes the record.
+Invariant: a wrong guess here costs time, never safety. docs/design/takeovers.md says why.
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
+from distribution_manager.core.cluster.shard_layout import is_asynchronous
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import CLAIM_REPLICAS_MIN
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.node_messages import Stale
+
+
+def can_be_claimed(env: Environment, record: ShardRecord) -> bool:
+    return env.version > 2 and len(record.replicas) >= CLAIM_REPLICAS_MIN
+
+
+def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> bool:
+    """Whether the owner is to be replaced.
+
+    Suspicion is enough where a needless takeover does no harm: not for an asynchronous queue, which may lose messages
+    by it. A manager that is suspected itself would serve no better.
+    """
+    links, now_ms = env.links, env.now.monotonic_ms
+    if not can_be_claimed(env, record):
+        return links.owner_gone(record, owner, now_ms)
+    if not links.suspected(record, owner, now_ms):
+        return False
+    if links.owner_gone(record, owner, now_ms):
+        return True
+    queue = env.directory.metadata(shard)
+    return queue is not None and not is_asynchronous(queue) and not links.suspected(record, env.me, now_ms)
+
+
+def successors(env: Environment, record: ShardRecord) -> list[str]:
+    """The registered managers but the owner, and this one in any case. Those of a drained region come last."""
+    directory = env.directory
+    near = [directory.region_of(node) for node in (record.primary, *record.shadows)]
+    regions = {name: item.region for name, item in directory.managers.items()} | {env.me.manager: env.region}
+    if record.owner is not None and record.owner.manager != env.me.manager:
+        regions.pop(record.owner.manager, None)
+
+    def place(manager: str) -> tuple[bool, int, str]:
+        region = regions[manager]
+        return directory.region_draining(region), near.index(region) if region in near else len(near), manager
+
+    return sorted(regions, key=place)
+
+
+def holder_of(refusal: Stale) -> ManagerProcess | None:
+    return None if refusal.holder is None else ManagerProcess(manager=refusal.holder[0], process_id=refusal.holder[1])
