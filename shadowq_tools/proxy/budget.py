@@ -12,7 +12,7 @@ from typing import Final, Self
 
 from shadowq.protocol.limits import KIB, MIB
 
-HELD_BYTES_MAX: Final = 128 * MIB
+HELD_BYTES_MAX: Final = 64 * MIB
 CALL_BYTES: Final = 32 * KIB
 """What a call counts beside its head and body: its objects, and a small answer."""
 SMALL_ANSWER_BYTES: Final = 8 * KIB

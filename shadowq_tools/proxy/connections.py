@@ -8,7 +8,7 @@ from __future__ import annotations
 import io
 import socket
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 import aiohttp
@@ -83,8 +83,13 @@ class Connections:
         await self._session.close()
         await self._names.close()
 
-    async def ask(self, endpoint: str, request: Request, share: Share | None = None) -> Answer:
-        """Raises NoAnswerError. Without ``share`` it is a probe: short, and sent again if its connection was stale."""
+    async def ask(
+        self, endpoint: str, request: Request, share: Share | None = None, heard: Callable[[], None] = lambda: None
+    ) -> Answer:
+        """Raises NoAnswerError. ``heard`` is called for each piece of the answer.
+
+        Without ``share`` it is a probe: short, and sent again if its connection was stale.
+        """
         url = URL(f"{endpoint}{request.path}{'?' if request.query else ''}{request.query}", encoded=True)
         try:
             async with self._session.request(
@@ -97,6 +102,7 @@ class Connections:
             ) as response:
                 body = io.BytesIO()
                 async for piece in response.content.iter_any():
+                    heard()
                     size = body.tell() + len(piece)
                     if size > (PIECE_BYTES if share is None else ANSWER_BYTES_MAX):
                         raise NoAnswerError("its answer is too long for an SQS endpoint")

@@ -14,6 +14,7 @@ import math
 import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from shadowq.background_tasks import BackgroundTasks
@@ -122,18 +123,17 @@ class Managers:
 
     async def _attempt(self, index: int, request: Request, share: Share | None, *, may_leave: bool) -> Answer:
         """Raises NoAnswerError."""
+        heard = partial(self._failover.heard, index)
         try:
             async with asyncio.timeout(ATTEMPT_S_MAX) as deadline:
                 attempt = _Attempt(index, self._now_s(), may_leave, deadline)
                 self._attempts.add(attempt)
                 try:
-                    answer = await self._connections.ask(self._endpoints[index], request, share)
+                    return await self._connections.ask(self._endpoints[index], request, share, heard)
                 finally:
                     self._attempts.discard(attempt)
         except TimeoutError:
             raise NoAnswerError(self._failover.problem(index) or "no answer in time") from None
-        self._failover.heard(index)
-        return answer
 
     async def _watch(self) -> None:
         while True:

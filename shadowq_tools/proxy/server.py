@@ -62,8 +62,6 @@ class Proxy:
         self._calls = 0
         self._idle = asyncio.Event()
         app = web.Application()
-        app.router.add_get("/healthz", self._healthz)
-        app.router.add_get("/readyz", self._readyz)
         app.router.add_route("*", "/{path:.*}", self._handle)
         self._runner = web.AppRunner(
             app,
@@ -113,12 +111,6 @@ class Proxy:
     def not_ready(self) -> str:
         return "this proxy is stopping" if self._stopping else self._managers.not_ready()
 
-    async def _healthz(self, _: web.Request) -> web.Response:
-        return health_answer("alive", self.not_alive())
-
-    async def _readyz(self, _: web.Request) -> web.Response:
-        return health_answer("ready", self.not_ready())
-
     def _accept(self) -> asyncio.Protocol:
         server = self._runner.server
         assert server is not None, "setup() runs before the socket listens"
@@ -128,6 +120,11 @@ class Proxy:
         return _Closer()
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
+        match request.method, request.raw_path:  # with a query, these are paths of queues
+            case "GET" | "HEAD", "/healthz":
+                return health_answer("alive", self.not_alive())
+            case "GET" | "HEAD", "/readyz":
+                return health_answer("ready", self.not_ready())
         self._calls += 1
         try:
             with Share(self._budget) as share:

@@ -45,7 +45,7 @@ class Fake:
     release: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def handle(self, request: web.BaseRequest) -> web.Response:
-        if request.path == "/readyz":
+        if request.raw_path == "/readyz":
             if self.dark:
                 await self.release.wait()
             return web.Response(status=503, text="cut off") if self.calls == "cut off" else web.Response()
@@ -152,7 +152,7 @@ async def test_a_long_poll_stays_until_its_manager_is_cut_off(site: Site) -> Non
 @pytest.mark.parametrize("calls", ["drop", "refuse", "cut off"])
 async def test_a_failed_call_goes_to_the_next_manager(site: Site, calls: str) -> None:
     site.a.calls = calls
-    assert await site.ask("GET /?Action=SendMessage") == (200, b"b")
+    assert await site.ask("GET /readyz?Action=SendMessage") == (200, b"b")
     assert len(site.a.seen) == 1
 
 
