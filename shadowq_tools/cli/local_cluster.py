@@ -13,7 +13,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any, Final
 
-from shadowq.client.admin import ClusterError
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.telemetry_settings import TelemetrySettings
 from shadowq.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import add_local_command, port_number, positive_number, print_result
@@ -26,6 +26,7 @@ from shadowq_tools.cli.manager_options import (
 from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import READY_TIMEOUT_S, LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.distances import EXAMPLE, Distances, parse_distances
 from shadowq_tools.local_cluster.plan import PORT_DEFAULT, REGIONS_DEFAULT
 from shadowq_tools.local_cluster.processes import ProcessState
 
@@ -58,6 +59,18 @@ def add_commands(commands: Any) -> None:
         "--port", type=port_number, help=f"the first manager's port; the others' follow (default: {PORT_DEFAULT})"
     )
     up.add_argument("--regions", type=_names, help=f"comma-separated (default: {','.join(REGIONS_DEFAULT)})")
+    up.add_argument(
+        "--round-trip-ms",
+        type=_distances,
+        metavar="MS,A:B=MS",
+        help=f"delays between regions, for all pairs or by pair: {EXAMPLE} (default: as at the last start, or none)",
+    )
+    up.add_argument(
+        "--etcd-members",
+        type=positive_number,
+        metavar="N",
+        help="3 or 5: a member of etcd in each of the first N regions; only at the first start (default: 1, in none)",
+    )
     up.add_argument("--detach", action="store_true", help="return when it is ready; stop it with: shadowq down")
     up.add_argument("--trace-endpoint", metavar="URL", help="trace every request, to this receiver of OTLP over HTTP")
     add_wait_option(up)
@@ -105,6 +118,8 @@ def run_up(options: argparse.Namespace) -> int:
         detached=options.detach,
         streams=True,
         commands=commands,
+        distances=options.round_trip_ms,
+        etcd_members=options.etcd_members,
     )
     signals = StopSignals()
     cluster.on_long_wait = notify
@@ -137,12 +152,13 @@ def run_add(options: argparse.Namespace) -> int:
 
 
 def run_remove(options: argparse.Namespace) -> int:
-    LocalCluster.attach(options.data).remove(options.region)
-    print_result(
-        options,
-        {"removed": options.region},
-        f"{options.region} is removed; the data of its node is still in {options.data / f'node-{options.region}'}",
+    cluster = LocalCluster.attach(options.data)
+    cluster.remove(options.region)
+    text = f"{options.region} is removed; the data of its node is still in {options.data / f'node-{options.region}'}"
+    staying = "".join(
+        f"; {one.name} stays a member of etcd" for one in cluster.state.etcd if one.region == options.region
     )
+    print_result(options, {"removed": options.region}, text + staying)
     return 0
 
 
@@ -172,7 +188,17 @@ def _status_source(cluster: ChosenCluster) -> Callable[[], status.Report]:
         local = cluster.local()
         return lambda: status.collect(local)
     admin, managers = cluster.admin(), cluster.settings["manager"].value
-    return lambda: {**admin.get(status.STATUS_PATH), "source": managers, "silent": admin.silent()}
+    return lambda: _remote_status(admin) | {"source": managers}
+
+
+def _remote_status(admin: AdminClient) -> status.Report:
+    """Begins with a manager that answers: a silent one would hold the request for its whole timeout."""
+    silent = admin.silent()
+    for address in admin.each():
+        if address not in silent:
+            break
+        admin = admin.rotated()
+    return {**admin.get(status.STATUS_PATH), "silent": silent}
 
 
 def _wait_until_complete(look: Callable[[], status.Report], seconds: float) -> status.Report:
@@ -202,6 +228,13 @@ def snippet(endpoints: dict[str, str]) -> str:
         here_region=here_region,
         there_region=there_region,
     )
+
+
+def _distances(text: str) -> Distances:
+    try:
+        return parse_distances(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _names(text: str) -> list[str]:

@@ -91,7 +91,7 @@ def _local_etcd(options: argparse.Namespace) -> EtcdSettings:
     state = load_state(cluster.data) if cluster.is_local else None
     if state is None:
         raise ConfigError("this option needs the cluster's etcd: name it with --etcd, or a local cluster with --data")
-    return EtcdSettings(state.cluster, (f"127.0.0.1:{state.members['etcd'].ports['client']}",))
+    return EtcdSettings(state.cluster, tuple(f"127.0.0.1:{one.ports['client']}" for one in state.etcd))
 
 
 def _named_etcd(options: argparse.Namespace) -> EtcdSettings:

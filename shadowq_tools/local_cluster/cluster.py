@@ -1,5 +1,7 @@
 """A whole cluster on one machine: etcd, and in each region a node and a manager. Each member is a real process.
 
+With distances, or with a member of etcd in several regions, the members reach each other through one more: relay.py.
+
 Model: DIR/cluster.json (state.py) lists the members with their ports and last processes. Every LocalCluster reads this
 file. Only the holder of the lock on DIR starts and stops members, and writes the file.
 - ``shadowq up`` in the foreground, tests and drills hold the lock while the cluster runs. The members die with them.
@@ -28,6 +30,8 @@ from shadowq.protocol.limits import MIB
 from shadowq.protocol.versions import NEWEST
 from shadowq_tools.local_cluster import ports, probes
 from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.darkness import dark_regions, set_dark
+from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.plan import add_region, add_stream_ports, claim_ports, plan, remove_region
 from shadowq_tools.local_cluster.processes import (
     POLL_S,
@@ -39,6 +43,7 @@ from shadowq_tools.local_cluster.processes import (
     state_of,
     wait_stopped,
 )
+from shadowq_tools.local_cluster.relay import RelayedLink, plan_of, write_plan
 from shadowq_tools.local_cluster.requests import REQUESTS_FOLDER, ControlRequest, pending_requests
 from shadowq_tools.local_cluster.state import (
     ClusterState,
@@ -57,7 +62,7 @@ STOP_TIMEOUT_S: Final = 10.0
 KILL_TIMEOUT_S: Final = 10.0
 PROCESSES_PATH: Final = "/admin/status?queue=."
 """The status without queues: none has this name."""
-STOP_ORDER: Final = ("manager", "node", "etcd")
+STOP_ORDER: Final = ("manager", "node", "etcd", "relay")
 """Managers use nodes and etcd, so they stop first."""
 
 
@@ -73,16 +78,23 @@ class LocalCluster:
         detached: bool = False,
         streams: bool = False,
         commands: Commands | None = None,
+        distances: Distances | None = None,
+        etcd_members: int | None = None,
     ) -> None:
         """``port`` is the first manager's; the others follow. 0 chooses free ports.
 
-        ``regions`` and ``port`` are by default those of the stored cluster, or of plan.py for a new one.
+        ``regions``, ``port``, ``distances`` and ``etcd_members`` are by default those of the stored cluster, or of
+        plan.py for a new one.
         ``detached``: the members outlive this process. ``streams``: managers serve gRPC, WebSocket and the console.
         """
         self.data_dir = data_dir.absolute()
         self._regions = None if regions is None else list(regions)
         self._port = port
         self._streams = streams
+        self._distances = distances
+        self._etcd_members = etcd_members
+        self._links: dict[str, RelayedLink] = {}
+        """Links that differ from the stored distances."""
         self._detached = detached
         self._commands = commands or Commands()
         self.on_long_wait: Callable[[str], None] = lambda text: None
@@ -135,6 +147,11 @@ class LocalCluster:
         """Name -> pid, or None if the member is not running."""
         return {name: self._pid(name) for name in self.names}
 
+    @property
+    def dark(self) -> frozenset[str]:
+        """The regions that are dark."""
+        return dark_regions(self.data_dir)
+
     def addresses(self, kind: str) -> dict[str, str]:
         """Region -> host:port. ``kind``: "grpc" or "websocket"."""
         members = (member for member in self.state.members.values() if kind in member.ports)
@@ -158,8 +175,9 @@ class LocalCluster:
 
     @property
     def admin(self) -> AdminClient:
-        """The admin API, at whichever manager answers."""
-        managers = [member for member in self.state.members.values() if member.kind == "manager"]
+        """The admin API, at whichever manager answers. Those that are dark or frozen now are asked last."""
+        managers, dark = [member for member in self.state.members.values() if member.kind == "manager"], self.dark
+        managers.sort(key=lambda member: member.region in dark or state_of(member.process) is ProcessState.FROZEN)
         return self._client(managers, f"see shadowq status --data {self.data_dir}")
 
     def client(self, name: str) -> AdminClient:
@@ -200,7 +218,7 @@ class LocalCluster:
             raise
         try:
             self._spawn(name for name in self.names if self.member(name).kind != "manager")
-            self.wait_ready(["etcd"], timeout_s)
+            self.wait_ready([name for name in self.names if self.member(name).kind in {"relay", "etcd"}], timeout_s)
             self._spawn(name for name in self.names if self.member(name).kind == "manager")
             self.wait_ready(timeout_s=timeout_s)
         except BaseException:
@@ -218,6 +236,7 @@ class LocalCluster:
             self._take_lock()
             self._reload()
         try:
+            self._end_darkness()
             self._stop_in_order(self.names, timeout_s)
             self.state.supervisor = None
             self._save()
@@ -308,6 +327,14 @@ class LocalCluster:
         """Lets frozen members continue (SIGCONT). Raises ClusterError if one is not running."""
         self._signal(names, signal.SIGCONT)
 
+    def set_dark(self, region: str, dark: bool) -> None:
+        """Cuts a region off silently, or brings it back. Its processes run on. Raises ClusterError."""
+        assert self.state.distances is not None, "it needs the relay"
+        try:
+            set_dark(self.data_dir, region, dark)
+        except OSError as error:
+            raise ClusterError(f"{error.filename}: {error.strerror}") from error
+
     # waiting and watching
 
     def wait_ready(self, names: Iterable[str] | None = None, timeout_s: float = READY_TIMEOUT_S) -> None:
@@ -368,7 +395,7 @@ class LocalCluster:
 
     def _prepare(self) -> None:
         """Makes the state to start with. Finds every error that can be found before a process starts."""
-        self._state = plan(load_state(self.data_dir), self._regions, self._port)
+        self._state = plan(load_state(self.data_dir), self._regions, self._port, self._distances, self._etcd_members)
         running = [name for name in self.names if self.state_of(name) is not ProcessState.STOPPED]
         if running:
             raise ClusterError(
@@ -381,7 +408,12 @@ class LocalCluster:
         self._state.supervisor = None if self._detached else identify(os.getpid())
         for request in pending_requests(self.data_dir):
             request.path(self.data_dir).unlink()
+        self._end_darkness()
         self._save()
+
+    def _end_darkness(self) -> None:
+        for region in self.dark:
+            set_dark(self.data_dir, region, False)
 
     def _make_directories(self) -> None:
         try:
@@ -464,7 +496,10 @@ class LocalCluster:
     def _stop_in_order(self, names: Iterable[str], timeout_s: float) -> None:
         names = list(names)
         for kind in STOP_ORDER:
-            self._stop([name for name in names if self.member(name).kind == kind], timeout_s)
+            alike = [name for name in names if self.member(name).kind == kind]
+            # etcd's leader hands over before it ends, and would wait for a successor that is ending too
+            for together in [[name] for name in alike] if kind == "etcd" else [alike]:
+                self._stop(together, timeout_s)
 
     def _stop(self, names: Iterable[str], timeout_s: float) -> None:
         names = list(names)
@@ -508,3 +543,5 @@ class LocalCluster:
 
     def _save(self) -> None:
         save_state(self.data_dir, self.state)
+        if self.state.distances is not None:
+            write_plan(self.data_dir, plan_of(self.state, self._links))

@@ -5,12 +5,16 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Final
 
 from shadowq.client.admin import ClusterError
-from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcdError, etcd_command
+from shadowq_tools.local_cluster.embedded_etcd import ELECTION_MS, EmbeddedEtcdError, etcd_command
 from shadowq_tools.local_cluster.plan import STREAM_PORTS
 from shadowq_tools.local_cluster.ports import LOOPBACK
 from shadowq_tools.local_cluster.state import SECRET_FILE, ClusterState, Member
+
+DISTANT_ELECTION_MS: Final = 2000
+"""For an etcd of several members, as in docs/production.md. Heartbeats take a tenth of it."""
 
 
 class Commands:
@@ -26,16 +30,25 @@ class Commands:
     def command(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
         """Raises ClusterError."""
         match member.kind:
+            case "relay":
+                return [sys.executable, "-m", "shadowq_tools.local_cluster.relay", str(data_dir)]
             case "etcd":
-                return self.etcd(member, data_dir / "etcd")
+                return self.etcd(state, member, data_dir / member.name)
             case "node":
                 return self.node(state, member, data_dir)
             case "manager":
                 return self.manager(state, member, data_dir)
 
-    def etcd(self, member: Member, data_dir: Path) -> list[str]:
+    def etcd(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
+        peers = {other.name: state.reached_at(other, "peer") for other in state.etcd}
+        url, election_ms = (
+            f"http://{LOOPBACK}:{member.ports['client']}",
+            DISTANT_ELECTION_MS if member.region else ELECTION_MS,
+        )
         try:
-            return etcd_command("etcd", data_dir, f"http://{LOOPBACK}:{member.ports['client']}", member.ports["peer"])
+            return etcd_command(
+                member.name, data_dir, url, member.ports["peer"], cluster=peers, election_ms=election_ms
+            )
         except EmbeddedEtcdError as error:
             raise ClusterError(str(error)) from error
 
@@ -50,11 +63,11 @@ class Commands:
         }
         if member.joins:
             managers = (other for other in state.members.values() if other.kind == "manager")
-            options["join"] = ",".join(f"{LOOPBACK}:{manager.ports['link']}" for manager in managers)
+            options |= {"join": _addresses(state, managers, "link"), "advertise": _addresses(state, [member], "link")}
         return [sys.executable, "-m", "shadow_nodes", *_arguments(options | self._tracing)]
 
     def manager(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
-        etcd = state.members["etcd"]
+        etcd = sorted(state.etcd, key=lambda other: other.region != member.region)
         nodes = [
             other
             for other in state.members.values()
@@ -66,19 +79,21 @@ class Commands:
             "cluster": state.cluster,
             "listen": f"{LOOPBACK}:{member.ports['client']}",
             "link-listen": f"{LOOPBACK}:{member.ports['link']}",
-            "etcd": f"{LOOPBACK}:{etcd.ports['client']}",
-            "nodes": self.node_addresses(nodes),
+            "etcd": _addresses(state, etcd, "client"),
+            "nodes": _addresses(state, nodes, "link"),
             "secret-file": str(data_dir / SECRET_FILE),
         }
         options |= {f"{kind}-listen": f"{LOOPBACK}:{port}" for kind in STREAM_PORTS if (port := member.ports.get(kind))}
+        if state.distances is not None:
+            options["advertise-link"] = _addresses(state, [member], "link")
         if "console" in member.ports:
             options["console-urls"] = ",".join(state.consoles.values())
         settings = [*_arguments(options | self._tracing), *self._manager_settings]
         return [sys.executable, "-m", "distribution_manager", "manager", *settings]
 
-    def node_addresses(self, nodes: Iterable[Member]) -> str:
-        """The nodes' addresses for managers, comma-separated."""
-        return ",".join(f"{LOOPBACK}:{node.ports['link']}" for node in nodes)
+
+def _addresses(state: ClusterState, members: Iterable[Member], port: str) -> str:
+    return ",".join(f"{LOOPBACK}:{state.reached_at(member, port)}" for member in members)
 
 
 def _arguments(options: dict[str, str]) -> list[str]:

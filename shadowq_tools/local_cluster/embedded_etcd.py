@@ -65,6 +65,7 @@ def etcd_command(
 ) -> list[str]:
     """The command line of an etcd on loopback. ``cluster``: every member's name and peer port, if there are several.
 
+    This member's port there is a relay's if it differs from ``peer_port``.
     Raises EmbeddedEtcdError if there is no etcd.
     """
     peer_url = f"http://127.0.0.1:{peer_port}"
@@ -75,7 +76,7 @@ def etcd_command(
         "listen-client-urls": client_url,
         "advertise-client-urls": client_url,
         "listen-peer-urls": peer_url,
-        "initial-advertise-peer-urls": peer_url,
+        "initial-advertise-peer-urls": f"http://127.0.0.1:{members[name]}",
         "initial-cluster": ",".join(f"{member}=http://127.0.0.1:{port}" for member, port in members.items()),
         "heartbeat-interval": str(max(HEARTBEAT_MS, election_ms // 10)),
         "election-timeout": str(election_ms),

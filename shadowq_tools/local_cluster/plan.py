@@ -2,6 +2,8 @@
 
 Model: names and ports are chosen at the first start and stored. Clients know the managers' client ports, so these never
 change: it is an error if one is taken. Any other port is replaced if another program has taken it.
+etcd's members are chosen at the first start too, and stay when regions come and go. They store the relay's ports at
+which they reach each other, so these never change either.
 """
 
 from __future__ import annotations
@@ -14,22 +16,48 @@ from distribution_manager.config import NAME_PATTERN
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.addresses import PORT_MAX
 from shadowq_tools.local_cluster import ports
-from shadowq_tools.local_cluster.state import ClusterState, Member
+from shadowq_tools.local_cluster.distances import Distances
+from shadowq_tools.local_cluster.state import RELAY, ClusterState, Member
 
 REGIONS_DEFAULT: Final = ("us-east-1", "eu-west-1", "ap-southeast-1")
 REGIONS_MAX: Final = 32
 PORT_DEFAULT: Final = 9324
+ETCD_SIZES: Final = (1, 3, 5)
 STREAM_PORTS: Final = {"grpc": 400, "websocket": 500, "console": 600}
 """By how much they are above a manager's client port, if those ports are free."""
 
 
-def plan(stored: ClusterState | None, regions: Sequence[str] | None, port: int | None) -> ClusterState:
-    """The state to start with. Regions and port that are None come from ``stored``, or are the defaults.
+def plan(
+    stored: ClusterState | None,
+    regions: Sequence[str] | None,
+    port: int | None,
+    distances: Distances | None = None,
+    etcd_members: int | None = None,
+) -> ClusterState:
+    """The state to start with. What is None comes from ``stored``, or is the default.
 
     ``port`` 0 chooses free ports. Raises ClusterError.
     """
     if stored is None:
-        return _new(list(regions or REGIONS_DEFAULT), PORT_DEFAULT if port is None else port)
+        state = _new(list(regions or REGIONS_DEFAULT), PORT_DEFAULT if port is None else port, etcd_members or 1)
+    else:
+        state = _again(stored, regions, port, etcd_members)
+    if distances is not None:
+        if unknown := sorted(distances.regions - set(state.regions)):
+            raise ClusterError(f"--round-trip-ms names {unknown[0]!r}, but the regions are {', '.join(state.regions)}")
+        state.distances = distances
+    _plan_relay(state)
+    return state
+
+
+def _again(
+    stored: ClusterState, regions: Sequence[str] | None, port: int | None, etcd_members: int | None
+) -> ClusterState:
+    if etcd_members not in (None, len(stored.etcd)):
+        raise ClusterError(
+            f"this data directory's cluster was made with --etcd-members {len(stored.etcd)}: "
+            "leave the option out, or use another --data"
+        )
     if regions is not None and list(regions) != stored.regions:
         raise ClusterError(
             f"this data directory's cluster has the regions {','.join(stored.regions)}: "
@@ -53,6 +81,7 @@ def add_region(state: ClusterState, region: str) -> list[str]:
     manager = Member(f"manager-{region}", "manager", region, {"client": client, "link": free[2]})
     state.regions.append(region)
     state.members.update({member.name: member for member in (node, manager)})
+    _plan_relay(state)
     return [node.name, manager.name]
 
 
@@ -62,10 +91,11 @@ def remove_region(state: ClusterState, region: str) -> list[str]:
         raise ClusterError(f"{region!r} is not a region of this cluster; it has {', '.join(state.regions)}")
     if len(state.regions) == 1:
         raise ClusterError(f"{region} is the only region: stop the cluster with: shadowq down")
-    names = [member.name for member in state.members.values() if member.region == region]
+    names = [member.name for member in state.members.values() if member.region == region and member.kind != "etcd"]
     state.regions.remove(region)
     for name in names:
         del state.members[name]
+    _plan_relay(state)
     return names
 
 
@@ -91,17 +121,42 @@ def claim_ports(state: ClusterState) -> None:
         for name, port in member.ports.items():
             if port in clients or (port and ports.is_free(port)):
                 continue
+            if member.kind == "relay" and name.endswith(":peer"):
+                raise ClusterError(f"port {port} is taken, and etcd's members need it: end the program that has it")
             taken = frozenset(other for each in members for other in each.ports.values())
             member.ports[name] = ports.free_ports(1, taken)[0]
 
 
-def _new(regions: list[str], port: int) -> ClusterState:
+def _plan_relay(state: ClusterState) -> None:
+    """Gives the relay a port for each one at which members reach each other. It keeps those that it has."""
+    if state.distances is None:
+        return
+    relay = state.members.setdefault(RELAY, Member(RELAY, "relay", "", {}))
+    forwarded = {
+        "etcd": ["client", "peer"] if len(state.etcd) > 1 else ["client"],
+        "node": ["link"],
+        "manager": ["link"],
+    }
+    names = [f"{member.name}:{port}" for member in state.members.values() for port in forwarded.get(member.kind, [])]
+    taken = frozenset(port for member in state.members.values() for port in member.ports.values())
+    free = ports.free_ports(len(names), taken)
+    relay.ports = {name: relay.ports.get(name, port) for name, port in zip(names, free, strict=True)}
+
+
+def _new(regions: list[str], port: int, etcd_members: int) -> ClusterState:
     _check_regions(regions)
-    members = [Member("etcd", "etcd", "", {"client": 0, "peer": 0})]
+    if etcd_members not in ETCD_SIZES or etcd_members > len(regions):
+        raise ClusterError(
+            f"--etcd-members {etcd_members} does not fit: etcd has {' or '.join(map(str, ETCD_SIZES))} members, "
+            f"one to a region, and --regions names {len(regions)}"
+        )
+    homes = {f"etcd-{region}": region for region in regions[:etcd_members]} if etcd_members > 1 else {"etcd": ""}
+    members = [Member(name, "etcd", region, {"client": 0, "peer": 0}) for name, region in homes.items()]
     members += [Member(f"node-{region}", "node", region, {"link": 0}) for region in regions]
     members += [Member(f"manager-{region}", "manager", region, {"client": 0, "link": 0}) for region in regions]
     # a random name, so that the processes of two clusters on one machine never connect to each other
     state = ClusterState(f"local-{secrets.token_hex(4)}", regions, {member.name: member for member in members})
+    state.distances = Distances() if etcd_members > 1 else None
     _set_client_ports(state, port or ports.free_run(len(regions)))
     return state
 

@@ -6,7 +6,7 @@ import socket
 from typing import Final
 
 from shadowq.client.admin import AdminClient, ClusterError
-from shadowq_tools.local_cluster.ports import LOOPBACK
+from shadowq_tools.local_cluster.ports import LOOPBACK, is_free
 from shadowq_tools.local_cluster.state import Member, MemberKind
 
 PROBE_TIMEOUT_S: Final = 1.0
@@ -20,6 +20,8 @@ _HEALTH_PAGES: Final[dict[MemberKind, tuple[str, str]]] = {
 
 def ready(member: Member) -> bool:
     """Whether the member reports that it is ready, and accepts connections of clients if it has a port for them."""
+    if member.kind == "relay":
+        return not any(map(is_free, member.ports.values()))
     port, path = _HEALTH_PAGES[member.kind]
     try:
         AdminClient([f"http://{LOOPBACK}:{member.ports[port]}"]).get_bytes(path, timeout_s=PROBE_TIMEOUT_S)

@@ -1,19 +1,19 @@
 """Network delays between the regions of a local cluster: ``python -m shadowq_tools.local_cluster.relay DIR``.
 
-Model: nodes and managers advertise ports of this relay instead of their own. The relay forwards the bytes, delayed in
-each direction by half of the round trip between the two regions. It finds the region of a connection's client in /proc,
-by the socket. So the processes need no setting for it, and copies from node to node are delayed too.
-DIR/relay.json has the processes and the delays. The relay reads it again when it changes.
-Invariant: bytes of one direction stay in order, as on a TCP connection. A lost segment delays everything behind it.
-Not simulated: the round trip of TCP's handshake, and congestion.
+Model: nodes, managers and etcd's members advertise ports of this relay instead of their own. The relay forwards the
+bytes, delayed in each direction by half of the round trip between the two regions. It finds the region of a
+connection's client by the socket. So the processes need no setting, and copies from node to node are delayed too.
+DIR/relay.json has the processes and the delays. The relay follows it, and darkness.py.
+Invariants: bytes of one direction stay in order, as on a TCP connection. A lost segment delays everything behind it.
+Nothing passes between a dark region and the rest, not even the end or the refusal of a connection. It arrives when the
+region is back, as if TCP had retransmitted it.
+Not simulated: TCP's handshake (connecting takes no time, also to a dark region), its backoff, and congestion.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-import os
 import random
 import sys
 from collections import deque
@@ -26,8 +26,11 @@ import msgspec
 import uvloop
 
 from shadowq.client.admin import ClusterError
+from shadowq_tools.local_cluster import socket_owners
+from shadowq_tools.local_cluster.darkness import dark_regions
+from shadowq_tools.local_cluster.distances import link_name as link_name  # noqa: PLC0414
 from shadowq_tools.local_cluster.ports import LOOPBACK
-from shadowq_tools.local_cluster.state import load_state
+from shadowq_tools.local_cluster.state import RELAY, ClusterState, load_state
 
 log = logging.getLogger(__name__)
 
@@ -72,8 +75,16 @@ class RelayPlan(msgspec.Struct, frozen=True):
     links: dict[str, RelayedLink]
 
 
-def link_name(region: str, other: str) -> str:
-    return "|".join(sorted((region, other)))
+def plan_of(state: ClusterState, links: Mapping[str, RelayedLink]) -> RelayPlan:
+    """``links`` take the place of the stored distances."""
+    assert state.distances is not None
+    targets = []
+    for name, listen in state.members[RELAY].ports.items():
+        member, port = name.split(":")
+        targets.append(Target(member, state.members[member].region, listen, state.members[member].ports[port]))
+    pairs = state.distances.between({target.region for target in targets} - {""})
+    stored = {link_name(*pair): RelayedLink(round_trip_ms=round_trip_ms) for pair, round_trip_ms in pairs.items()}
+    return RelayPlan(targets, {**stored, **links})
 
 
 def links_on_a_line(places_ms: Mapping[str, float], **shared: float) -> dict[str, RelayedLink]:
@@ -106,39 +117,14 @@ def write_plan(data_dir: Path, plan: RelayPlan) -> None:
 def region_of_client(data_dir: Path, client_port: int, listen_port: int) -> str | None:
     """The region of the cluster's process that opened this connection. None if it is no process of the cluster.
 
-    "" if the client has closed it. Looking again would be in vain, and so costly that more clients would give up.
+    Raises ConnectionError if the client has closed it. Looking again would be in vain, and so costly that more clients
+    would give up.
     """
-    inode = _socket_inode(client_port, listen_port)
-    if inode == "0":
-        return ""
     state = load_state(data_dir)
-    if inode is None or state is None:
-        return None
-    for member in state.members.values():
-        if member.process is not None and _holds_socket(member.process.pid, inode):
-            return member.region
-    return None
-
-
-def _socket_inode(local_port: int, remote_port: int) -> str | None:
-    """The inode of the loopback TCP socket with these ports: proc_pid_net(5)."""
-    host = "0100007F"
-    local, remote = f"{host}:{local_port:04X}", f"{host}:{remote_port:04X}"
-    for line in Path("/proc/net/tcp").read_text().splitlines():
-        fields = line.split()
-        if fields[1:3] == [local, remote]:
-            return fields[9]
-    return None
-
-
-def _holds_socket(pid: int, inode: str) -> bool:
-    wanted = f"socket:[{inode}]"
-    with contextlib.suppress(OSError):
-        for name in os.listdir(f"/proc/{pid}/fd"):
-            with contextlib.suppress(OSError):
-                if os.readlink(f"/proc/{pid}/fd/{name}") == wanted:
-                    return True
-    return False
+    members = state.members.values() if state else ()
+    regions = {member.process.pid: member.region for member in members if member.process and member.kind != "relay"}
+    pid = socket_owners.owner(regions, client_port, listen_port)
+    return None if pid is None else regions[pid]
 
 
 # --- forwarding ----------------------------------------------------------------------------------------------------
@@ -162,7 +148,7 @@ class _Direction:
     def put(self, data: bytes) -> None:
         """``data`` b"" closes the sink, in its turn."""
         due = self._due(len(data))
-        if not self._waiting and due <= self._loop.time():
+        if not self._waiting and due <= self._loop.time() and not self._relay.is_cut(self._link):
             self._forward(data)
             return
         self._waiting.append((due, data))
@@ -187,6 +173,9 @@ class _Direction:
     def _on_timer(self) -> None:
         self._timer = None
         now = self._loop.time()
+        if self._relay.is_cut(self._link):
+            self._timer = self._loop.call_later(REREAD_S, self._on_timer)
+            return
         while self._waiting and self._waiting[0][0] <= now:
             _, data = self._waiting.popleft()
             self._waiting_bytes -= len(data)
@@ -220,6 +209,8 @@ class _Socket(asyncio.Protocol):
 
     def forward_to(self, direction: _Direction) -> None:
         self._direction = direction
+        if not self.transport.is_closing():
+            self.transport.resume_reading()
         for data in self._early:
             direction.put(data)
         self._early.clear()
@@ -231,6 +222,8 @@ class _Socket(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._direction is None:
             self._early.append(data)
+            if data and sum(map(len, self._early)) > WAITING_BYTES_MAX:
+                self.transport.pause_reading()
         else:
             self._direction.put(data)
 
@@ -250,14 +243,17 @@ class _AcceptedSocket(_Socket):
 
     async def _connect(self) -> None:
         port = self.transport.get_extra_info("peername")[1]
-        region = await self._relay.identify(port, self._target.listen)
         loop = asyncio.get_running_loop()
         try:
+            link = link_name(await self._relay.identify(port, self._target.listen), self._target.region)
+            while self._relay.is_cut(link):
+                await asyncio.sleep(REREAD_S)
+                if self.transport.is_closing():
+                    return
             _, far = await loop.create_connection(partial(_Socket, self._relay), LOOPBACK, self._target.port)
         except OSError:
             self.transport.abort()
             return
-        link = link_name(region, self._target.region)
         self.forward_to(_Direction(self._relay, self.transport, far.transport, link))
         far.forward_to(_Direction(self._relay, far.transport, self.transport, link))
 
@@ -267,11 +263,18 @@ class Relay:
         self._data_dir = data_dir
         self._plan = read_plan(data_dir)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._servers: list[asyncio.Server] = []
+        self._servers: dict[Target, asyncio.Server] = {}
+        self._dark: frozenset[str] = frozenset()
         self.sockets: set[_Socket] = set()
 
     def link(self, name: str) -> RelayedLink:
         return self._plan.links.get(name, _NO_DELAY)
+
+    def is_cut(self, link: str) -> bool:
+        if not self._dark:
+            return False
+        one, other = link.split("|")
+        return one != other and (one in self._dark or other in self._dark)
 
     def start_task(self, work: object) -> None:
         task: asyncio.Task[None] = asyncio.get_running_loop().create_task(work)  # type: ignore[arg-type]
@@ -279,9 +282,13 @@ class Relay:
         task.add_done_callback(self._tasks.discard)
 
     async def identify(self, client_port: int, listen_port: int) -> str:
-        """The region of the process that opened a connection, or "" if it is no process of the cluster."""
+        """The region of the process that opened a connection, or "" if it is no process of the cluster.
+
+        Raises ConnectionError.
+        """
+        look = partial(region_of_client, self._data_dir, client_port, listen_port)
         for _ in range(IDENTIFY_TRIES):
-            region = region_of_client(self._data_dir, client_port, listen_port)
+            region = look() if sys.platform == "linux" else await asyncio.to_thread(look)
             if region is not None:
                 return region
             await asyncio.sleep(IDENTIFY_PAUSE_S)
@@ -289,27 +296,27 @@ class Relay:
         return ""
 
     async def listen(self) -> None:
-        """Raises OSError if a port is taken."""
+        """Applies the plan and the darkness as they are now. Raises OSError if a port is taken."""
         loop = asyncio.get_running_loop()
-        for target in self._plan.targets:
-            server = await loop.create_server(partial(_AcceptedSocket, self, target), LOOPBACK, target.listen)
-            self._servers.append(server)
+        self._plan = read_plan(self._data_dir)
+        self._dark = dark_regions(self._data_dir)
+        for target in self._servers.keys() - set(self._plan.targets):
+            self._servers.pop(target).close()
+        for target in set(self._plan.targets) - self._servers.keys():
+            accept = partial(_AcceptedSocket, self, target)
+            self._servers[target] = await loop.create_server(accept, LOOPBACK, target.listen)
 
     def close(self) -> None:
-        for server in self._servers:
+        for server in self._servers.values():
             server.close()
         for socket in list(self.sockets):
             socket.transport.close()
 
     async def follow_plan(self) -> None:
-        """Reads the plan again whenever it changes. Runs until it is cancelled."""
-        path = self._data_dir / RELAY_FILE
-        seen = path.stat().st_mtime_ns
+        """Runs until it is cancelled."""
         while True:
             await asyncio.sleep(REREAD_S)
-            changed = path.stat().st_mtime_ns
-            if changed != seen:
-                seen, self._plan = changed, read_plan(self._data_dir)
+            await self.listen()
 
 
 _NO_DELAY = RelayedLink()

@@ -17,6 +17,7 @@ import msgspec
 
 from shadowq.client.admin import ClusterError
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.ports import LOOPBACK
 from shadowq_tools.local_cluster.processes import ProcessId
 
@@ -25,7 +26,9 @@ LOCK_FILE: Final = "cluster.lock"
 SECRET_FILE: Final = "secret"
 SECRET_BYTES: Final = 32
 
-MemberKind = Literal["etcd", "node", "manager"]
+RELAY: Final = "relay"
+
+MemberKind = Literal["relay", "etcd", "node", "manager"]
 
 
 class Member(msgspec.Struct):
@@ -33,7 +36,8 @@ class Member(msgspec.Struct):
 
     ``joins``: the node was added later. It announces itself, so the manager's settings do not name it.
     ``ports``, by name: etcd has ``client`` and ``peer``; a node has ``link``; a manager has ``client``, ``link``
-    and perhaps ``console``.
+    and perhaps ``console``. The relay has one for each port that it forwards to, named ``MEMBER:PORT``.
+    ``region`` "": the relay, and an etcd of one member, are in none.
     """
 
     name: str
@@ -45,12 +49,25 @@ class Member(msgspec.Struct):
 
 
 class ClusterState(msgspec.Struct):
-    """``supervisor`` is the ``shadowq up`` that runs the cluster in the foreground. None if the cluster is detached."""
+    """``supervisor`` is the ``shadowq up`` that runs the cluster in the foreground. None if the cluster is detached.
+
+    ``distances`` None: there is no relay.
+    """
 
     cluster: str
     regions: list[str]
     members: dict[str, Member]
     supervisor: ProcessId | None = None
+    distances: Distances | None = None
+
+    @property
+    def etcd(self) -> list[Member]:
+        return [member for member in self.members.values() if member.kind == "etcd"]
+
+    def reached_at(self, member: Member, port: str) -> int:
+        """The port at which the other members reach this port of ``member``: the relay's, if there is one."""
+        relayed = self.members[RELAY].ports if RELAY in self.members else {}
+        return relayed.get(f"{member.name}:{port}", member.ports[port])
 
     @property
     def consoles(self) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 Model: a local cluster's report is that of any manager that answers, corrected by the kernel: only the kernel knows for
 certain whether a local process runs. If no manager answers, the report has only what the kernel knows, and ``source``
-is null.
+is null. A manager in a dark region is not asked: it would report all others as unreachable.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from shadowq_tools.local_cluster.state import Member
 STATUS_PATH: Final = "/admin/status"
 STATUS_TIMEOUT_S: Final = 5.0
 QUEUES_NAMED_MAX: Final = 5
+DARK: Final = "dark"
 UP_TO_DATE: Final = "all replicas are up to date"
 
 Report = dict[str, Any]
@@ -30,14 +31,19 @@ def collect(cluster: LocalCluster) -> Report:
 
     ``set_back``: the queues that wait because too many of their disks were set back.
     ``unlisted``: how many queues nodes hold that etcd lacks.
+    ``helpers``: the relay, and etcd's members if it has several. ``round_trips``: what the relay adds.
     """
     members = cluster.state.members.values()
     source, report = _ask_manager(cluster, [member for member in members if member.kind == "manager"])
     managers, nodes = ([_local(cluster, each) for each in members if each.kind == kind] for kind in ("manager", "node"))
+    distances = cluster.state.distances.between(cluster.regions) if cluster.state.distances else {}
+    helpers = [each for each in members if each.kind == "relay" or (each.kind == "etcd" and each.region)]
     return {
         "managers": _merge(report.get("managers", []), managers),
         "nodes": _merge(report.get("nodes", []), nodes),
-        "etcd": report.get("etcd", {}) | _local(cluster, cluster.member("etcd")),
+        "etcd": report.get("etcd", {}) | _etcd([_local(cluster, each) for each in cluster.state.etcd]),
+        "helpers": [{"name": each.name, "region": each.region} | _local(cluster, each) for each in helpers],
+        "round_trips": [{"regions": list(pair), "round_trip_ms": ms} for pair, ms in distances.items()],
         "unreadable": report.get("unreadable", []),
         "set_back": report.get("set_back", []),
         "unlisted": report.get("unlisted", 0),
@@ -49,13 +55,14 @@ def collect(cluster: LocalCluster) -> Report:
 
 def is_running(report: Report) -> bool:
     """Whether any process of the cluster runs."""
-    parts = [*report["managers"], *report["nodes"], report["etcd"]]
+    parts = [*report["managers"], *report["nodes"], report["etcd"], *report.get("helpers", [])]
     return any(part["state"] != ProcessState.STOPPED for part in parts)
 
 
 def render(report: Report) -> str:
     """The report as tables for people."""
     parts = [("etcd", "", report["etcd"].get("endpoint", ""), report["etcd"])]
+    parts += [(one["name"], one["region"], one.get("endpoint", ""), one) for one in report.get("helpers", [])]
     parts += [(node["name"], node["region"], node.get("address", ""), node) for node in report["nodes"]]
     parts += [
         (manager["name"], manager["region"], manager.get("endpoint", ""), manager) for manager in report["managers"]
@@ -65,6 +72,9 @@ def render(report: Report) -> str:
         for name, region, address, part in parts
     ]
     blocks = [table(("PROCESS", "REGION", "ADDRESS", "PID", "VERSION", "STATE"), rows)]
+    if report.get("round_trips"):
+        pairs = [(*pair["regions"], f"{pair['round_trip_ms']:g} ms") for pair in report["round_trips"]]
+        blocks.append(table(("REGION", "REGION", "ADDED ROUND TRIP"), pairs))
     if report.get("silent"):
         blocks.append(f"no manager answers at {', '.join(report['silent'])}")
     if report["unreadable"]:
@@ -104,7 +114,7 @@ def _state(part: Report) -> str:
 
 def _ask_manager(cluster: LocalCluster, managers: Iterable[Member]) -> tuple[str | None, Report]:
     for member in managers:
-        if cluster.state_of(member.name) is not ProcessState.UP:
+        if cluster.state_of(member.name) is not ProcessState.UP or member.region in cluster.dark:
             continue
         report = cluster.ask(member.name, STATUS_PATH, STATUS_TIMEOUT_S)
         if report is not None:
@@ -123,7 +133,19 @@ def _local(cluster: LocalCluster, member: Member) -> Report:
             entry["address"] = link
         case "manager":
             entry["endpoint"] = f"http://{client}"
-    return entry | {"pid": cluster.pids[member.name], "state": str(cluster.state_of(member.name))}
+    state = cluster.state_of(member.name)
+    dark = state is ProcessState.UP and member.region in cluster.dark
+    return entry | {"pid": cluster.pids[member.name], "state": DARK if dark else str(state)}
+
+
+def _etcd(members: Sequence[Report]) -> Report:
+    """etcd as a whole. It is up if most of its members are."""
+    if len(members) == 1:
+        return members[0]
+    up = [member for member in members if member["state"] == ProcessState.UP]
+    stopped = all(member["state"] == ProcessState.STOPPED for member in members)
+    state = "up" if 2 * len(up) > len(members) else "stopped" if stopped else "without a quorum"
+    return {"endpoint": (up or members)[0]["endpoint"], "pid": None, "state": state}
 
 
 def _merge(reported: Sequence[Report], local: Sequence[Report]) -> list[Report]:
@@ -163,7 +185,7 @@ def missing(report: Report) -> str:
     """Why no process may be stopped now; "" if one may."""
     if report.get("silent"):
         return f"no manager answers at {first_names(report['silent'])}"
-    parts = [*report["managers"], *report["nodes"], {"name": "etcd", **report["etcd"]}]
+    parts = [*report["managers"], *report["nodes"], {"name": "etcd", **report["etcd"]}, *report.get("helpers", [])]
     away = [part["name"] for part in parts if part["state"] != ProcessState.UP]
     if away:
         return f"not up: {first_names(away)}"
