@@ -1,6 +1,7 @@
 """``GET /admin/checkup``: what one manager sees of the other processes and of itself. ``shadowq doctor`` compares them.
 
 With ``?manager=NAME`` it returns the report of another manager, which the client perhaps cannot reach.
+With ``?only=etcd`` it returns only etcd's members, for which it waits for no node.
 
 Model: a report has facts and no judgement. Clocks, links and etcd are as this manager sees them. Certificates, files
 and the times of writes come from the metrics of each process, since nobody else knows them.
@@ -79,6 +80,8 @@ class CheckupApi:
         self._requests = requests
 
     async def handle(self, request: web.Request) -> web.Response:
+        if request.query.get("only") == "etcd":
+            return web.json_response({"etcd_members": await self._etcd.roster()})
         name = request.query.get("manager", self._core.config.manager)
         if name == self._core.config.manager:
             return web.json_response(await self._report())

@@ -98,6 +98,10 @@ class EtcdCoordination:
         """Whether each endpoint answers and has a leader, which it has only with a quorum."""
         return await self._connections.members()
 
+    async def roster(self) -> list[dict[str, Any]]:
+        """etcd's members by its own account, and who leads them."""
+        return await self._connections.roster()
+
     async def database_bytes(self) -> int:
         """What counts against etcd's quota, at one member. Raises CoordinationUnavailable or another RejectedError."""
         timeout_s = self._settings.call_timeout_s

@@ -260,6 +260,36 @@ class EtcdConnections:
         answers = await asyncio.gather(*map(serves, asked))
         return {connection.endpoint: serving for connection, serving in zip(asked, answers, strict=True)}
 
+    async def roster(self) -> list[dict[str, Any]]:
+        """etcd's members, each with ``name``, ``urls``, ``answers`` and ``leader``. Empty if no endpoint names them.
+
+        A member ``answers`` if it does so at one of our endpoints, and has a leader. No endpoint becomes suspect.
+        """
+        timeout_s, token = self.settings.call_timeout_s / 2, (("token", self._token),) if self._token else ()
+
+        async def ask(client: Any) -> tuple[Any, Any] | None:
+            try:
+                status = client.maintenancestub.Status.future(etcdrpc.StatusRequest(), timeout_s, metadata=token)
+                listing = client.clusterstub.MemberList.future(etcdrpc.MemberListRequest(), timeout_s, metadata=token)
+                return await answer_of(status), await answer_of(listing)
+            except (grpc.RpcError, ValueError):  # the latter: the connection was closed meanwhile
+                return None
+
+        answers = [one for one in await asyncio.gather(*(ask(each.client) for each in self._all)) if one]
+        if not answers:
+            return []
+        serving = {status.header.member_id for status, _ in answers if status.leader}
+        newest, listing = max(answers, key=lambda answer: (bool(answer[0].leader), answer[0].raftTerm))
+        return [
+            {
+                "name": member.name,
+                "urls": [*member.clientURLs, *member.peerURLs],
+                "answers": member.ID in serving,
+                "leader": newest.leader == member.ID,
+            }
+            for member in listing.members
+        ]
+
     def answered(self, connection: EtcdConnection) -> None:
         connection.trusted = True
         self.healthy = True
