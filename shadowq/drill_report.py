@@ -13,7 +13,8 @@ from typing import Literal
 
 import msgspec
 
-FaultKind = Literal["kill", "freeze"]
+FaultKind = Literal["kill", "freeze", "dark"]
+"""``dark``: the processes run on, but nothing passes between their region and the others."""
 Target = Literal["region", "primary", "owner"]
 """All nodes and managers of a region, or the one that has this role for the region's canary queue."""
 Verdict = Literal["passed", "failed", "inconclusive"]
@@ -25,6 +26,22 @@ class Process(msgspec.Struct, frozen=True):
     kind: Literal["manager", "node"]
     region: str
     version: str
+
+
+class RoundTrip(msgspec.Struct, frozen=True):
+    """As the managers had measured it before the drill."""
+
+    regions: tuple[str, str]
+    ms: float | None
+
+
+class EtcdMember(msgspec.Struct, frozen=True):
+    """``region`` "": not known. ``answers``: to the manager that was asked."""
+
+    name: str
+    region: str
+    answers: bool
+    leader: bool
 
 
 class Canary(msgspec.Struct, frozen=True):
@@ -51,6 +68,7 @@ class Fault(msgspec.Struct):
 
     The moments, in order: the fault was ordered; the cluster reported the processes away; it last did so; their return
     was ordered; the drill stopped waiting for it. ``complete``: the cluster was whole again then.
+    ``etcd_leader``: just before the fault. ``etcd_lost``: the members that answered then, but not at its end.
     """
 
     kind: FaultKind
@@ -65,6 +83,8 @@ class Fault(msgspec.Struct):
     ended_s: float | None = None
     complete: bool = False
     after: Roles | None = None
+    etcd_leader: str | None = None
+    etcd_lost: list[str] | None = None
 
     def takes_endpoint(self, region: str) -> bool:
         return region == self.region and self.target != "primary"
@@ -89,7 +109,8 @@ class Facts(msgspec.Struct, kw_only=True):
     """``other_queues``: how many the cluster had beside the canaries. ``signer``: the fingerprint of the signing key.
 
     ``stopped``: why the drill ended early. ``killed``: its process died, so the history lacks its last calls.
-    ``left``: what the drill has not put back as it was.
+    ``left``: what the drill has not put back as it was. ``etcd_members``: before the drill; empty if not known.
+    ``delays_added``: whether a local cluster had delays between its regions.
     """
 
     id: str
@@ -115,6 +136,9 @@ class Facts(msgspec.Struct, kw_only=True):
     stopped: str = ""
     killed: bool = False
     left: list[str] = []
+    round_trips: list[RoundTrip] = []
+    etcd_members: list[EtcdMember] = []
+    delays_added: bool | None = None
 
 
 class Check(msgspec.Struct, frozen=True):
@@ -131,7 +155,7 @@ class Recovery(msgspec.Struct, frozen=True):
     """What the clients of a region saw of a fault. ``fault``: its index in ``Facts.faults``.
 
     ``recovery_s``: the longest time between two successful calls of one client.
-    ``baseline_s``: the same before any fault.
+    ``baseline_s``: the same before any fault. ``longest_call_s``: the longest single call, also one that failed.
     """
 
     fault: int
@@ -140,6 +164,7 @@ class Recovery(msgspec.Struct, frozen=True):
     recovery_s: float
     baseline_s: float
     failed_calls: int
+    longest_call_s: float | None = None
 
 
 class Messages(msgspec.Struct, frozen=True):
@@ -157,7 +182,10 @@ class Messages(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """``recovery_s``: the worst of the regions that kept their endpoint."""
+    """``recovery_s``: the worst of the regions that kept their endpoint.
+
+    ``kinder``: a sentence for each way in which the outage was, or may have been, kinder than a real one.
+    """
 
     verdict: Verdict
     summary: str
@@ -169,6 +197,7 @@ class Report(msgspec.Struct, frozen=True):
     messages: list[Messages]
     facts: Facts
     format: Literal[1] = 1
+    kinder: list[str] | None = None
 
 
 DRILLS_PATH = "/admin/drills"

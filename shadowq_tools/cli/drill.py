@@ -22,6 +22,7 @@ import msgspec
 
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.drill_report import Report
+from shadowq.logs import printable
 from shadowq.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.contexts import config_folder
@@ -31,6 +32,8 @@ from shadowq_tools.cli.local_cluster import StopSignals
 from shadowq_tools.cli.manager_options import ChosenCluster, Setting, add_manager_options, choose_cluster
 from shadowq_tools.drills.journal import JOURNAL_FILE, LOG_FILE, Journal, Setup, load_journal, locked
 from shadowq_tools.drills.publishing import published
+from shadowq_tools.drills.report.document import KINDER, longest_call
+from shadowq_tools.drills.report.realism import surroundings
 from shadowq_tools.drills.report.signature import FINGERPRINT, fingerprint, make_key, read_key, verify
 from shadowq_tools.drills.scenario import Method, Scenario, Site, find_scenario, included, read_toml
 from shadowq_tools.local_cluster.status import table
@@ -51,7 +54,10 @@ def add_commands(commands: Any) -> None:
     )
     run.epilog = f"Needs the role administer. Exit status: 0 if it has passed; 1 if it was refused; else {ATTENTION}."
     run.add_argument(
-        "scenario", nargs="?", default="region-loss", metavar="SCENARIO", help="name or file (default: %(default)s)"
+        "scenario",
+        nargs="?",
+        metavar="SCENARIO",
+        help="name or file (default: region-loss; region-dark on a local cluster with distances)",
     )
     run.add_argument("--region", default="", help="where the faults happen")
     run.add_argument("--site", type=Path, metavar="FILE", help="a deployment's access key, and how to cause its faults")
@@ -159,7 +165,7 @@ def run_repair(options: argparse.Namespace) -> int:
 
 
 def _setup(options: argparse.Namespace, cluster: ChosenCluster) -> Setup:
-    scenario, text = read_toml(find_scenario(options.scenario), Scenario)
+    scenario, text = read_toml(find_scenario(options.scenario or _default_scenario(options, cluster)), Scenario)
     site = read_toml(options.site, Site)[0] if options.site else Site()
     if options.by_hand:
         methods = [Method(step.fault, step.target, by_hand=True) for step in scenario.steps]
@@ -177,6 +183,13 @@ def _setup(options: argparse.Namespace, cluster: ChosenCluster) -> Setup:
         },
         signing_key=str((options.signing_key or _own_key()).absolute()),
     )
+
+
+def _default_scenario(options: argparse.Namespace, cluster: ChosenCluster) -> str:
+    by_relay = (
+        cluster.is_local and not (options.site or options.by_hand) and cluster.local().state.distances is not None
+    )
+    return "region-dark" if by_relay else "region-loss"
 
 
 def _ask_doctor(admin: AdminClient, *, local: bool) -> None:
@@ -232,8 +245,22 @@ def _result(folder: Path, report: Report) -> str:
     checks = table(
         ("PROMISED", "MEASURED", "RESULT"), [(one.promised, one.measured, one.result) for one in report.checks]
     )
+    rows = [
+        (
+            one.fault + 1,
+            one.region,
+            "taken away" if one.endpoint_away else "remained",
+            longest_call(one),
+            one.failed_calls,
+        )
+        for one in report.recoveries
+    ]
+    clients = table(("FAULT", "CLIENTS IN", "THEIR ENDPOINT", "LONGEST CALL", "FAILED CALLS"), rows)
+    lines = [printable(f"{title}: {text}") for title, text in surroundings(report.facts)]
+    lines += [" ".join([KINDER, *report.kinder])] if report.kinder else []
+    outage = "\n".join(lines)
     return (
-        f"\n{checks}\n\n{report.verdict.upper()}. {report.summary}\n"
+        f"\n{checks}\n\n{clients}\n\n{outage}\n\n{report.verdict.upper()}. {report.summary}\n"
         f"report: {folder}/report.html, .pdf and .json\nsigner: {report.facts.signer}"
     )
 

@@ -1,4 +1,4 @@
-"""Four ways to take processes away and to give them back: signals, shell commands, AWS FIS, and a person.
+"""Ways to take processes away and to give them back: signals, the local relay, shell commands, AWS FIS, a person.
 
 Model: an injector only gives orders. The drill believes none of them: it asks the cluster what is away.
 Invariants: ``take`` does not wait for the fault, so that the drill can watch its limits. ``give_back`` may be repeated,
@@ -25,6 +25,7 @@ from shadowq.client.admin import ClusterError
 from shadowq_tools.drills.journal import Journal, Taken
 from shadowq_tools.drills.scenario import Method, Step
 from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.etcd_leader import make_leader
 from shadowq_tools.local_cluster.processes import ProcessId, ProcessState, identify, wait_stopped
 
 TAKE_END_WAIT_S: Final = 10.0
@@ -43,6 +44,9 @@ class Injector(abc.ABC):
     def check(self) -> None:  # noqa: B027
         """Before the drill: raises if this cannot work, or cannot be undone."""
 
+    def prepare(self) -> None:  # noqa: B027
+        """Shortly before the fault. Changes nothing that has to be undone."""
+
     @abc.abstractmethod
     def take(self, taken: Taken) -> None: ...
 
@@ -58,7 +62,7 @@ def injector(journal: Journal, step: Step, log: Path = Path(os.devnull)) -> Inje
     setup = journal.setup
     method = setup.site.method(step)
     if method is None and journal.facts.local:
-        return _Signals(Path(setup.cluster["data"]), step)
+        return (_Darkness if step.fault == "dark" else _Signals)(Path(setup.cluster["data"]), step)
     if method is None:
         raise ClusterError(
             f'no method has fault = "{step.fault}" and target = "{step.target}" for {step.region}: '
@@ -71,21 +75,55 @@ def injector(journal: Journal, step: Step, log: Path = Path(os.devnull)) -> Inje
     return _Commands(method, Path(setup.site_folder), log, setup.scenario.limits.wait_s)
 
 
-class _Signals(Injector):
+class _Local(Injector):
+    """On a cluster of ``shadowq up``. A region takes its member of etcd along, which is made etcd's leader before."""
+
     def __init__(self, data: Path, step: Step) -> None:
         self._data = data
+        self._step = step
+
+    def prepare(self) -> None:
+        cluster = LocalCluster.attach(self._data)
+        for name in self._etcd(cluster):
+            with suppress(ClusterError):  # the report says who was the leader
+                make_leader(cluster.member(name), cluster.state.etcd)
+
+    def _etcd(self, cluster: LocalCluster) -> list[str]:
+        members = cluster.state.etcd if self._step.target == "region" else []
+        return [member.name for member in members if member.region == self._step.region]
+
+
+class _Darkness(_Local):
+    taking, giving_back = "by holding the region's traffic at the relay", "by letting the traffic pass"
+
+    def check(self) -> None:
+        if LocalCluster.attach(self._data).state.distances is None:
+            raise ClusterError(
+                "no region of this cluster can go dark: start one with shadowq up --etcd-members 3 --round-trip-ms 40"
+            )
+
+    def take(self, taken: Taken) -> None:
+        LocalCluster.attach(self._data).set_dark(self._step.region, True)
+
+    def give_back(self, taken: Taken) -> None:
+        LocalCluster.attach(self._data).set_dark(self._step.region, False)
+
+
+class _Signals(_Local):
+    def __init__(self, data: Path, step: Step) -> None:
+        super().__init__(data, step)
         kills = step.fault == "kill"
         self.taking, self.giving_back = ("by SIGKILL", "by a new start") if kills else ("by SIGSTOP", "by SIGCONT")
 
     def take(self, taken: Taken) -> None:
         cluster = LocalCluster.attach(self._data)
-        (cluster.kill if taken.step.fault == "kill" else cluster.freeze)(*taken.processes)
+        (cluster.kill if taken.step.fault == "kill" else cluster.freeze)(*self._etcd(cluster), *taken.processes)
 
     def give_back(self, taken: Taken) -> None:
         cluster = LocalCluster.attach(self._data)
         if not any(cluster.pids.values()):
             raise ClusterError(f"the whole cluster was stopped: start it with: shadowq up --data {self._data}")
-        for name in taken.processes:
+        for name in [*self._etcd(cluster), *taken.processes]:
             if cluster.state_of(name) is ProcessState.STOPPED:
                 cluster.restart(name)
             else:

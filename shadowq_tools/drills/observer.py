@@ -1,6 +1,7 @@
 """What a drill asks the cluster.
 
 Invariant: a manager that was taken away is not asked. One that is cut off would report all others as away.
+For the same reason, one that has just returned is asked last.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ from contextlib import suppress
 from typing import Final
 
 from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError, Record
-from shadowq.drill_report import Comparison, ReplicaState, Roles
+from shadowq.drill_report import Comparison, EtcdMember, ReplicaState, Roles
 from shadowq_tools.drills.journal import Journal
+from shadowq_tools.drills.surroundings import etcd_members
 from shadowq_tools.local_cluster.status import STATUS_PATH, STATUS_TIMEOUT_S
 
 POLL_S: Final = 0.5
@@ -26,14 +28,28 @@ class Observer:
 
     def status(self, **query: str) -> Record | None:
         """None if no manager answers. With ``queue``, the answer costs the cluster little."""
-        away = self._journal.taken.processes if self._journal.taken else []
-        for address, client in self._clients.items():
-            if self._journal.managers[address] not in away:
-                with suppress(ClusterError):
-                    return client.get(
-                        STATUS_PATH, query or {"all": "1"}, timeout_s=STATUS_TIMEOUT_S if query else TIMEOUT_S
-                    )
+        for client in self._asked():
+            with suppress(ClusterError):
+                return client.get(
+                    STATUS_PATH, query or {"all": "1"}, timeout_s=STATUS_TIMEOUT_S if query else TIMEOUT_S
+                )
         return None
+
+    def etcd(self) -> list[EtcdMember]:
+        """Empty if no manager says who they are."""
+        status = self.processes()
+        for client in self._asked():
+            with suppress(ClusterError):
+                if status and (members := etcd_members(client, status, self._journal.setup.site.etcd_regions)):
+                    return members
+        return []
+
+    def _asked(self) -> list[AdminClient]:
+        journal = self._journal
+        away = journal.taken.processes if journal.taken else []
+        returned = journal.facts.faults[-1].processes if journal.facts.faults else []
+        addresses = sorted(self._clients, key=lambda address: journal.managers[address] in returned)
+        return [self._clients[address] for address in addresses if journal.managers[address] not in away]
 
     def processes(self) -> Record | None:
         """The status of all processes, without that of all queues."""

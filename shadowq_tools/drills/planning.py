@@ -11,6 +11,7 @@ import secrets
 import socket
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,8 +22,11 @@ from shadowq.version import VERSION
 from shadowq_tools.drills.canaries import Canaries, choose_canaries
 from shadowq_tools.drills.injectors import injector
 from shadowq_tools.drills.journal import Journal, Setup
-from shadowq_tools.drills.safety import refusals
-from shadowq_tools.drills.scenario import EACH_REGION, Step
+from shadowq_tools.drills.observer import Observer
+from shadowq_tools.drills.safety import etcd_refusals, refusals
+from shadowq_tools.drills.scenario import EACH_REGION, VERBS, Step
+from shadowq_tools.drills.surroundings import round_trips
+from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.status import STATUS_PATH, STATUS_TIMEOUT_S
 
 REGIONS_MIN: Final = 3
@@ -40,6 +44,13 @@ def plan(setup: Setup, admin: AdminClient, region: str) -> Journal:
         raise ClusterError(refusal)
     asked = {address: one.get("/healthz", timeout_s=STATUS_TIMEOUT_S) for address, one in admin.each().items()}
     journal = Journal(setup, steps, {address: health["manager"] for address, health in asked.items()}, facts)
+    facts.round_trips, facts.etcd_members = round_trips(admin, regions), Observer(admin, journal).etcd()
+    if facts.local:
+        distances = LocalCluster.attach(Path(setup.cluster["data"])).state.distances
+        facts.delays_added = distances is not None and any(distances.between(regions).values())
+    _check_etcd_regions(setup, facts)
+    for refusal in etcd_refusals(facts.etcd_members, steps):
+        raise ClusterError(refusal)
     for step in steps:
         if step.region not in facts.endpoints:
             raise ClusterError(f"{step.region} has no manager, so no queue fails over from there: choose another")
@@ -58,7 +69,7 @@ def describe(journal: Journal) -> list[str]:
     for number, step in enumerate(journal.steps, 1):
         how = injector(journal, step)
         what = {"region": "all processes", "primary": "a node", "owner": "a manager"}[step.target]
-        lines.append(f"{number}. {step.fault} {what} of {step.region} {how.taking}")
+        lines.append(f"{number}. {VERBS[step.fault]} {what} of {step.region} {how.taking}")
         lines.append(f"   undo it after {step.away_s:g} s {how.giving_back}")
         if step.target != "primary":
             lines.append(f"   applications that use only {facts.endpoints[step.region]} get errors meanwhile")
@@ -76,6 +87,12 @@ def _steps(setup: Setup, regions: list[str], chosen: str) -> Iterator[Step]:
             problem = f"there is no node in {region!r}" if region else "--region is missing"
             raise ClusterError(f"{problem}: choose one of {', '.join(regions)}")
         yield from (replace(step, region=one) for one in regions if region in (one, EACH_REGION))
+
+
+def _check_etcd_regions(setup: Setup, facts: Facts) -> None:
+    names = [member.name for member in facts.etcd_members]
+    if names and (unknown := sorted(setup.site.etcd_regions.keys() - set(names))):
+        raise ClusterError(f"the site file has a region for {unknown[0]!r}, but etcd's members are {', '.join(names)}")
 
 
 def _facts(setup: Setup, status: Record, regions: list[str], steps: list[Step]) -> Facts:

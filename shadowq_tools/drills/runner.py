@@ -27,7 +27,8 @@ from shadowq_tools.drills.report.assessment import assess, damage_found, since
 from shadowq_tools.drills.report.files import write_report
 from shadowq_tools.drills.report.signature import SIGNATURE_FILE
 from shadowq_tools.drills.safety import LimitWatch, processes_up, refusals
-from shadowq_tools.drills.scenario import Step
+from shadowq_tools.drills.scenario import VERBS, Step
+from shadowq_tools.drills.surroundings import lost_members
 from shadowq_tools.local_cluster.status import missing
 
 GIVE_BACK_TRIES: Final = 3
@@ -116,15 +117,19 @@ class Drill:
         queues = [canary.name for canary in self._facts.canaries if canary.home == step.region]
         for queue in queues:  # an earlier fault has moved them away
             self._admin.promote(queue, step.region)
-        self._calm()
-        fault = self._aim(step, queues[0])
         how = injector(self._journal, step, self._folder / LOG_FILE)
+        how.prepare()
+        self._calm()
+        before = self._observer.etcd()
+        fault = self._aim(step, queues[0])
+        fault.etcd_leader = next((member.name for member in before if member.leader), None)
         self._facts.faults.append(fault)
         taken = self._journal.taken = Taken(step, fault.processes)
         self._journal.save(self._folder)
         try:
             self._keep_away(how, taken, fault)
             fault.after = self._observer.roles(queues[0])
+            fault.etcd_lost = lost_members(before, self._observer.etcd())
         except ClusterError as error:
             self._stop(error)
         finally:
@@ -159,7 +164,7 @@ class Drill:
             how.poll(taken)
             return processes_up(status).isdisjoint(taken.processes)
 
-        self._note(f"Fault ordered: {fault.kind} {names}, {how.taking}.")
+        self._note(f"Fault ordered: {VERBS[fault.kind]} {names}, {how.taking}.")
         how.take(taken)
         self._journal.save(self._folder)
         if taken.experiment:
@@ -212,11 +217,15 @@ class Drill:
             applied = [int(replica["applied_seq"] or 0) for replica in queue["replicas"]]
             return min(applied) >= marks.setdefault(queue["name"], max(applied))
 
+        def etcd_is_back() -> bool:
+            lost = set(self._facts.faults[-1].etcd_lost or ())
+            return not lost or lost <= {member.name for member in self._observer.etcd() if member.answers}
+
         def is_whole(_: Record) -> bool:
             if not self._served_since(returned_s) or (status := self._observer.status()) is None:
                 return False
             behind = [queue for queue in status["queues"] if queue["name"] in canaries and not caught_up(queue)]
-            return not behind and not missing(status)
+            return not behind and not missing(status) and etcd_is_back()
 
         self._watch_until(is_whole, "the cluster was not whole again")
 

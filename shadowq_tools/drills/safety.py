@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from shadowq.client.admin import Record
+from shadowq.drill_report import EtcdMember
 from shadowq_tools.drills.scenario import Step
 from shadowq_tools.local_cluster.status import first_names, missing
 
@@ -36,6 +37,13 @@ def refusals(status: Record, steps: Iterable[Step], drill: str) -> Iterator[str]
             yield f"{first_names(stopped)} would have no quorum without {step.region}: set ShadowFactor to 2 or more"
         if step.target != "primary" and all(row["region"] == step.region for row in status["managers"]):
             yield f"only {step.region} has a manager: start one in another region"
+
+
+def etcd_refusals(members: Collection[EtcdMember], steps: Iterable[Step]) -> Iterator[str]:
+    """As far as the members' regions are known."""
+    for step in steps:
+        if step.target == "region" and 2 * sum(one.region == step.region for one in members) >= len(members) > 1:
+            yield f"etcd would have no quorum without {step.region}: spread its members over three regions"
 
 
 def _loses_quorum(queue: Record, nodes: Collection[str]) -> bool:

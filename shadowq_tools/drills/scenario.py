@@ -16,6 +16,7 @@ from shadowq.text_files import TextFileError, convert, parse_toml, read_text
 
 INCLUDED: Final = Path(__file__).with_name("scenarios")
 EACH_REGION: Final = "*"
+VERBS: Final[dict[FaultKind, str]] = {"kill": "kill", "freeze": "freeze", "dark": "cut off"}
 SECONDS_MAX: Final = 3600
 STEPS_MAX: Final = 16
 RECOVERY_S_MAX: Final = 120
@@ -60,6 +61,10 @@ class Step(_Table, frozen=True):
     away_s: Seconds
     region: str = ""
 
+    def __post_init__(self) -> None:
+        if self.fault == "dark" and self.target != "region":
+            raise ValueError('only a whole region goes dark: write target = "region", or fault = "freeze"')
+
 
 class Scenario(_Table, frozen=True):
     title: str
@@ -96,13 +101,17 @@ class Method(_Table, frozen=True):
 
 
 class Site(_Table, frozen=True):
-    """Files are found from the folder of the site file, and commands run there."""
+    """Files are found from the folder of the site file, and commands run there.
+
+    ``etcd_regions``: regions by the names of etcd's members.
+    """
 
     name: str = ""
     access_key_file: str = ""
     endpoint_ca: str = ""
     endpoints: dict[str, str] = {}
     methods: list[Method] = []
+    etcd_regions: dict[str, str] = {}
 
     def method(self, step: Step) -> Method | None:
         """The first one that fits."""

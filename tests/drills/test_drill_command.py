@@ -23,6 +23,7 @@ from shadowq_tools.drills.scenario import included
 from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
+from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.processes import ProcessState
 from tests.drills.fis_stand_in import fis_stand_in
 from tests.waiting import wait_for
@@ -121,11 +122,12 @@ def operator(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
-    settings = []
-    if hasattr(request, "param"):
+    settings, kind = [], getattr(request, "param", "")
+    outline = {"distances": Distances(40), "etcd_members": 3} if kind == "distant" else {}
+    if kind == "secured":
         subprocess.run(MAKE_SECRETS, shell=True, check=True, capture_output=True)
         settings = ["--require-auth", "--key-encryption-file=encryption", "--tls-cert=crt", "--tls-key=key"]
-    with LocalCluster(tmp_path / "data", port=0, commands=Commands(settings)) as cluster:
+    with LocalCluster(tmp_path / "data", port=0, commands=Commands(settings), **outline) as cluster:
         operator = Operator(cluster)
         yield operator
     if operator.program is not None:
@@ -165,7 +167,15 @@ def test_repair_does_it_if_the_guard_is_killed_too(operator: Operator, capsys: p
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", included())
+@pytest.mark.parametrize(
+    ("name", "operator"),
+    [
+        *((name, "near") for name in included() if name != "region-dark"),
+        ("region-dark", "distant"),
+        ("region-loss", "distant"),
+    ],
+    indirect=["operator"],
+)
 def test_an_included_scenario_passes(operator: Operator, name: str) -> None:
     operator.drill(name)
     report, opinion = operator.report(0), operator.second_opinion()
@@ -174,6 +184,19 @@ def test_an_included_scenario_passes(operator: Operator, name: str) -> None:
     for fault in report.facts.faults:
         assert {fault.before.primary, fault.before.owner} >= set(fault.processes)
         assert {fault.after.primary, fault.after.owner}.isdisjoint(fault.processes)
+        assert fault.etcd_lost == ([fault.etcd_leader] if report.facts.delays_added else [])
+    assert bool(report.kinder) == (name != "region-dark")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("operator", ["distant"], indirect=True)
+def test_the_guard_of_a_killed_drill_ends_the_darkness(operator: Operator) -> None:
+    operator.drill(operator.scenario("dark", away_s=600))
+    operator.reads(FAULT_SEEN)
+    assert operator.cluster.dark == {"us-east-1"}
+    os.killpg(operator.program.pid, signal.SIGKILL)
+    wait_for(lambda: not (operator.folder / "journal.json").exists(), 180)
+    assert (operator.report(-signal.SIGKILL).facts.killed, operator.cluster.dark, operator.left()) == (True, set(), [])
 
 
 @pytest.mark.long
@@ -307,6 +330,7 @@ def test_it_refuses_where_it_would_hurt(operator: Operator, capsys: pytest.Captu
     assert "add --yes" in refusal(managers, secret, site)
     assert "no method" in refusal(managers, secret)
     assert "could ask nobody" in refusal(managers.split(",")[0], secret, site)
+    assert "can go dark" in refusal("region-dark", "--data=data")
     assert "no node in 'mars'" in refusal("--data=data", "--region=mars")
     main(["operators", "add", "ann", "--role=operate", "--data=data"])
     Path("ann").write_text(capsys.readouterr().out)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from shadowq.drill_report import Check, CheckResult, Facts, Fault, Messages, Recovery, Report, Verdict
 from shadowq_tools.drills import checkers
 from shadowq_tools.drills.history import DRAINED, FaultMark, History, RecordedCall, operations
+from shadowq_tools.drills.report.realism import kinder
 from shadowq_tools.drills.scenario import Promises
 
 PROBLEMS_MAX: Final = 10
@@ -64,7 +65,10 @@ def assess(facts: Facts, promises: Promises, history: History) -> Report:
     results = {check.result for check in checks}
     verdict: Verdict = "failed" if "broken" in results else "passed" if results == {"kept"} else "inconclusive"
     lost = None if loss.result == "not shown" else sum(one.lost for one in messages)
-    return Report(verdict, _summary(facts, checks), recovery_s, lost, len(calls), checks, recoveries, messages, facts)
+    summary = _summary(facts, checks)
+    return Report(
+        verdict, summary, recovery_s, lost, len(calls), checks, recoveries, messages, facts, kinder=kinder(facts)
+    )
 
 
 def damage_found(report: Report) -> bool:
@@ -99,16 +103,17 @@ def _recoveries(facts: Facts, calls: list[RecordedCall]) -> Iterator[Recovery]:
     if facts.load_ended_s is None:
         return
     by_region = {region: gaps(facts, calls, region) for region in facts.endpoints}
-    failed = [call for call in calls if call.outcome != "ok"]
     for index, fault in enumerate(facts.faults):
         for region, found in by_region.items() if fault.seen_s is not None else ():
+            met = [call for call in calls if call.endpoint == region and during(fault, call.begin_s, call.end_s)]
             yield Recovery(
                 index,
                 region,
                 fault.takes_endpoint(region),
                 _longest_s([gap for gap in found if during(fault, *gap)]),
                 _longest_s([gap for gap in found if gap[1] <= facts.faults[0].ordered_s]),
-                sum(call.endpoint == region and during(fault, call.begin_s, call.end_s) for call in failed),
+                sum(call.outcome != "ok" for call in met),
+                max((round(call.end_s - call.begin_s, 3) for call in met), default=None),
             )
 
 

@@ -10,10 +10,11 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Final, NamedTuple
 
-from shadowq.drill_report import Facts, Report
+from shadowq.drill_report import Facts, Recovery, Report
 from shadowq_tools.drills.report.assessment import NOT_MEASURED, PROBLEMS_MAX
+from shadowq_tools.drills.report.realism import surroundings
 from shadowq_tools.drills.safety import CANARY_PREFIX
-from shadowq_tools.drills.scenario import Scenario
+from shadowq_tools.drills.scenario import VERBS, Scenario
 
 INK, MUTED, RULE = "#1b2430", "#566170", "#d9dee5"
 GOOD, BAD, DOUBT = "#17693f", "#b3261e", "#8a5a00"
@@ -73,9 +74,11 @@ class Document(NamedTuple):
 
 
 _PAIRS: Final = (Column("", 22), Column("", 78))
+KINDER: Final = "A real outage can be harsher than this one."
 TERMS: Final = {
     "Acknowledged": "The cluster has told the sender that it has the message.",
     "Canary queue": "A test queue, on the same processes and disks as the real queues.",
+    "etcd": "The store in which managers agree on who serves a queue. Its members elect a leader.",
     "Manager, endpoint": "The process that serves applications, and its address. It stores no messages.",
     "Node, replica": "The process that stores queues, and its copy of one queue.",
     "Quorum": "A majority of a queue's replicas. The queue works as long as it has one.",
@@ -90,6 +93,7 @@ def compose(report: Report, scenario: Scenario, timeline: Picture | None) -> Doc
     sections = {
         "Promised and measured": _promises(report),
         "Findings": _findings(report),
+        "Distances and etcd": _realism(report),
         "Scope and versions": _scope(report, scenario),
         "What was done, and when": _course(facts),
         "Recovery time by region": _recoveries(report),
@@ -101,6 +105,7 @@ def compose(report: Report, scenario: Scenario, timeline: Picture | None) -> Doc
     }
     regions = {fault.region for fault in facts.faults}
     caveat = ["This was a rehearsal on one machine."] if facts.local else []
+    caveat += [KINDER, *report.kinder] if report.kinder else []
     filled = [(title, blocks) for title, section in sections.items() if (blocks := list(section))]
     return Document(
         f"ShadowQ failover drill {facts.id}",
@@ -141,6 +146,15 @@ def _promises(report: Report) -> Iterator[Block]:
             f"Clients whose own endpoint was taken away had no service: {', '.join(away)}. "
             "The promises for the remaining regions do not cover them."
         )
+
+
+def _realism(report: Report) -> Iterator[Block]:
+    yield (
+        "A real outage is silent, happens at a distance, and takes a member of etcd along, at worst its leader. "
+        "The managers measured the round trips before the drill."
+    )
+    rows = [*surroundings(report.facts), *(("Kinder than real", text) for text in report.kinder or ())]
+    yield Table(_PAIRS, rows)
 
 
 def _findings(report: Report) -> Iterator[Block]:
@@ -202,10 +216,12 @@ def _recoveries(report: Report) -> Iterator[Block]:
         yield (
             "The recovery time is the longest that any client in the region went without a successful call, from the "
             "fault until the cluster was whole again. It includes the client's own pauses, so it is "
-            "an upper bound. The baseline is the same measure before the first fault."
+            "an upper bound. The baseline is the same measure before the first fault. "
+            "The longest call is how long one request waited, without any pause."
         )
-    columns = [Column("Clients in", 26), Column("Their endpoint", 22), Column("Recovery time", 20, True)]
-    columns += [Column("Baseline", 15, True), Column("Failed calls", 17, True)]
+    titles = {"Recovery time": 18, "Baseline": 12, "Longest call": 16, "Failed calls": 15}
+    columns = [Column("Clients in", 21), Column("Their endpoint", 18)]
+    columns += [Column(title, percent, True) for title, percent in titles.items()]
     for index, fault in enumerate(report.facts.faults):
         rows = [
             (
@@ -213,6 +229,7 @@ def _recoveries(report: Report) -> Iterator[Block]:
                 "taken away" if one.endpoint_away else "remained",
                 f"{one.recovery_s:.1f} s",
                 f"{one.baseline_s:.1f} s",
+                longest_call(one),
                 f"{one.failed_calls:,}",
             )
             for one in report.recoveries
@@ -220,7 +237,7 @@ def _recoveries(report: Report) -> Iterator[Block]:
         ]
         if not rows:
             continue
-        text = f"Fault {index + 1}: {fault.kind} {' and '.join(fault.processes)}."
+        text = f"Fault {index + 1}: {VERBS[fault.kind]} {' and '.join(fault.processes)}."
         if fault.after is not None:
             text += (
                 f" The region's standard queue was served by {fault.before.primary} and {fault.before.owner} before, "
@@ -230,6 +247,10 @@ def _recoveries(report: Report) -> Iterator[Block]:
             text += " The load ended before the cluster was seen whole, so an interruption may have lasted longer."
         yield text
         yield Table(columns, rows)
+
+
+def longest_call(recovery: Recovery) -> str:
+    return NOT_MEASURED if recovery.longest_call_s is None else f"{recovery.longest_call_s:.2f} s"
 
 
 def _messages(report: Report) -> Iterator[Block]:

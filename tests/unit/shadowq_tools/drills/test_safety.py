@@ -73,6 +73,7 @@ def test_an_outage_or_a_full_disk_stops_it_at_once() -> None:
         ("= 20", "= 10", "never fails over"),
         ("= 20", "= nan", "away_s"),
         ('"kill"', '"burn"', "burn"),
+        ('"kill"\ntarget = "region"', '"dark"\ntarget = "owner"', "only a whole region"),
         ("[limits]", "[limits", "line"),
     ],
 )
