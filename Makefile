@@ -34,7 +34,7 @@ help:
 	@echo "make up        start etcd and three regions here; Ctrl-C stops them (DATA=.shadowq PORT=9324)"
 	@echo "make down      stop a cluster that was started by: .venv/bin/shadowq up --detach"
 	@echo "make status    show processes and queues"
-	@echo "make drill     kill a region of a new cluster under load, and write a signed report (ARGS=every-region)"
+	@echo "make drill     let a region of a new cluster go dark under load, and write a signed report (ARGS=every-region)"
 	@echo "make jepsen    random faults in a new cluster, judged by a checker that shares no code with ShadowQ"
 	@echo "make test      run all tests (COVERAGE=1, ARGS=...):"
 	@echo "               test-quick without clusters, test-cluster with real processes, test-drills with"
@@ -75,8 +75,9 @@ status: $(READY)
 
 # Starts a cluster in $$data for the rest of the line, and removes it afterwards.
 WITH_CLUSTER = data=$$(mktemp -d) && trap '$(BIN)/shadowq down --data $$data >/dev/null; rm -rf $$data' EXIT && \
-	trap 'exit 1' INT TERM HUP && $(BIN)/shadowq up --detach --port 0 --data $$data >/dev/null
+	trap 'exit 1' INT TERM HUP && $(BIN)/shadowq up --detach --port 0 --data $$data $(UP) >/dev/null
 
+drill: UP = --etcd-members 3 --round-trip-ms 40,eu-west-1:ap-southeast-1=80
 drill: $(READY)
 	@$(WITH_CLUSTER) && $(BIN)/shadowq drill run --data $$data $(ARGS)
 
