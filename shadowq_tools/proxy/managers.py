@@ -2,8 +2,8 @@
 
 Model: a call makes one attempt at a time. Each tick ends the attempts at endpoints that are down. An idempotent call
 then goes on at the next endpoint. Any other call first probes its endpoint, and once it is sent, stays there.
-Invariants: all attempts of a call have one invocation id, and all but the first say that they are retries. A call that
-is not idempotent reaches at most one manager, once.
+Invariants: all attempts of a call have one invocation id, and each retry has a higher number. A call that is not
+idempotent reaches at most one manager, once.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ ATTEMPT_S_MAX: Final = 55.0
 ROUND_PAUSE_S: Final = 0.1
 REASON_BYTES_MAX: Final = 200
 _TRY_ANOTHER: Final = frozenset({502, 503, 504})
+_ID: Final = "shadowq-invocation-id"
+_RETRY: Final = "shadowq-retry"
 _PROBE: Final = Request("GET", "/readyz")
 
 log = logging.getLogger(__name__)
@@ -76,8 +78,7 @@ class Managers:
 
     async def call(self, request: Request, share: Share, *, idempotent: bool) -> Answer:
         """Raises UnansweredError."""
-        if not _has(request, "amz-sdk-invocation-id"):
-            request = _with(request, "shadowq-invocation-id", str(uuid.uuid4()))
+        request = _with_id(request)
         problems: dict[int, str] = {}
         tried: set[int] = set()
         give_up_s = math.inf
@@ -98,7 +99,7 @@ class Managers:
                     raise UnansweredError(text) from error
             self._failover.failed(index)
             tried.add(index)
-            request, now_s = _with(request, "shadowq-retry", "1"), self._now_s()
+            request, now_s = _retry_of(request), self._now_s()
             give_up_s = min(give_up_s, now_s + PATIENCE_S)
             following = self._failover.choose(now_s, tried)
             if following not in tried and not self._failover.problem(following):
@@ -190,10 +191,15 @@ def _problem_in(answer: Answer) -> str:
     return f"HTTP status {answer.status}: {printable(answer.body[:REASON_BYTES_MAX].decode(errors='replace').strip())}"
 
 
-def _has(request: Request, name: str) -> bool:
-    return any(given.lower() == name for given, _ in request.fields)
+def _with_id(request: Request) -> Request:
+    if any(name.lower() in ("amz-sdk-invocation-id", _ID) for name, _ in request.fields):
+        return request
+    return request._replace(fields=[*request.fields, (_ID, str(uuid.uuid4()))])
 
 
-def _with(request: Request, name: str, value: str) -> Request:
-    """A field of the client's own stays as it is: it may be signed."""
-    return request if _has(request, name) else request._replace(fields=[*request.fields, (name, value)])
+def _retry_of(request: Request) -> Request:
+    """Counts on from the client's own number, if it has one."""
+    last = next((value for name, value in request.fields if name.lower() == _RETRY), "")
+    number = int(last) + 1 if last.isdecimal() and len(last) < 10 else 1
+    others = [(name, value) for name, value in request.fields if name.lower() != _RETRY]
+    return request._replace(fields=[*others, (_RETRY, str(number))])

@@ -164,12 +164,14 @@ async def test_what_all_healthy_managers_refuse_is_refused(site: Site) -> None:
 
 async def test_a_call_outlasts_a_moment_without_any_manager(site: Site) -> None:
     site.a.calls = site.b.calls = "cut off"
-    call = asyncio.create_task(site.call("SendMessage"))
+    call = asyncio.create_task(site.call("SendMessage", b"{}", "ShadowQ-Retry: 7"))
     await until(lambda: len(site.b.seen) > 1 and site.proxy.not_ready())
     assert (await site.ask("GET /readyz"))[0] == 503
     assert (await site.ask("GET /healthz"))[0] == 200
     site.b.calls = "answer"
     assert await call == (200, b"b")
+    numbers = sorted(int(headers["shadowq-retry"]) for _, headers, _ in site.a.seen + site.b.seen)
+    assert numbers == list(range(7, 7 + len(numbers)))
 
 
 @pytest.mark.parametrize("calls", ["dark", "drop"])
