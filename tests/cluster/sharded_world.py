@@ -12,6 +12,7 @@ from distribution_manager.core.cluster.records import QueueMetadata, decode_reco
 from distribution_manager.core.placement.load_signals import SignalTiming
 from distribution_manager.core.placement.promoter import PromotionConfig
 from shadowq.protocol.commands import Batch, Content, Receive, Send
+from shadowq.protocol.versions import NEWEST
 from tests.cluster.cluster import QUEUE_ID
 from tests.cluster.virtual_cluster import Answer, World
 
@@ -21,11 +22,11 @@ QUICK = PromotionConfig(timing=SignalTiming(2_000, 2_000, 20_000), cooldown_ms=8
 
 
 class ShardedWorld(World):
-    def __init__(self, shards: int = 3, managers: int = 3, **attributes: str) -> None:
+    def __init__(self, shards: int = 3, managers: int = 3, version: int = NEWEST, **attributes: str) -> None:
         delays = {
             (one, other): abs(PLACES_MS[one] - PLACES_MS[other]) or 1 for one, other in product(PLACES_MS, repeat=2)
         }
-        super().__init__(managers, delays=delays, promotion=QUICK)
+        super().__init__(managers, delays=delays, promotion=QUICK, version=version)
         self.ask(None)
         self.run(1_000)
         self.change(Shards=str(shards), **attributes)

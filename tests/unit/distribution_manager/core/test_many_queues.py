@@ -21,6 +21,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
 from distribution_manager.core.limits import (
     ADOPTIONS_MAX,
+    CLAIMS_RECORDED_MAX,
     IDLE_OWNERS_TOLD_MAX,
     SHARD_LISTS_INTERVAL_MS,
     TIMERS_PER_TURN_MAX,
@@ -31,6 +32,7 @@ from distribution_manager.core.timers import Timers
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Appended, Fence, Shards
+from shadowq.protocol.versions import NEWEST
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.sharded_world import ShardedWorld
 from tests.cluster.virtual_cluster import World
@@ -40,9 +42,9 @@ QUEUES = 4 * IDLE_OWNERS_TOLD_MAX
 SEND = Send([Content("body")])
 
 
-def crowded(managers: int = 1) -> World:
+def crowded(managers: int = 1, version: int = NEWEST) -> World:
     """m1 owns all queues. SHARD is the last one whose owner is told any news."""
-    world = World(managers=managers)
+    world = World(managers=managers, version=version)
     numbers = range(100, 99 + QUEUES)
     for number in numbers:
         queue = msgspec.structs.replace(world.queue, queue_id=f"{number:016x}", name=f"q{number}")
@@ -166,7 +168,7 @@ def test_a_primary_that_was_slow_once_stays() -> None:
 
 
 def test_orphans_are_adopted_no_faster_than_their_takeovers_end() -> None:
-    world = crowded(managers=2)
+    world = crowded(managers=2, version=2)
     world.delays["m2", "etcd"] = 1_500
     world.crash("m1")
     world.run(2_500)
@@ -272,3 +274,16 @@ def test_a_page_of_names_costs_the_same_wherever_it_begins() -> None:
     directory = crowded().managers["m1"].core.directory
     assert next(directory.queue_names("q15")) == "q150"
     assert lines_run(lambda: next(directory.queue_names("q15"))) < QUEUES / 4
+
+
+def test_claims_of_many_shards_are_written_to_etcd_a_few_at_a_time() -> None:
+    world = crowded(managers=2)
+    world.delays["m2", "etcd"] = 4_000
+    world.crash("m1")
+    world.run(3_500)
+    core = world.managers["m2"].core
+    assert len(core.ownership.leaders()) == QUEUES
+    assert CLAIMS_RECORDED_MAX <= core.env.transactions_under_way < CLAIMS_RECORDED_MAX + 5
+    del world.delays["m2", "etcd"]
+    world.run(10_000)
+    assert {record.owner for record, _ in core.directory.shards.values()} == {core.env.me}

@@ -99,7 +99,7 @@ def test_an_owner_goes_on_if_a_readable_value_came_in_the_same_turn() -> None:
 
 
 def test_a_takeover_that_finds_an_unreadable_record_ends_and_requests_wait() -> None:
-    world = World(managers=2)
+    world = World(managers=2, version=2)
     world.ask(SEND)
     world.run(50)
     readable, successor = value_of(world), world.managers["m2"]

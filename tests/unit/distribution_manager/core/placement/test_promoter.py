@@ -139,11 +139,20 @@ def test_a_lagging_replica_is_not_promoted() -> None:
     assert world.moves == []
 
 
-def test_a_replica_in_a_region_without_a_manager_is_not_promoted() -> None:
+def test_a_shard_leaves_a_cut_link_but_not_for_the_region_behind_it() -> None:
     world = PromotionWorld()
     world.drive("a", 1_000, steady(10))
     world.unlink("m1", "m2")
     world.drive("b", 15_000, steady(100))
+    assert [move[1:] for move in world.promotions] == [("a", "c", "cut link")], "c reaches a and b"
+    assert (world.owner, world.failed) == ("m3", 0)
+
+
+def test_a_shard_stays_behind_a_cut_link_if_its_clients_are_on_this_side() -> None:
+    world = PromotionWorld()
+    world.drive("a", 1_000, steady(10))
+    world.unlink("m1", "m2")
+    world.drive("a", 15_000, steady(10))
     assert world.promotions == []
 
 

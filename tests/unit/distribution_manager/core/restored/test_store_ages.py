@@ -196,6 +196,8 @@ def test_an_owner_knows_what_a_store_has_confirmed_though_it_was_set_back_by_sec
     world.start("b")
     world.run(12_000)
     assert set_back(world) == ["c"]
+    assert world.record.version == 1, "a and c may have served a successor: only a can say that they have not"
+    world.start("a")
     assert set(sent) <= received(world, "m1")
 
 

@@ -61,4 +61,7 @@ def test_a_replaced_store_is_logged() -> None:
     world.ask(SEND)
     world.run(100)
     nodes = ["a", "b", "c"]
-    assert audit(world.nodes["a"])[1:] == [Note(change_reasons.NEW_STORE, "a", "a", nodes, nodes, 2)]
+    assert audit(world.nodes["a"])[1:] == [
+        Note(change_reasons.UNSETTLED, "a", "a", nodes, nodes, 1),
+        Note(change_reasons.NEW_STORE, "a", "a", nodes, nodes, 2),
+    ]

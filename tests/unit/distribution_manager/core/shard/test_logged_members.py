@@ -151,6 +151,9 @@ def test_a_set_changes_again_only_after_it_is_in_the_log() -> None:
     world.run(1_000)
     assert (world.members, world.record.learner) == ("abcd", "")
     world.deaf.clear()
+    for node in "bc":  # what a link has lost is only sent again over a new one
+        world.unlink("m1", node)
+        world.link("m1", node)
     world.run(10_000)
     assert world.members == "abcde"
 
@@ -176,7 +179,7 @@ def test_until_the_new_set_is_logged_commits_need_a_quorum_of_the_old_one() -> N
     world.deaf.clear()
     world.run(SET_LOGGED_TIMEOUT_MS // 2 - 200)
     assert answers == [(Verdict.DONE, None, None)]
-    assert world.nodes["b"].core.replicas[SHARD].machine.replica_set == as_logged(world.record)
+    assert world.nodes["b"].core.replicas[SHARD].machine.replica_set == as_logged(world.record, settled=True)
 
 
 def test_an_owner_does_not_wait_for_ever_for_the_old_set() -> None:

@@ -24,6 +24,7 @@ from shadowq.protocol.limits import (
     HEARTBEAT_INTERVAL_MS,
     MESSAGE_WEIGHT_BYTES,
     OPERATION_HOLD_MS,
+    PULSE_INTERVAL_MS,
     SILENCE_BOUND_MS,
 )
 from shadowq.protocol.tasks import TaskOptions
@@ -208,7 +209,7 @@ def test_a_blocked_owner_is_rarely_woken() -> None:
     world.submit(Send([Content("waits")]))
     alarms = world.managers["m1"].alarms
     world.run(1_000)
-    assert world.managers["m1"].alarms - alarms < 20
+    assert world.managers["m1"].alarms - alarms < 20 + 1_000 // PULSE_INTERVAL_MS
 
 
 def test_without_a_quorum_the_owner_does_not_busy_loop() -> None:

@@ -111,7 +111,7 @@ def test_idle_consumers_cost_the_owners_nothing_and_one_message_wakes_one() -> N
 
 def test_no_consumer_is_sent_to_an_owner_that_is_known_to_be_out_of_reach() -> None:
     """Without etcd, nobody takes its shard over. Its messages are the oldest, and would draw all consumers."""
-    world = ShardedWorld()
+    world = ShardedWorld(version=2)
     world.give("m3", "old", "old")
     world.run(2 * SHARD_LEAD_MAX_MS)
     world.give("m2", "x")

@@ -129,7 +129,7 @@ def test_it_finds_the_next_owner(cut: str) -> None:
 
 
 def test_an_owner_that_seemed_gone_while_etcd_is_down_is_used_again() -> None:
-    world = ShardedWorld(1)
+    world = ShardedWorld(1, version=2)
     cut_off(world, *world.managers)
     world.managers["m1"].pause()
     world.run(2_500)

@@ -1,0 +1,234 @@
+"""Takeovers that do not wait for etcd: when a successor claims a shard, and when it must not."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from distribution_manager.core.cluster.manager_messages import Forward, Verdict
+from distribution_manager.core.cluster.queue_attributes import ACKNOWLEDGE
+from distribution_manager.core.cluster.records import ManagerProcess, encode_record, meta_key, shard_record_key
+from distribution_manager.core.limits import SETTLE_AFTER_MS, WELL_AFTER_MS
+from shadowq.protocol.commands import Content, Receive, Send
+from shadowq.protocol.node_messages import Claim, LinkState, Pulse, Sightings, Unsettled
+from tests.cluster.cluster import QUEUE_ID, SHARD
+from tests.cluster.virtual_cluster import World
+
+KEY = shard_record_key(SHARD)
+DONE = (Verdict.DONE, None, None)
+QUICKLY_MS = 600
+
+
+def send(body):
+    return Send([Content(body)])
+
+
+def busy(managers=3, **arguments):
+    """m1 owns the shard, and all managers send quick pulses."""
+    world = World(managers=managers, **arguments)
+    world.ask(send("first"))
+    world.run(1_500)
+    keep_busy(world, 600)
+    return world
+
+
+def keep_busy(world, duration_ms, managers=None):
+    for _ in range(duration_ms // 100):
+        for manager in managers or world.managers:
+            world.submit(None, manager=manager)
+        world.run(100)
+
+
+def without_etcd(world):
+    world.loses = lambda source, target, message: "etcd" in (source, target)
+
+
+def bodies(world, manager):
+    return sorted(one.content.body for one in world.ask(Receive(10, 60_000), manager=manager)[1].messages)
+
+
+def sent(world, kind):
+    messages = (
+        (source, one)
+        for source, _, message in world.sent
+        for one in (message if isinstance(message, list) else [message])
+    )
+    return [(source, one) for source, one in messages if isinstance(one, kind)]
+
+
+def owners(world):
+    return [name for name, one in world.managers.items() if SHARD in one.owners]
+
+
+def test_a_successor_serves_without_etcd_and_writes_the_record_later():
+    world = busy()
+    without_etcd(world)
+    world.deaf |= {"m1", "a"}
+    assert world.ask(send("x"), manager="m3", within_ms=QUICKLY_MS) == DONE
+    assert {source for source, _ in sent(world, Claim)} == {"m2"}, "m3 has left it to the first successor"
+    assert bodies(world, "m3") == ["first", "x"]
+    assert (world.record.owner.manager, world.record.epoch) == ("m1", 1)
+    world.loses = lambda *_: False
+    world.run(10_000)
+    assert (world.record.owner.manager, world.record.epoch, world.record.primary) == ("m2", 2, "b")
+
+
+def test_an_owner_that_is_heard_but_hears_nothing_is_replaced():
+    world = busy()
+    world.loses = lambda source, target, message: target == "m1" and source != "a"
+    assert world.ask(send("x"), manager="m2", within_ms=QUICKLY_MS) == DONE
+    assert world.record.owner.manager == "m2"
+
+
+def test_a_second_failure_before_etcd_is_back():
+    world = busy()
+    without_etcd(world)
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2") == DONE
+    world.crash("m2")
+    assert world.ask(send("y"), manager="m3", within_ms=QUICKLY_MS) == DONE
+    assert bodies(world, "m3") == ["first", "x", "y"]
+
+
+def test_a_former_owner_that_etcd_still_names_does_not_take_the_shard_back():
+    world = busy()
+    world.delays["m2", "etcd"] = 3_000
+    world.managers["m1"].pause()
+    assert world.ask(send("x"), manager="m2") == DONE
+    world.managers["m1"].resume()
+    assert world.ask(send("y")) == DONE
+    assert world.managers["m1"].core.ownership.takeovers == 1
+    assert owners(world) == ["m2"]
+
+
+def test_nobody_claims_a_shard_whose_set_may_be_changing():
+    world = busy()
+    world.delays["m1", "etcd"] = 60_000
+    world.replace_store("c")
+    world.run(1_000)
+    without_etcd(world)
+    world.crash("m1")
+    answers = world.submit(send("x"), manager="m2")
+    world.run(900)
+    assert sent(world, Unsettled)
+    assert (answers, world.nodes["b"].core.replicas[SHARD].promised.epoch) == ([], 1)
+
+
+def test_a_successor_with_an_old_record_does_not_serve_with_the_old_set():
+    world = busy(managers=2, spares="de")
+    world.managers["m2"].etcd.watch.interrupted = True
+    world.set_factor(4)
+    world.run(5_000)
+    assert world.members == "abcde"
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2") == DONE
+    assert len(world.managers["m2"].owners[SHARD].record.replicas) == 5
+
+
+def test_the_set_is_settled_again_if_the_announced_change_does_not_come():
+    world = busy()
+    world.managers["m1"].owners[SHARD].leader.membership._rules_out_claims()
+    world.run(SETTLE_AFTER_MS + 2_000)
+    without_etcd(world)
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2", within_ms=QUICKLY_MS) == DONE
+
+
+def test_an_owner_that_etcd_does_not_name_changes_nothing():
+    world = busy()
+    world.delays["m2", "etcd"] = 3_000
+    world.crash("m1")
+    world.ask(send("x"), manager="m2")
+    world.replace_store("c")
+    world.run(2_000)
+    assert not world.managers["m2"].owners[SHARD].leader.membership.idle
+    assert world.nodes["b"].core.replicas[SHARD].machine.replica_set.settled
+    del world.delays["m2", "etcd"]
+    world.run(10_000)
+    assert (world.record.owner.manager, world.record.version) == ("m2", 2)
+
+
+@pytest.mark.parametrize(
+    ("change", "wins"),
+    [({"epoch": 2}, True), ({"owner": None}, True), ({"primary": "b", "outside": ("z",)}, False)],
+    ids=["a later lock", "an operator", "the former owner"],
+)
+def test_a_record_that_has_changed_since_the_claim(change, wins):
+    world = busy()
+    world.delays["m2", "etcd"] = 500
+    world.managers["m2"].etcd.watch.interrupted = True
+    world.crash("m1")
+    world.ask(send("x"), manager="m2")
+    claimed = world.managers["m2"].owners[SHARD].record.token
+    world.write_key(KEY, encode_record(msgspec.structs.replace(world.record, **change)))
+    world.run(4_000)
+    assert (world.record.token != claimed) == wins
+    assert wins or world.record.outside == ("z",)
+    assert bodies(world, "m3") == ["first", "x"]
+
+
+def test_an_unreadable_record_is_not_overwritten_by_a_claim():
+    world = busy(managers=2)
+    world.managers["m2"].etcd.watch.interrupted = True
+    world.put(KEY, b"?")
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2") == DONE
+    world.run(2_000)
+    assert not world.managers["m2"].owners[SHARD].leader.membership.recorded
+
+
+def test_an_asynchronous_queue_keeps_the_long_bound():
+    world = busy()
+    queue = msgspec.structs.replace(world.queue, attributes={ACKNOWLEDGE: "first"}, version=9)
+    world.put(meta_key(QUEUE_ID), encode_record(queue))
+    world.managers["m1"].pause()
+    keep_busy(world, 1_200, ["m2"])
+    assert not sent(world, Claim)
+    keep_busy(world, 1_000, ["m2"])
+    assert "m2" in owners(world)
+
+
+def test_nodes_that_have_stalled_suspect_nobody():
+    world = busy()
+    for node in world.nodes.values():
+        node.pause()
+    keep_busy(world, 800)
+    for node in world.nodes.values():
+        node.resume()
+    keep_busy(world, 1_000)
+    assert not [one for _, message in sent(world, Sightings) for one in message.sightings if one.state != LinkState.UP]
+    assert world.record.epoch == 1
+
+
+def test_a_manager_that_has_stalled_asks_for_more_patience_and_gets_no_shards_for_a_while():
+    world = busy()
+    m1 = world.managers["m1"]
+    process, links = (
+        ManagerProcess(manager="m1", process_id=m1.core.env.me.process_id),
+        world.managers["m2"].core.env.links,
+    )
+    m1.pause()
+    keep_busy(world, 700, ["m2"])
+    m1.resume()
+    keep_busy(world, 500)
+    assert [one.bound_ms for source, one in sent(world, Pulse) if source == "m1"][-1] > 900
+    assert not links.is_well(process, world.managers["m2"].core.env.now.monotonic_ms)
+    world.run(WELL_AFTER_MS)
+    assert links.is_well(process, world.managers["m2"].core.env.now.monotonic_ms)
+
+
+def test_requests_go_around_a_silent_link():
+    world = busy()
+    world.loses = lambda source, target, message: {source, target} == {"m1", "m2"}
+    assert world.ask(send("x"), manager="m2", within_ms=QUICKLY_MS) == DONE
+    assert world.ask(send("y"), manager="m2", within_ms=20) == DONE
+    assert "m3" in {source for source, one in sent(world, Forward) if one.command == send("x")}
+    assert (bodies(world, "m2"), world.record.epoch) == (["first", "x", "y"], 1)
+
+
+def test_before_the_upgrade_is_finished_nothing_new_is_sent():
+    world = busy(version=2)
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2") == DONE
+    assert not sent(world, Pulse | Claim)
+    assert not world.nodes["b"].core.replicas[SHARD].machine.replica_set.settled
