@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Forward, Verdict
-from distribution_manager.core.cluster.queue_attributes import ACKNOWLEDGE
 from distribution_manager.core.cluster.records import ManagerProcess, encode_record, meta_key, shard_record_key
+from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE
 from distribution_manager.core.limits import SETTLE_AFTER_MS, WELL_AFTER_MS
 from shadowq.protocol.commands import Content, Receive, Send
 from shadowq.protocol.node_messages import Claim, LinkState, Pulse, Sightings, Unsettled
