@@ -28,7 +28,7 @@ class ReplicatedPeer(Spawned):
 
 # --- NATS JetStream ------------------------------------------------------------------------------------------------
 
-_NATS_CONFIG = """
+NATS_CONFIG = """
 server_name: bench{number}
 listen: {host}:{port}
 max_payload: 8MB
@@ -82,7 +82,7 @@ class Nats(ReplicatedPeer):
         for number, (port, route) in enumerate(zip(clients, routes, strict=True)):
             config = folder / f"nats-{number}.conf"
             config.write_text(
-                _NATS_CONFIG.format(
+                NATS_CONFIG.format(
                     number=number,
                     host=HOST,
                     port=port,
@@ -126,8 +126,8 @@ class Nats(ReplicatedPeer):
 
 # --- RabbitMQ ------------------------------------------------------------------------------------------------------
 
-_RABBIT_BIN = Path("/usr/lib/rabbitmq/bin")
-_RABBIT_CONFIG = """
+RABBIT_BIN = Path("/usr/lib/rabbitmq/bin")
+RABBIT_CONFIG = """
 loopback_users = none
 listeners.tcp.default = {host}:{port}
 cluster_formation.peer_discovery_backend = classic_config
@@ -187,7 +187,7 @@ class Rabbit(ReplicatedPeer):
             import aio_pika  # noqa: PLC0415 - a bench-only dependency
         except ImportError as error:
             raise Absent("aio-pika is not installed: make bench installs it") from error
-        server, epmd = _RABBIT_BIN / "rabbitmq-server", shutil.which("epmd")
+        server, epmd = RABBIT_BIN / "rabbitmq-server", shutil.which("epmd")
         if not server.exists() or epmd is None:
             raise Absent("rabbitmq-server is not installed: apt-get install rabbitmq-server")
         self._connect = aio_pika.connect
@@ -205,7 +205,7 @@ class Rabbit(ReplicatedPeer):
         for number, name in enumerate(names):
             config = home / f"{number}.conf"
             nodes = "\n".join(f"cluster_formation.classic_config.nodes.{i} = {item}" for i, item in enumerate(names, 1))
-            config.write_text(_RABBIT_CONFIG.format(host=HOST, port=ports[number], nodes=nodes), encoding="utf-8")
+            config.write_text(RABBIT_CONFIG.format(host=HOST, port=ports[number], nodes=nodes), encoding="utf-8")
             environment = {
                 "HOME": str(home),
                 "ERL_EPMD_PORT": str(mapper),

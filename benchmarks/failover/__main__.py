@@ -15,18 +15,19 @@ import signal
 import statistics
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from benchmarks.failover.cluster import Cluster, ShadowQ
-from benchmarks.failover.network import Network, Processes
+from benchmarks.failover.network import STOP_SIGNALS, Network, Processes
+from benchmarks.failover.peers import Nats, Rabbit
 from benchmarks.failover.runs import Line, measure, measure_price, note
 from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
 from benchmarks.measuring import python_build
 from benchmarks.spawning import Absent
 from shadowq.open_files import allow_open_files
 
-SYSTEMS: dict[str, type[Cluster]] = {"shadowq": ShadowQ}
+SYSTEMS: dict[str, type[Cluster]] = {"shadowq": ShadowQ, "nats": Nats, "rabbitmq": Rabbit}
 COUNTS = ("slowest message, s", "messages", "failed calls", "lost", "doubled")
 
 
@@ -42,6 +43,7 @@ def parse() -> argparse.Namespace:
     add("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
     add("--rows", nargs="+", choices=SCENARIOS, help=f"default: all; for other systems {' and '.join(PEERS_DEFAULT)}")
     add("--runs", type=int, default=10, help="of each row (default: 10)")
+    add("--fresh", action="store_true", help="a new cluster for each run, in all rows")
     lengths = ", ".join(f"{system.name} {system.fault_s:g}" for system in SYSTEMS.values())
     add("--fault-s", type=positive, help=f"how long a fault lasts (default: {lengths})")
     price = "instead of faults: count ShadowQ's takeovers with busy cores and 1 %% loss (default: 30 minutes)"
@@ -69,14 +71,16 @@ def print_head(*cells: str) -> None:
     print_row(*["---"] * len(cells))
 
 
-def report(line: Line, *cells: object) -> bool:
-    """Prints the cells, and then COUNTS. Returns whether nothing went wrong."""
-    history = line.history
-    for call in history.failed[:1]:
+def report(lines: Sequence[Line], *cells: object) -> bool:
+    """Prints the cells, and then COUNTS for these lines together. Returns whether nothing went wrong."""
+    histories = [line.history for line in lines]
+    failed = [call for history in histories for call in history.failed]
+    for call in failed[:1]:
         note(f"the first failed call: {call.kind} of {call.client}, after {call.seconds:.2f} s: {call.error}")
-    slowest_s = max(history.slowest_message_s(line.queue, *span) for span in line.spans)
-    print_row(*cells, f"{slowest_s:.2f}", f"{history.sent:,}", len(history.failed), history.lost, history.doubled)
-    return not (history.failed or history.lost or history.doubled)
+    slowest_s = max(line.history.slowest_message_s(line.queue, *span) for line in lines for span in line.spans)
+    lost, doubled = sum(one.lost for one in histories), sum(one.doubled for one in histories)
+    print_row(*cells, f"{slowest_s:.2f}", f"{sum(one.sent for one in histories):,}", len(failed), lost, doubled)
+    return not (failed or lost or doubled)
 
 
 @contextlib.contextmanager
@@ -90,29 +94,36 @@ def processes_for(name: str, network: Network, keep: Path | None) -> Iterator[Pr
         yield stack.enter_context(Processes(network, Path(folder)))
 
 
+def run_row(network: Network, name: str, row: str, options: argparse.Namespace) -> bool:
+    """Raises Absent, RuntimeError."""
+    system, scenario, runs = SYSTEMS[name], SCENARIOS[row], range(1, options.runs + 1)
+    fault_s = options.fault_s or system.fault_s
+    measured = []
+    for share in [runs] if scenario.is_simple and not options.fresh else [range(run, run + 1) for run in runs]:
+        with processes_for(f"{name}-{row}", network, options.keep) as processes:
+            cluster = system(processes)
+            measured.append(measure(processes, cluster, scenario, share, fault_s))
+    good = True
+    for lines in zip(*measured, strict=True):
+        longest = [line.history.longest(*span).seconds for line in lines for span in line.spans]
+        times = (f"{seconds:.2f}" for seconds in (max(longest), statistics.median(longest)))
+        good &= report(lines, lines[0].text, cluster.name, f"{fault_s:g}", *times)
+    return good or system is not ShadowQ
+
+
 def run_faults(network: Network, options: argparse.Namespace) -> bool:
     print_head("fault", "system", "fault lasts, s", "worst, s", "median, s", *COUNTS)
     good = True
     for name in options.systems:
-        system = SYSTEMS[name]
-        fault_s = options.fault_s or system.fault_s
-        for row in options.rows or (SCENARIOS if system is ShadowQ else PEERS_DEFAULT):
-            scenario = SCENARIOS[row]
-            if system is not ShadowQ and not scenario.is_for_peers:
-                continue
+        ours = SYSTEMS[name] is ShadowQ
+        for row in options.rows or (SCENARIOS if ours else PEERS_DEFAULT):
             try:
-                with processes_for(f"{name}-{row}", network, options.keep) as processes:
-                    cluster = system(processes)
-                    lines = measure(processes, cluster, scenario, options.runs, fault_s)
+                if ours or SCENARIOS[row].is_simple:
+                    good &= run_row(network, name, row, options)
             except (Absent, RuntimeError) as error:
                 note(str(error))
-                print_row(scenario.text, system.name, "ABSENT" if isinstance(error, Absent) else "FAILED")
+                print_row(SCENARIOS[row].text, SYSTEMS[name].name, "ABSENT" if isinstance(error, Absent) else "FAILED")
                 good &= isinstance(error, Absent)
-                continue
-            for line in lines:
-                longest = [line.history.longest(*span).seconds for span in line.spans]
-                times = (f"{seconds:.2f}" for seconds in (max(longest), statistics.median(longest)))
-                good &= report(line, line.text, cluster.name, f"{fault_s:g}", *times) or system is not ShadowQ
     return good
 
 
@@ -120,13 +131,20 @@ def run_price(network: Network, options: argparse.Namespace) -> bool:
     with processes_for("price", network, options.keep) as processes:
         line, takeovers = measure_price(processes, options.price)
     print_head("busy cores, 1 % loss", "takeovers", "longest call, s", *COUNTS)
-    return report(line, line.text, takeovers, f"{line.history.longest(*line.spans[0]).seconds:.2f}")
+    return report([line], line.text, takeovers, f"{line.history.longest(*line.spans[0]).seconds:.2f}")
+
+
+def interrupt(*_: object) -> None:
+    """A second signal must not cut the cleaning up short."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    raise KeyboardInterrupt
 
 
 def main() -> int:
     options = parse()
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)
+    for number in STOP_SIGNALS:
+        signal.signal(number, interrupt)
     allow_open_files()
     try:
         with Network() as network:

@@ -1,7 +1,7 @@
-"""The client processes: ``python -m benchmarks.failover.clients KIND SITE FILE QUEUE...``.
+"""The client processes: ``python -m benchmarks.failover.clients KIND PLACE FILE QUEUE...``.
 
-Each sends and consumes side by side, and records everything in FILE. After the stop it goes on consuming until it is
-killed. The first queue is used all the time. Any others share VISITS_PER_S.
+PLACE is the client's site, or for boto3 its endpoint. Each client sends and consumes side by side, and records
+everything in FILE. After the stop it goes on consuming until it is killed.
 """
 
 from __future__ import annotations
@@ -9,35 +9,31 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
-from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import uvloop
 
+import shadowq
 from benchmarks.client import SqsClient
-from benchmarks.failover.cluster import SQS_PORT
+from benchmarks.failover import peer_clients
+from benchmarks.failover.cluster import GRPC_PORT, SQS_PORT, addresses
 from benchmarks.failover.history import Recorder
+from benchmarks.failover.load import BATCH, PATIENCE_S, PAUSE_S, repeat
 from benchmarks.failover.network import ADDRESS
 from shadowq.open_files import allow_open_files
 
-PAUSE_S = 0.02
 VISITS_PER_S = 150
 """A visit is a send, or else a receive with its delete."""
-PATIENCE_S = 60.0
-"""A call without an answer has failed after this time."""
-BATCH = 10
+EMPTYING_PAUSE_S = 0.2
 
 
-async def repeat(record: Recorder, work: Callable[[], Awaitable[object]], pause_s: float = PAUSE_S) -> None:
-    await asyncio.sleep(random.random() * pause_s)
-    while not record.stopped:
-        await work()
-        await asyncio.sleep(pause_s)
+async def sqs(record: Recorder, site: str, *queues: str) -> None:
+    """Calls its own region's manager, and never retries.
 
-
-async def sqs(record: Recorder, site: str, queues: list[str]) -> None:
-    """Calls its own region's manager, and never retries."""
+    The first queue is used all the time. The others share VISITS_PER_S.
+    """
     endpoint = f"http://{ADDRESS[site]}:{SQS_PORT}"
     client = SqsClient(endpoint, len(queues) + 2)
 
@@ -77,12 +73,95 @@ async def sqs(record: Recorder, site: str, queues: list[str]) -> None:
     await asyncio.gather(*map(empty, queues))
     record.done()
     while True:
-        await asyncio.gather(*map(empty, queues), asyncio.sleep(0.2))
+        await asyncio.gather(*map(empty, queues), asyncio.sleep(EMPTYING_PAUSE_S))
 
 
-KINDS = {"sqs": sqs}
+async def boto3(record: Recorder, endpoint: str, queue: str) -> None:
+    from boto3 import client  # noqa: PLC0415 - a bench-only dependency
+
+    sdk = client("sqs", "us-east-1", endpoint_url=endpoint, aws_access_key_id="bench", aws_secret_access_key="bench")
+    url = f"{endpoint}/000000000000/{queue}"
+
+    def send() -> None:
+        with record.send(queue) as body:
+            sdk.send_message(QueueUrl=url, MessageBody=body)
+
+    def take() -> None:
+        messages = []
+        with record.call("receive"):
+            messages = sdk.receive_message(QueueUrl=url, MaxNumberOfMessages=BATCH).get("Messages", [])
+        for message in messages:
+            record.received(message["Body"])
+        if entries := [{"Id": str(n), "ReceiptHandle": one["ReceiptHandle"]} for n, one in enumerate(messages)]:
+            with record.call("delete"):
+                if failed := sdk.delete_message_batch(QueueUrl=url, Entries=entries).get("Failed"):
+                    raise RuntimeError(failed)
+
+    await asyncio.gather(*(repeat(record, partial(asyncio.to_thread, work)) for work in (send, take)))
+    record.done()
+    while True:
+        await asyncio.to_thread(take)
+        await asyncio.sleep(PAUSE_S)
+
+
+async def worker(record: Recorder, _site: str, queue: str) -> None:
+    app = shadowq.Worker(concurrency=BATCH)
+
+    @app.task(queue)
+    async def handle(task: shadowq.Task) -> None:
+        record.received(task.body)
+
+    async def send() -> None:
+        with record.send(queue) as body:
+            await client.submit(queue, body)
+
+    async def produce() -> None:
+        await repeat(record, send)
+        record.done()
+
+    async with shadowq.Client(addresses(GRPC_PORT)) as client:
+        await asyncio.gather(app.run(client), produce())
+
+
+def _celery_app(queue: str) -> Any:
+    from celery import Celery  # noqa: PLC0415 - a bench-only dependency
+
+    app = Celery(broker=";".join(f"shadowq://{address}" for address in addresses(SQS_PORT)))
+    app.conf.update(task_default_queue=queue, task_acks_late=True, worker_prefetch_multiplier=BATCH)
+    return app
+
+
+async def celery(record: Recorder, _site: str, queue: str) -> None:
+    app = _celery_app(queue)
+
+    def send() -> None:
+        with record.send(queue) as body:
+            app.send_task("handle", [body])
+
+    await repeat(record, partial(asyncio.to_thread, send))
+    record.done()
+    await asyncio.Event().wait()
+
+
+def celery_worker(record: Recorder, _site: str, queue: str) -> None:
+    app = _celery_app(queue)
+
+    @app.task(name="handle")
+    def handle(body: str) -> None:
+        record.received(body)
+
+    app.worker_main(["worker", "--pool=solo", "--without-gossip", "--without-mingle", "--without-heartbeat"])
+
+
+def main(kind: str, place: str, file: str, *queues: str) -> None:
+    allow_open_files()
+    record = Recorder(Path(file))
+    if kind == "celery-worker":
+        celery_worker(record, place, *queues)
+    else:
+        kinds = {one.__name__: one for one in (sqs, boto3, worker, celery, peer_clients.nats, peer_clients.rabbit)}
+        uvloop.run(kinds[kind](record, place, *queues))
+
 
 if __name__ == "__main__":
-    kind, site, file, *names = sys.argv[1:]
-    allow_open_files()
-    uvloop.run(KINDS[kind](Recorder(Path(file)), site, names))
+    main(*sys.argv[1:])

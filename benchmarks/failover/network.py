@@ -50,6 +50,7 @@ Way = tuple[str, str]
 """(source, target)"""
 WAYS: tuple[Way, ...] = (*ROUND_TRIP_MS, *((target, source) for source, target in ROUND_TRIP_MS))
 
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 PACKET_BYTES_MAX = 65_536
 DEVICE_PACKETS_MAX = 10_000
 """A device drops what exceeds this while the carrier is busy."""
@@ -123,7 +124,8 @@ class Network:
         return device
 
     def _carry(self, devices: dict[int, str]) -> None:
-        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        for number in STOP_SIGNALS:
+            signal.signal(number, signal.SIG_IGN)
         _checked(_libc.prctl(child.PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
         with contextlib.suppress(PermissionError):
             os.nice(-20)  # a real network does not wait for the servers' cores

@@ -1,6 +1,6 @@
 """The course of a measurement.
 
-Model: each scenario has a new cluster, and clients that work without a break through all its runs. A run begins when
+Model: a measurement has a new cluster, and clients that work without a break through all its runs. A run begins when
 the leaders have been seen in the failing region, and ends when that region is back and all clients work. Messages are
 reconciled once, after the last run. Failed calls count between the runs, too.
 """
@@ -12,17 +12,19 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
+from benchmarks.failover import outside
 from benchmarks.failover.cluster import Cluster, NotYet, ShadowQ
 from benchmarks.failover.history import STOP_FILE, History
-from benchmarks.failover.network import REGIONS, WAYS, Processes
+from benchmarks.failover.network import OUTSIDE, REGIONS, WAYS, Processes
 from benchmarks.failover.scenarios import FAILING, Scenario
 
 BEFORE_S = 0.5
 AFTER_S = 2.0
 """A run lasts at least so long after the region's return."""
 FLAP_DARK_S, FLAP_BACK_S = 2.0, 1.0
-WAIT_S_MAX = 120.0
+WAIT_S_MAX = 180.0
 WAIT_NOTE_S = 15.0
 DRAIN_S_MAX = 45.0
 """Longer than every system's visibility timeout. A message that has not come by then is lost."""
@@ -64,20 +66,32 @@ def wait_until(processes: Processes, holds: Callable[[], object]) -> None:
             return
 
 
-def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: int, fault_s: float) -> list[Line]:
-    queues = {f"q{number}": FAILING for number in range(scenario.queues)}
-    _start(processes, cluster, queues)
-    lines = [_start_clients(processes, cluster, scenario.text, dict.fromkeys(scenario.sites, tuple(queues)))]
+def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: range, fault_s: float) -> list[Line]:
+    def require_in_place() -> None:
+        if OUTSIDE in scenario.sites:
+            assert isinstance(cluster, ShadowQ)
+            outside.require_at_failing(cluster)
+        cluster.require_leaders()
+
+    if OUTSIDE in scenario.sites:
+        outside.require_installed()
+        _start(processes, cluster, dict.fromkeys(outside.TEXTS, FAILING))
+        lines = _start_outside(processes, scenario.text)
+    else:
+        queues = tuple(f"q{number}" for number in range(scenario.queues))
+        _start(processes, cluster, dict.fromkeys(queues, FAILING))
+        lines = [_start_clients(processes, cluster, scenario.text, dict.fromkeys(scenario.sites, queues))]
     wait_until(processes, lambda: _require_working(lines, 0.0))
-    for number in range(1, runs + 1):
-        wait_until(processes, cluster.require_leaders)
+    for number in runs:
+        wait_until(processes, require_in_place)
+        wait_until(processes, partial(_require_working, lines, time.monotonic()))
         began_s = time.monotonic()
         time.sleep(BEFORE_S)
         _fail(processes, cluster, scenario, fault_s)
         back_s = time.monotonic()
         time.sleep(AFTER_S)
         wait_until(processes, cluster.require_whole)
-        wait_until(processes, lambda since_s=back_s: _require_working(lines, since_s))
+        wait_until(processes, partial(_require_working, lines, back_s))
         for line in lines:
             line.spans.append((began_s, time.monotonic()))
             call = line.history.longest(*line.spans[-1])
@@ -130,9 +144,20 @@ def _start_clients(processes: Processes, cluster: Cluster, text: str, callers: M
     paths = [processes.folder / f"client-{site}.jsonl" for site in callers]
     for path, (site, queues) in zip(paths, callers.items(), strict=True):
         path.touch()
-        command = [sys.executable, "-m", "benchmarks.failover.clients", cluster.client, site, path, *queues]
-        processes.start(site, "client", command)
+        processes.start(site, "client", [*outside.CLIENTS, cluster.client, site, path, *queues])
     return Line(text, next(iter(callers.values()))[0], History(paths, pushed=cluster.client != "sqs"))
+
+
+def _start_outside(processes: Processes, text: str) -> list[Line]:
+    outside.start_proxy(processes)
+    wait_until(processes, lambda: outside.require_proxy(processes))
+    lines = []
+    for name, client in outside.TEXTS.items():
+        path = processes.folder / f"{name}.jsonl"
+        path.touch()
+        outside.start_client(processes, name, path)
+        lines.append(Line(f"{text}: {client}", name, History([path], pushed=name in outside.PUSHED)))
+    return lines
 
 
 def _require_working(lines: list[Line], since_s: float) -> None:

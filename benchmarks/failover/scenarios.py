@@ -9,14 +9,6 @@ from benchmarks.failover.network import OUTSIDE, WAYS, Way
 
 FAILING = "a"
 DARK = {way: 1.0 for way in WAYS if FAILING in way}
-OUTSIDE_CLIENTS = {
-    "boto3": "boto3 through `shadowq proxy`",
-    "javascript": "JavaScript SDK through `shadowq proxy`",
-    "plain": "boto3 without the proxy",
-    "worker": "`shadowq.Worker` and `Client`",
-    "celery": "Celery",
-}
-"""Each has a queue of this name, and a line of its own in the table."""
 
 
 @dataclass(frozen=True)
@@ -34,7 +26,11 @@ class Scenario:
     sites: tuple[str, ...] = ("b", "c")
 
     @property
-    def is_for_peers(self) -> bool:
+    def is_simple(self) -> bool:
+        """Only such a row is for other systems too, and has one cluster for all its runs.
+
+        Many queues are made more quickly than moved back. Clients avoid an endpoint that has failed again and again.
+        """
         return self.queues == 1 and OUTSIDE not in self.sites
 
 
@@ -48,6 +44,7 @@ SCENARIOS = {
     "deaf": Scenario("it sends, but hears nothing", {way: 1.0 for way in WAYS if way[1] == FAILING}),
     "flapping": Scenario("it flaps", DARK, flaps=True),
     "lossy": Scenario("it loses 30 % of its packets", dict.fromkeys(DARK, 0.3)),
-    "endpoint": Scenario("the client's endpoint goes dark", DARK, sites=(OUTSIDE,)),
+    "endpoint": Scenario("the endpoint goes dark", DARK, sites=(OUTSIDE,)),
+    "cut-off": Scenario("the endpoint is cut off", {way: 1.0 for way in DARK if OUTSIDE not in way}, sites=(OUTSIDE,)),
 }
 PEERS_DEFAULT = ("dark", "killed")
