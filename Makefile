@@ -56,7 +56,7 @@ help:
 	@echo "make lock      renew uv.lock and shadowq/constraints.txt after a change of dependencies; needs uv"
 	@echo "make proto     compile the .proto files after a change; needs uv"
 	@echo "make format    format the code with ruff and terraform"
-	@echo "make bench-failover   how long clients have no successful call after a failure (ARGS='--times 5')"
+	@echo "make bench-failover   the longest call when a region fails, beside NATS and RabbitMQ; needs root (ARGS=--help)"
 	@echo "make bench-placement  whether new queues are placed where their clients wait least"
 	@echo "make bench     compare with NATS, RabbitMQ, moto and minimal servers; takes an hour"
 	@echo "               bench-quick: 3 minutes; bench-smoke: only checks that the benchmarks work"
@@ -237,9 +237,15 @@ format: $(READY)
 	$(BIN)/ruff format .
 	@if command -v terraform >/dev/null; then terraform fmt -recursive terraform; fi
 
-# How long clients have no successful call after an owner or a primary dies or freezes. Takes some 6 minutes.
-bench-failover: $(READY)
-	$(BIN)/python -m benchmarks.failover $(ARGS)
+# The longest call of any client when a distant region fails. Needs root on Linux, and Node.js for the JavaScript SDK.
+bench-failover: $(BENCH_READY)
+	@if [ "$$(id -u)" = 0 ] && command -v apt-get >/dev/null; then \
+		command -v ip >/dev/null || { $(APT_INSTALL) iproute2; }; command -v npm >/dev/null || { $(APT_INSTALL) npm; }; true; \
+	fi
+	@[ -d .venv-bench/javascript/node_modules ] || { mkdir -p .venv-bench/javascript && \
+		cp tests/conformance/clients/javascript/package*.json .venv-bench/javascript && \
+		npm ci --silent --ignore-scripts --prefix .venv-bench/javascript; } || echo "JavaScript SDK: not installed"
+	$(BENCH_BIN)/python -m benchmarks.failover $(ARGS)
 
 # Whether new queues are placed where their clients wait least, with five distant regions. Takes some 5 minutes.
 bench-placement: $(READY)
@@ -274,6 +280,7 @@ bench-smoke: $(BENCH_READY)
 	$(BENCH_BIN)/python -m benchmarks.distant_regions --rounds 1 --seconds 0.1
 	$(BENCH_BIN)/python -m benchmarks.queues --queues 20 --operations 64
 	$(BENCH_BIN)/python -m benchmarks.depth --messages 2000 --operations 64
+	$(BENCH_BIN)/python -m benchmarks.failover --systems shadowq --rows dark --runs 1 --fault-s 1 --or-skip
 
 # Wheel, source distribution, checksums and software bill of materials in dist/VERSION, and a tag. Uploads nothing.
 release: $(RELEASE_READY)
