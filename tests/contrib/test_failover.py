@@ -1,0 +1,99 @@
+"""What Celery and Django share, when the first manager goes dark. Both endpoints lead to one ``shadowq dev``.
+
+Timeouts are longer than a test may take, so only probes can make it pass.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from shadowq.contrib.connections import Connections, HangUp
+from shadowq.contrib.queues import Queues
+from shadowq_dev.testing import ShadowQ
+from tests.contrib.conftest import WAIT_S, queues_at
+from tests.silent_relay import SilentRelay
+from tests.waiting import wait_for
+
+NEVER_S = 600
+
+
+@pytest.fixture
+def relay(dev: ShadowQ, monkeypatch: pytest.MonkeyPatch) -> Iterator[SilentRelay]:
+    monkeypatch.setattr("shadowq.contrib.queues.TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr("shadowq.contrib.connections.CONNECT_S_MAX", NEVER_S)
+    with SilentRelay(dev.url) as running:
+        yield running
+
+
+@pytest.fixture
+def near(relay: SilentRelay, url: str) -> Queues:
+    queues = queues_at(f"shadowq://{relay.address};{url}")
+    queues.create("q")
+    return queues
+
+
+def send(queues: Queues, body: str) -> None:
+    """Without a unique key."""
+    queues.managers.call("SendMessage", timeout_s=NEVER_S, QueueUrl="q", MessageBody=body)
+
+
+def test_sends_whose_answers_are_lost_are_stored_once(near: Queues, relay: SilentRelay, dev: ShadowQ) -> None:
+    relay.answers.clear()
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(send, [near] * 4, ["same"] * 4))
+    assert len(dev.messages("q")) == 4
+
+
+def test_a_long_poll_stays_until_its_manager_is_silent_and_strands_nothing(
+    near: Queues, relay: SilentRelay, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        with monkeypatch.context() as patient:
+            patient.setattr("shadowq.client.failover.SILENCE_S_MIN", 2)
+            poll = pool.submit(near.receive, "q", 1, NEVER_S, 20)
+            wait_for(lambda: relay.heard.partition(b"ReceiveMessage")[2].count(b"GET /readyz") > 3, WAIT_S)
+            assert near.managers._connections.failover.choose(time.monotonic()) == 0
+        relay.answers.clear()
+        send(queues_at(url), "x")
+        assert [(one.body, one.receive_count) for one in poll.result()] == [("x", 1)]
+
+
+@pytest.mark.parametrize("phase", ["connect", "handshake"])
+def test_a_connection_is_abandoned_while_it_is_made(relay: SilentRelay, phase: str) -> None:
+    """A full backlog drops further SYNs."""
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as dark, socket.socket() as filler:
+        if phase == "connect":
+            filler.connect(dark.getsockname())
+        connections = Connections([dark.getsockname()] * 2, ssl.create_default_context())
+        connections.failover.should_leave = lambda index: bool(connections.failover.problem(index))
+        with pytest.raises(ConnectionAbortedError, match="silent"):
+            connections.post(0, {}, b"", NEVER_S, HangUp())
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_child_that_is_forked_during_a_call_fails_over_by_itself(
+    near: Queues, relay: SilentRelay, dev: ShadowQ
+) -> None:
+    near.create("empty")
+    hang_up = HangUp()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(near.receive, "empty", 1, 60, 20, hang_up)
+        wait_for(lambda: b"ReceiveMessage" in relay.heard, WAIT_S)
+        relay.go_dark()
+        child = multiprocessing.get_context("fork").Process(target=send, args=[near, "x"], daemon=True)
+        child.start()
+        child.join(WAIT_S)
+        hang_up()
+    assert (child.exitcode, len(dev.messages("q"))) == (0, 1)
+
+
+def test_an_idle_client_has_no_thread(near: Queues) -> None:
+    wait_for(lambda: all(thread.name != "shadowq-probe" for thread in threading.enumerate()), WAIT_S)

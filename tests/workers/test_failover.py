@@ -1,0 +1,144 @@
+"""Client and Worker when their first manager goes dark. Both endpoints lead to one ``shadowq dev``.
+
+Timeouts and heartbeats are longer than a test may take, so only probes can make it pass.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import pytest
+from grpc_health.v1.health_pb2 import HealthCheckResponse
+
+from distribution_manager.frontends.grpc.open_services import OpenServices
+from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.service import QueueService
+from shadowq import Client, ClientError, NewTask, Task, Worker
+from shadowq.worker import managers
+from shadowq_dev.testing import ShadowQ
+from tests.silent_relay import SilentRelay
+from tests.waiting import until
+
+NEVER_S = 600
+
+
+@pytest.fixture
+def relay(shadowq: ShadowQ, client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[SilentRelay]:
+    monkeypatch.setattr("shadowq.worker.client.ATTEMPT_S", NEVER_S)
+    monkeypatch.setitem(managers.OPTIONS, "grpc.keepalive_time_ms", 1000 * NEVER_S)
+    with SilentRelay(shadowq.grpc) as running:
+        yield running
+
+
+@pytest.fixture
+async def near(shadowq: ShadowQ, relay: SilentRelay) -> AsyncIterator[Client]:
+    async with Client([relay.address, shadowq.grpc], patience_s=NEVER_S) as client:
+        await client.counts("q")
+        yield client
+
+
+async def test_a_submit_whose_answer_is_lost_is_stored_once(near: Client, relay: SilentRelay, shadowq: ShadowQ) -> None:
+    relay.answers.clear()
+    ids = await near.submit_many("q", [NewTask("same") for _ in range(12)])
+    assert len(set(ids)) == len(shadowq.messages("q")) == 12
+
+
+async def test_the_rest_of_a_submit_is_stored_once(
+    near: Client, shadowq: ShadowQ, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send, calls = QueueService.send, []
+
+    async def lose_the_second_answer(*arguments: Any, **options: Any) -> Any:
+        calls.append(await send(*arguments, **options))
+        if len(calls) == 2:
+            raise UnavailableError("the outcome is unknown")
+        return calls[-1]
+
+    monkeypatch.setattr(QueueService, "send", lose_the_second_answer)
+    ids = await near.submit_many("q", [NewTask("same") for _ in range(25)])
+    assert len(set(ids)) == len(shadowq.messages("q")) == 25
+
+
+async def test_patience_ends_an_attempt(relay: SilentRelay) -> None:
+    relay.go_dark()
+    async with Client(relay.address, patience_s=0.1) as hasty, asyncio.timeout(10):
+        for call in (hasty.submit("q", "x"), hasty.status("q", "x")):
+            with pytest.raises(ClientError, match="DEADLINE_EXCEEDED"):
+                await call
+
+
+async def test_a_call_stays_with_a_slow_manager_until_that_is_not_ready(
+    near: Client, relay: SilentRelay, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shadowq.client.failover.SILENCE_S_MIN", 2)
+    first, probes, send, sends = near.managers.choose(), [], QueueService.send, []
+    probe = first.probe
+
+    async def ready_for_five_probes() -> str:
+        probes.append(await probe())
+        return probes[-1] if len(probes) <= 5 else "not ready"
+
+    async def hold_the_first(*arguments: Any, **options: Any) -> Any:
+        sends.append(len(probes))
+        if len(sends) == 1:
+            await asyncio.Event().wait()
+        return await send(*arguments, **options)
+
+    monkeypatch.setattr(first, "probe", ready_for_five_probes)
+    monkeypatch.setattr(QueueService, "send", hold_the_first)
+    await near.submit("q", "x")
+    assert sends[1] > 5
+
+
+async def test_a_probe_tells_not_serving_from_a_refusal(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    manager, check = client.managers.choose(), OpenServices._asks_about_this_service
+
+    async def fall_ill(services: OpenServices, context: Any) -> bool:
+        monkeypatch.setattr(services, "_health", HealthCheckResponse.NOT_SERVING)
+        return await check(services, context)
+
+    assert await manager.probe() == ""
+    monkeypatch.setattr(OpenServices, "_asks_about_this_service", fall_ill)
+    assert await manager.probe() == "not ready"
+    monkeypatch.setattr("distribution_manager.frontends.grpc.open_services.REQUEST_BYTES_MAX", -1)
+    assert await manager.probe() == ""
+
+
+async def test_a_worker_and_a_watch_go_on_at_the_next_manager(near: Client, relay: SilentRelay, client: Client) -> None:
+    app, attempts, watched = Worker(heartbeat_s=NEVER_S, concurrency=1), [], asyncio.Event()
+
+    @app.task("q")
+    async def handle(task: Task) -> None:
+        attempts.append((task.body, task.attempt))
+        await watched.wait()
+
+    first = await client.submit("q", "first")
+    running = asyncio.create_task(app.run(near))
+    await until(lambda: attempts)
+    async for status in near.watch("q", first):
+        relay.go_dark()
+        watched.set()
+        assert status.state in ("in-flight", "done")
+    await near.wait("q", await client.submit("q", "second"))
+    app.stop()
+    await running
+    assert attempts == [("first", 1), ("second", 1)]
+
+
+async def test_a_task_on_an_abandoned_stream_is_taken_if_it_still_arrives(
+    near: Client, relay: SilentRelay, client: Client, shadowq: ShadowQ, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO")
+    app = Worker(heartbeat_s=NEVER_S)
+    app.task("q")(lambda task: task.attempt)
+    running = asyncio.create_task(app.run(near))
+    await until(lambda: f"connected to manager {relay.address}" in caplog.text)
+    relay.answers.clear()
+    task = await client.submit("q", "x")
+    await until(lambda: f"connected to manager {shadowq.grpc}" in caplog.text)
+    relay.come_back()
+    assert (await client.wait("q", task)).result == "1"
+    app.stop()
+    await running
