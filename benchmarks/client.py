@@ -1,13 +1,16 @@
 """A fast asyncio client for SQS servers, so that a benchmark measures the server and not the client.
 
-Model: each connection has at most one call in flight. Requests use the SDKs' JSON protocol, but are built by hand. If
-the server closes a connection, a new one is opened. A call costs some 30 µs, compared with 500 µs in aiobotocore.
+Model: each connection has at most one call in flight. Requests use the SDKs' JSON protocol, but are built by hand.
+Like theirs, each has an invocation id. If the server closes a connection, a new one is opened. Nothing is retried.
+A call costs some 30 µs, compared with 500 µs in aiobotocore.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
+import uuid
 from collections import deque
 from typing import Any
 from urllib.parse import urlsplit
@@ -22,6 +25,9 @@ CREATE_RETRY_SECONDS = 0.25
 
 _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 _CLOSES = re.compile(rb"\r\nconnection: *close", re.IGNORECASE)
+_REQUEST = b"%b%012x\r\nContent-Length: %d\r\n\r\n%b"
+"""A counter completes the invocation id with which the head ends: that is cheaper than a new UUID."""
+_invocations = itertools.count()
 AUTHORIZATION = (
     "AWS4-HMAC-SHA256 Credential=benchmark/20260101/us-east-1/sqs/aws4_request,"
     " SignedHeaders=host;x-amz-date, Signature=0000000000000000000000000000000000000000000000000000000000000000"
@@ -117,7 +123,7 @@ class SqsClient:
         try:
             if connection is None or not connection.open:
                 connection = await self._connect()
-            status, answer = await connection.call(b"%b%d\r\n\r\n%b" % (head, len(body), body))
+            status, answer = await connection.call(_REQUEST % (head, next(_invocations), len(body), body))
         except BaseException:
             if connection is not None:
                 connection.close()
@@ -135,7 +141,8 @@ class SqsClient:
         return (
             f"POST / HTTP/1.1\r\nHost: {self.host}:{self.port}\r\nX-Amz-Target: AmazonSQS.{operation}\r\n"
             f"Content-Type: application/x-amz-json-1.0\r\nX-Amz-Date: 20260101T000000Z\r\n"
-            f"Authorization: {AUTHORIZATION}\r\nContent-Length: "
+            f"Authorization: {AUTHORIZATION}\r\namz-sdk-request: attempt=1\r\n"
+            f"amz-sdk-invocation-id: {str(uuid.uuid4())[:-12]}"
         ).encode()
 
     async def _connect(self) -> _Connection:

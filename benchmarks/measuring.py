@@ -118,7 +118,7 @@ def by_kind(cluster: LocalCluster, measure: Callable[[int], float]) -> dict[str,
     """The sum of ``measure(pid)`` for each kind of process."""
     sums = dict.fromkeys(KINDS, 0.0)
     for name, pid in cluster.pids.items():
-        if pid is not None:
+        if pid is not None and cluster.member(name).kind in sums:
             sums[cluster.member(name).kind] += measure(pid)
     return sums
 

@@ -1,4 +1,4 @@
-"""Processor time per operation, compared with an earlier commit: has the path of a message become more expensive?
+"""CPU time per operation and throughput, beside an earlier commit: has the path of a message become more expensive?
 
     python -m benchmarks.releases [COMMIT] [--work lives] [--rounds 40] [--calls 256] [--trace-percent N]
 
@@ -70,30 +70,33 @@ async def run(commit: str, work: str, rounds: int, calls: int, folder: Path, *, 
             cluster = stack.enter_context(LocalCluster(folder / name, port=0, commands=command))
             endpoint = next(iter(cluster.endpoints.values()))
             client = await stack.enter_async_context(SqsClient(endpoint, max(IN_FLIGHT)))
-            url = await client.create_queue("compared", VisibilityTimeout="3600")
+            url = await client.create_queue(
+                "compared", VisibilityTimeout="3600", PreferredPrimaryRegion=cluster.regions[0]
+            )
             measured[name] = cluster, partial(WORKS[work], client, url)
         for number in range(rounds + 1):
             for callers in IN_FLIGHT:
                 for name, (cluster, call) in sorted(measured.items(), reverse=bool(number % 2)):
                     count = calls if callers > 1 else calls // SINGLE_SHARE
                     before = by_kind(cluster, cpu_seconds)
-                    await run_concurrently(callers, call, calls=count)
+                    timings = await run_concurrently(callers, call, calls=count)
                     after = by_kind(cluster, cpu_seconds)
                     if number > 0:  # the first round warms up
+                        spent.setdefault(("rate", callers, name), []).append(timings.per_second)
                         for counted in (before, after):
                             counted["server"] = counted["manager"] + counted["node"]
                         for kind in after:
                             each = (after[kind] - before[kind]) / count * 1e6
                             spent.setdefault((kind, callers, name), []).append(each)
     rows = []
-    for kind in ("manager", "node", "server"):
+    for kind in ("manager", "node", "server", "rate"):
         for callers in IN_FLIGHT:
             before_us, now_us = spent[kind, callers, "before"], spent[kind, callers, "now"]
             total = sum(now_us) / sum(before_us)
             ratios = [now / before for before, now in zip(before_us, now_us, strict=True) if before]
             rows.append(
                 [
-                    f"{kind}s, {callers} in flight",
+                    f"{'per second' if kind == 'rate' else f'CPU us of {kind}s'}, {callers} in flight",
                     f"{statistics.median(before_us):,.0f}",
                     f"{statistics.median(now_us):,.0f}",
                     f"{statistics.median(ratios):.2f}",
@@ -101,7 +104,7 @@ async def run(commit: str, work: str, rounds: int, calls: int, folder: Path, *, 
                     interval(ratios),
                 ]
             )
-    return table([f"CPU us, {work}", "before", "now", "ratio: median", "of the sums", "95 % interval"], rows)
+    return table([work, "before", "now", "ratio: median", "of the sums", "95 % interval"], rows)
 
 
 def interval(ratios: list[float]) -> str:
