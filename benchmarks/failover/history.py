@@ -37,7 +37,7 @@ class Recorder:
     """The client's side."""
 
     def __init__(self, path: Path) -> None:
-        self._file = path.open("ab", buffering=0)
+        self._path = path
         self._stop = path.with_name(STOP_FILE)
 
     @property
@@ -69,7 +69,8 @@ class Recorder:
         self._write("done")
 
     def _write(self, *event: object) -> None:
-        self._file.write(json.dumps(event).encode() + b"\n")
+        with self._path.open("ab", buffering=0) as file:
+            file.write(json.dumps(event).encode() + b"\n")
 
 
 class History:
