@@ -145,7 +145,7 @@ def test_a_shard_leaves_a_cut_link_but_not_for_the_region_behind_it() -> None:
     world.unlink("m1", "m2")
     world.drive("b", 15_000, steady(100))
     assert [move[1:] for move in world.promotions] == [("a", "c", "cut link")], "c reaches a and b"
-    assert (world.owner, world.failed) == ("m3", 0)
+    assert (world.owner, world.failed()) == ("m3", 0)
 
 
 def test_a_shard_stays_behind_a_cut_link_if_its_clients_are_on_this_side() -> None:
