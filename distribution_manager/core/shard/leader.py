@@ -144,6 +144,8 @@ class Leader:
             sequencer.add(Configure(self._settings, self._queue_to_log(metadata)))
         seq, commands = sequencer.append(self.replication, [])
         self._receives.sequenced(seq, commands)
+        for node in takeover.still_fenced:
+            self.replication.follow(node, fenced=True)
         self.membership.log_members(seq, takeover.former)
         for node, answer in takeover.fenced.items():
             self.replication.fenced(node, answer)

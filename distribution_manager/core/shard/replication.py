@@ -114,12 +114,13 @@ class Replication:
 
     # --- followers -------------------------------------------------------------------------------------------------
 
-    def follow(self, node: str) -> Follower:
-        """Sends the log to a node from now on, beginning with a Fence."""
+    def follow(self, node: str, *, fenced: bool = False) -> Follower:
+        """Sends the log to a node from now on, beginning with a Fence, unless its answer to one is at hand."""
         follower = self.followers.get(node)
         if follower is None:
             follower = self.followers[node] = Follower(node)
-            self.link_up(node)
+            if not fenced:
+                self.link_up(node)
         return follower
 
     def unfollow(self, node: str) -> None:

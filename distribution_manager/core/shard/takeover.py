@@ -24,6 +24,7 @@ from math import inf
 
 import msgspec
 
+from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import (
     ReplicaId,
@@ -113,6 +114,7 @@ class Takeover:
         self._epoch_floor = 0
         self._fence_asked_ms: dict[str, int] = {}
         """When each replica was first asked to promise the token, over its present link: no other brings an answer."""
+        self._fenced_over: dict[str, NodeLink | None] = {}
         self._asked_ms = 0
         self._transacting = False
         self._log_source = ""
@@ -290,7 +292,7 @@ class Takeover:
         if self.step is Step.FETCH and node == self._log_source and not _same_log(message, self.fenced[node]):
             self._begin_fence()  # the chosen log is gone with its store
             return
-        self.fenced[node] = message
+        self.fenced[node], self._fenced_over[node] = message, self._env.links.nodes.get(node)
         self.time.hear(node, message, self._fence_asked_ms.get(node, self._env.now.monotonic_ms))
         if self.step is not Step.FENCE or not self._has_quorum() or self._links_missing():
             return
@@ -299,6 +301,11 @@ class Takeover:
             return  # one replica alone may have acknowledged sends; ``retry`` goes on without it
         if not self._answers_missing() or (self.time.clocks_agree() and not self._is_empty()):
             self._choose()
+
+    @property
+    def still_fenced(self) -> list[str]:
+        """The replicas that have answered over their present links. Behind a new link may be another store."""
+        return [node for node in self.fenced if self._fenced_over[node] is self._env.links.nodes.get(node)]
 
     @property
     def has_met_tombstone(self) -> bool:
