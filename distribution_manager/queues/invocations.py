@@ -21,28 +21,36 @@ NO_FINGERPRINT = bytes(FINGERPRINT_BYTES)
 _REPEATS_MAX = 999
 """Of one attempt of an SDK, by a proxy. Further ones share a number."""
 _ATTEMPT = re.compile(r"attempt=([0-9]{1,6})")
-_REPEAT = re.compile(r"[0-9]{1,3}")
+_COUNT = re.compile(r"[0-9]{1,3}")
 
 
 def invocation_of(headers: Mapping[str, str], access_key_id: str, content: str) -> Invocation:
     """``content``: a short text that differs if the requests differ."""
-    name = headers.get("amz-sdk-invocation-id") or headers.get("shadowq-invocation-id")
+    name = (
+        headers.get("amz-sdk-invocation-id")
+        or headers.get("aws-sdk-invocation-id")
+        or headers.get("shadowq-invocation-id")
+    )
     if not name:
         return NO_INVOCATION
     call = blake2b(f"{access_key_id}\n{name}\n{content}".encode("utf-8", "surrogatepass")).digest()[:FINGERPRINT_BYTES]
-    sdk = headers.get("amz-sdk-request")
-    if "shadowq-retry" not in headers and (sdk is None or "attempt=1;" in sdk or sdk == "attempt=1"):
+    sdk = headers.get("amz-sdk-request", "")
+    if (sdk == "attempt=1" or "attempt=1;" in sdk) and "shadowq-retry" not in headers:
         return call, FIRST_ATTEMPT
-    return call, _attempt(sdk or "", headers.get("shadowq-retry", "0"))
+    return call, _attempt(headers)
 
 
-def _attempt(sdk: str, repeat: str) -> int:
-    """An unreadable ``repeat`` counts as a retry: to take a first attempt for one costs only time."""
-    found = _ATTEMPT.search(sdk)
-    sdk_retries = max(0, int(found[1]) - 1) if found else 0
-    return (
-        FIRST_ATTEMPT + sdk_retries * (_REPEATS_MAX + 1) + (int(repeat) if _REPEAT.fullmatch(repeat) else _REPEATS_MAX)
-    )
+def _attempt(headers: Mapping[str, str]) -> int:
+    """It rises with the SDK's retries, and within each with those of a proxy. PHP's SDK has headers of its own."""
+    retries = 0
+    if found := _ATTEMPT.search(headers.get("amz-sdk-request", "")):
+        retries = max(0, int(found[1]) - 1)
+    elif found := _COUNT.match(headers.get("aws-sdk-retry", "")):
+        retries = int(found[0])
+    repeats = 0
+    if (text := headers.get("shadowq-retry")) is not None:  # to take a first attempt for a retry costs only time
+        repeats = int(text) if _COUNT.fullmatch(text) else _REPEATS_MAX
+    return FIRST_ATTEMPT + retries * (_REPEATS_MAX + 1) + repeats
 
 
 def without(invocation: Invocation, failed: list[bool]) -> Invocation:
