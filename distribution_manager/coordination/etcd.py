@@ -27,6 +27,7 @@ from distribution_manager.coordination.etcd_connection import (
     kv_range,
 )
 from distribution_manager.coordination.etcd_names import EtcdNames
+from distribution_manager.coordination.etcd_probe import EtcdProbe
 from distribution_manager.coordination.etcd_session import EtcdSession
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.etcd_watch import EtcdWatch, prefix_end
@@ -64,6 +65,7 @@ class EtcdCoordination:
         self._counters = Counters()
         self._names = EtcdNames(settings.endpoints, Resolver(settings.nameservers))
         self._connections = EtcdConnections(settings, self._counters, self._names.suspect)
+        self._probe = EtcdProbe(self._connections)
         self._session = EtcdSession(self._connections)
         self._closed = asyncio.Event()
 
@@ -127,6 +129,7 @@ class EtcdCoordination:
 
     async def start(self) -> None:
         await self._names.start(self._connections)
+        self._probe.start()
         self._session.start()
 
     async def close(self) -> None:
@@ -134,6 +137,7 @@ class EtcdCoordination:
             return
         self._closed.set()
         await self._session.close()
+        await self._probe.close()
         await self._names.close()
         self._connections.close()
 

@@ -3,9 +3,9 @@
 Model: all calls go to one endpoint until a call gets no answer. Then this endpoint is suspect, and the next is used.
 (gRPC's round robin would send every n-th call to a member that is frozen or has lost its peers.) Endpoints are IP
 addresses; etcd_names.py sets them, and may change them at any time.
-Invariant: a call that changes something is sent only on a trusted connection, whose last call was answered. On any
-other connection, a linearizable read is sent first. So during an outage transactions fail before they are sent. Only
-those that were in flight when the outage began have an unknown outcome.
+Invariant: calls are sent only on a trusted connection, whose last call was answered. Otherwise they wait, at no cost,
+until etcd_probe.py has found one. So during an outage transactions fail before they are sent. Only those that were in
+flight when the outage began have an unknown outcome.
 Errors are classified by gRPC's status code, and by two messages that etcd defines for its clients.
 """
 
@@ -37,6 +37,9 @@ OLD_AUTH_REVISION = "etcdserver: revision of auth store is old"
 AUTHENTICATION_SECONDS_MAX = 16.0
 """etcd computes bcrypt for each authentication. On a busy machine that takes longer than a call's timeout."""
 
+CHANGES_BEGUN_MAX = 4
+"""In one round of the event loop. Hundreds may have waited for an election: they must not hold up heartbeats."""
+
 UNANSWERED = frozenset(
     {
         grpc.StatusCode.UNAVAILABLE,
@@ -64,8 +67,6 @@ class CompactedError(RejectedError):
 class EtcdConnection:
     target: Endpoint
     client: Any
-    trusted: bool = False
-    """Whether its last call was answered."""
     streams: set[Callable[[], None]] = field(default_factory=set)
     """The ``close`` of each watch stream on this connection."""
     authentication: Any = None
@@ -90,6 +91,14 @@ class EtcdConnections:
         self.settings = settings
         self.counters = counters
         self.healthy = False
+        self.trusted = asyncio.Event()
+        """Set while the last call on the connection in use was answered."""
+        self.doubted = asyncio.Event()
+        """Set while ``trusted`` is not."""
+        self.doubted.set()
+        self.problem = "etcd: no member has answered yet"
+        """Why no connection is trusted."""
+        self._beginning = asyncio.Semaphore(CHANGES_BEGUN_MAX)
         self._on_suspect = on_suspect
         self._all: list[EtcdConnection] = []
         self._used: EtcdConnection | None = None
@@ -109,6 +118,7 @@ class EtcdConnections:
         self._all = [known.pop(target) if target in known else self._open(target) for target in wanted]
         if self._used not in self._all:
             self._used = self._all[0] if self._all else None
+            self.doubt(self._used)
         for connection in known.values():
             connection.end_streams()
             self._retired.append(connection)
@@ -159,6 +169,11 @@ class EtcdConnections:
         self._all.clear()
         self._retired.clear()
         self._used = None
+        self.trusted.set()  # calls that wait end now
+
+    @property
+    def all(self) -> list[EtcdConnection]:
+        return self._all
 
     def current(self) -> EtcdConnection:
         """Raises CoordinationUnavailable."""
@@ -167,15 +182,42 @@ class EtcdConnections:
             raise CoordinationUnavailable(reason)
         return self._used
 
+    async def wait_trusted(self, timeout_s: float) -> EtcdConnection:
+        """The connection in use, once it is trusted. Raises CoordinationUnavailable or another RejectedError."""
+        if not self.trusted.is_set():
+            await self.metadata()  # the caller must hear it if the password is refused, not only the probe
+            try:
+                async with asyncio.timeout(timeout_s):
+                    while not self.trusted.is_set():
+                        await self.trusted.wait()
+            except TimeoutError:
+                self.current()  # it may know better what is wrong
+                raise CoordinationUnavailable(self.problem) from None
+        return self.current()
+
+    def doubt(self, connection: EtcdConnection | None) -> None:
+        """Call this when an answer is late. If the connection is in use, further calls wait."""
+        if connection is self._used and not self._closed:
+            self.trusted.clear()
+            self.doubted.set()
+
     def suspect(self, connection: EtcdConnection) -> None:
         """Call this when an answer did not come. Watches move to the next member, if there is one."""
-        connection.trusted = False
-        if connection is not self._used:
-            return
-        self._on_suspect(connection.target)
-        self._used = self._all[(self._all.index(connection) + 1) % len(self._all)]
-        if len(self._all) > 1:
-            connection.end_streams()
+        if connection is self._used:
+            self.doubt(connection)
+            self._leave(connection, self._all[(self._all.index(connection) + 1) % len(self._all)])
+
+    def offer(self, connection: EtcdConnection) -> None:
+        """The member has just answered a probe. It is used, unless another one is trusted."""
+        if self._used is not None and not self.trusted.is_set() and connection in self._all:
+            self._leave(self._used, connection)
+            self.answered(connection)
+
+    def _leave(self, used: EtcdConnection, other: EtcdConnection) -> None:
+        self._on_suspect(used.target)
+        self._used = other
+        if other is not used:
+            used.end_streams()
 
     async def metadata(self) -> tuple[tuple[str, str], ...]:
         if not self.settings.user:
@@ -212,26 +254,31 @@ class EtcdConnections:
     async def read(
         self, method: Callable[[Any], Any], request: Any, timeout_s: float, on: EtcdConnection | None = None
     ) -> Any:
-        """For calls that may be repeated. Raises CoordinationUnavailable if no answer comes."""
-        return await self._call(on or self.current(), method, request, timeout_s, changes=False)
+        """For calls that may be repeated. Raises CoordinationUnavailable if no answer comes.
+
+        Unless it is ``on`` a certain connection, it may first wait ``timeout_s`` for a trusted one.
+        """
+        return await self._call(on or await self.wait_trusted(timeout_s), method, request, timeout_s, changes=False)
 
     async def change(self, method: Callable[[Any], Any], request: Any, deadline_s: float) -> Any:
         """For calls that must not be repeated. Raises OutcomeUnknownError if the call was sent and no answer came.
 
-        ``deadline_s`` is a monotonic time.
+        ``deadline_s`` is a monotonic time. A call that is sent shortly before it still gets half of a call's time:
+        otherwise its outcome would be unknown, and a healthy member suspect.
         """
-        connection = self.current()
-        if not connection.trusted:
-            probe = etcdrpc.RangeRequest(key=self.settings.prefix.encode(), keys_only=True, limit=1)
-            await self.read(kv_range, probe, (deadline_s - time.monotonic()) / 2, on=connection)
-        return await self._call(connection, method, request, deadline_s - time.monotonic(), changes=True)
+        while True:
+            await self.wait_trusted(deadline_s - time.monotonic())
+            async with self._beginning:
+                await asyncio.sleep(0)
+            if self.trusted.is_set():
+                break
+        timeout_s = max(deadline_s - time.monotonic(), self.settings.call_timeout_s / 2)
+        return await self._call(self.current(), method, request, timeout_s, changes=True)
 
     async def _call(
         self, connection: EtcdConnection, method: Callable[[Any], Any], request: Any, timeout_s: float, *, changes: bool
     ) -> Any:
         """``method`` returns the stub's method of an etcd3 client."""
-        if timeout_s <= 0:
-            raise CoordinationUnavailable(f"etcd at {connection.endpoint}: no time is left")
         metadata = await self.metadata()
         self.counters.calls += 1
         try:
@@ -291,8 +338,10 @@ class EtcdConnections:
         ]
 
     def answered(self, connection: EtcdConnection) -> None:
-        connection.trusted = True
-        self.healthy = True
+        if connection is self._used:
+            self.healthy = True
+            self.trusted.set()
+            self.doubted.clear()
         self.counters.last_success_s = time.monotonic()
 
     def _classified(self, connection: EtcdConnection, error: Any, *, changes: bool) -> Exception:
@@ -308,7 +357,7 @@ class EtcdConnections:
             self.forget_token()
             return CoordinationUnavailable(text)
         if code in UNANSWERED:
-            self.healthy = False
+            self.healthy &= connection is not self._used
             self.suspect(connection)
             if changes and details != NO_LEADER:
                 self.counters.unknown_outcomes += 1

@@ -177,6 +177,7 @@ class EtcdWatch:
     async def _attach(self) -> tuple[WatchStream, Snapshot | None]:
         self._detach()
         connections, cursor = self._connections, self._cursor
+        await connections.wait_trusted(connections.settings.call_timeout_s)
         metadata = await connections.metadata()
         connection = connections.current()
         stream = self._stream = WatchStream(connection, connections.settings.prefix, cursor.resume_revision, metadata)

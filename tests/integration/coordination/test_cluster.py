@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from distribution_manager.coordination.etcd3_protobuf import etcd3, etcdrpc
+from distribution_manager.coordination.etcd_settings import KEEPALIVE_INTERVAL_MS
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd
@@ -61,6 +63,39 @@ async def test_the_member_in_use_freezes(bench: Bench) -> None:
     await follower.same_as(coordination)
     assert follower.snapshots == 1
     used.thaw()
+
+
+async def test_a_watch_leaves_a_frozen_leader_although_nobody_calls(bench: Bench) -> None:
+    members = await bench.three_members()
+    leader = next(member for member in members if is_leader(member))
+    others = [member.endpoint for member in members if member is not leader]
+    coordination = await bench.connect(leader.endpoint, *others, session_ttl_s=600)
+    writer = await bench.connect(*others)
+    await bench.put(coordination, "before")
+    follower = await bench.follow(coordination)
+    leader.freeze()
+    await bench.put(writer, "during")
+    await follower.until(lambda: "during" in follower.known, timeout_s=KEEPALIVE_INTERVAL_MS / 1000)
+    leader.thaw()
+
+
+@pytest.mark.long
+async def test_transactions_that_wait_for_a_majority_send_nothing(bench: Bench) -> None:
+    members = await bench.three_members()
+    coordination = await bench.connect(*(member.endpoint for member in members), session_ttl_s=30)
+    await bench.until(lambda: coordination.session)
+    session = coordination.session
+    for member in members[1:]:
+        member.freeze()
+    await bench.until(lambda: not coordination.healthy)
+    calls, puts = coordination.counters.calls, [Transaction([], [Put(str(number), b"")]) for number in range(100)]
+    errors = await asyncio.gather(*map(coordination.transact, puts), return_exceptions=True)
+    assert {type(error) for error in errors} == {CoordinationUnavailable}
+    assert coordination.counters.calls - calls < len(puts) / 2, "only probes"
+    members[1].thaw()
+    await asyncio.gather(*(bench.put(coordination, str(number)) for number in range(len(puts))))
+    assert coordination.session == session
+    members[2].thaw()
 
 
 async def test_without_a_majority_transactions_fail_and_watches_wait(bench: Bench) -> None:

@@ -1,0 +1,81 @@
+"""Notices that the member of etcd in use has gone silent, and finds one that serves.
+
+Model: a probe is a linearizable read, so only a member that has a leader and a quorum answers it. The member in use is
+probed all the time: a watch cannot tell silence from a quiet cluster. If it fails or is late, all members are probed,
+and the first that answers is used.
+Invariant: a member has one probe under way at most, however many calls wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from distribution_manager.coordination.etcd3_protobuf import etcdrpc
+from distribution_manager.coordination.etcd_connection import EtcdConnection, EtcdConnections, kv_range
+from distribution_manager.coordination.interface import CoordinationUnavailable
+from shadowq.protocol.errors import RejectedError
+
+log = logging.getLogger(__name__)
+
+PROBE_INTERVAL_S = 0.4
+"""Between an answer and the next probe."""
+LATE_S = 0.4
+"""A probe takes a round trip to the member, and one from there to a quorum. If it is late, it may still be first."""
+SEARCH_INTERVAL_S = 0.2
+"""While no member answers."""
+
+
+class EtcdProbe:
+    def __init__(self, connections: EtcdConnections) -> None:
+        self._connections = connections
+        self._probes: dict[EtcdConnection, asyncio.Task[None]] = {}
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._run(), name="coordination probe")
+
+    async def close(self) -> None:
+        tasks = [task for task in (self._task, *self._probes.values()) if task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _run(self) -> None:
+        connections = self._connections
+        while True:
+            if connections.all:
+                used = connections.current()
+                _, late = await asyncio.wait([self._probe(used)], timeout=LATE_S)
+                if late:
+                    connections.doubt(used)
+            while not connections.trusted.is_set():
+                for connection in connections.all:
+                    self._probe(connection)
+                await _wait(connections.trusted, SEARCH_INTERVAL_S)
+            await _wait(connections.doubted, PROBE_INTERVAL_S)
+
+    def _probe(self, connection: EtcdConnection) -> asyncio.Task[None]:
+        self._probes = {one: task for one, task in self._probes.items() if not task.done()}
+        if connection not in self._probes:
+            self._probes[connection] = asyncio.create_task(self._ask(connection))
+        return self._probes[connection]
+
+    async def _ask(self, connection: EtcdConnection) -> None:
+        connections, settings = self._connections, self._connections.settings
+        request = etcdrpc.RangeRequest(key=settings.prefix.encode(), keys_only=True, limit=1)
+        try:
+            await connections.read(kv_range, request, settings.call_timeout_s / 2, on=connection)
+        except CoordinationUnavailable as error:
+            connections.problem = str(error)
+            return
+        except RejectedError as error:  # an answer all the same: the calls that wait will hear it themselves
+            log.debug("probe: %s", error)
+        connections.offer(connection)
+
+
+async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
