@@ -97,6 +97,13 @@ groups:
         annotations:
           summary: 'Some managers have no link to {{ $labels.node }}, and others have one'
           runbook: docs/alerts.md#shadowqlinkdown
+      - alert: ShadowQCutOff
+        expr: shadowq_cut_off == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} cannot reach a majority, and turns its clients away'
+          runbook: docs/alerts.md#shadowqcutoff
       - alert: ShadowQEtcdDown
         expr: shadowq_etcd_up == 0
         for: 2m

@@ -147,6 +147,8 @@ tests:
         values: 2x15 0x15
       - series: shadowq_node_memory_has_room{instance="n1"}
         values: 0x15 1x15
+      - series: shadowq_cut_off{instance="m1"}
+        values: 1x15 0x15
       - series: shadowq_etcd_up{instance="m1"}
         values: 0x15 1x15
       - series: shadowq_files_refused{instance="m1"}
@@ -182,6 +184,14 @@ tests:
               summary: 'n1: disk or memory is nearly full, and sends may be refused'
               runbook: docs/alerts.md#shadowqnoroom
       - {alertname: ShadowQNoRoom, eval_time: 25m}
+      - alertname: ShadowQCutOff
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: m1}
+            exp_annotations:
+              summary: 'm1 cannot reach a majority, and turns its clients away'
+              runbook: docs/alerts.md#shadowqcutoff
+      - {alertname: ShadowQCutOff, eval_time: 25m}
       - alertname: ShadowQEtcdDown
         eval_time: 12m
         exp_alerts:

@@ -389,6 +389,7 @@ class ManagerCore:
                 self._owner_search.answered(message)
             elif isinstance(message, ManagerPong):
                 link.load = message.load
+                self.reach.hear(manager, message.nodes)
                 link.round_trip.add(self.env.now.monotonic_ms - message.sent_at)
 
     def manager_asks(self, connection: ConnectionId, messages: list[ManagerMessage]) -> None:
@@ -408,7 +409,8 @@ class ManagerCore:
                 self._owner_search.asked(connection, message)
             elif isinstance(message, ManagerPing):
                 load = ManagerLoad(self._neighbours.load, dict(self.node_balance.rates.own))
-                self.env.reply(connection, ManagerPong(message.sent_at, load))
+                nodes = tuple(self.env.links.nodes) if self.env.version > 2 else None
+                self.env.reply(connection, ManagerPong(message.sent_at, load, nodes))
 
     def manager_hung_up(self, connection: ConnectionId) -> None:
         """A connection has ended over which another manager asked."""

@@ -42,6 +42,8 @@ class Procedures:
 
         Raises UnavailableError, and the procedure's own errors.
         """
+        if (cut_off := self._driver.core.reach.cut_off) and not self._coordination.healthy:
+            raise UnavailableError(f"etcd is unreachable; this manager is cut off: {cut_off}")
         try:
             return await _RETRIED(self._run_once, begin)
         except OutcomeUnknownError as error:

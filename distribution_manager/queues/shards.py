@@ -97,6 +97,8 @@ class ShardCalls:
         if verdict is Verdict.GONE:
             raise NoSuchQueueError(queue.name)
         self._directory.check(shard_record_key(shard))
+        if (reach := self._driver.core.reach).refuses(shard):
+            raise UnavailableError(f"queue {queue.name} is unreachable; this manager is cut off: {reach.cut_off}")
         raise UnavailableError(f"no quorum of queue {queue.name} answered in time")
 
 

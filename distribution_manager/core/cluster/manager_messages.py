@@ -50,10 +50,11 @@ class ManagerLoad(Value, frozen=True):
 
 
 class ManagerPong(Value, frozen=True, tag=3):
-    """``load``: None from release 0.1."""
+    """``load``: None from release 0.1. ``nodes``: those that the sender has links to; None before version 3."""
 
     sent_at: int
     load: ManagerLoad | None = None
+    nodes: tuple[str, ...] | None = None
 
 
 class Origin(Value, frozen=True):

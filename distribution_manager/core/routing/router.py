@@ -398,9 +398,10 @@ class Router:
     def sweep(self) -> None:
         """Ends requests whose deadline has passed. Whether they were carried out is unknown."""
         now_ms = self._env.now.monotonic_ms
+        for refused in [one for shard, mine in self._mine.items() if self.refuses(shard) for one in mine.values()]:
+            self.withdraw(refused)
         everything = [*(request for mine in self._mine.values() for request in mine.values()), *self._passing.values()]
         late = [request for request in everything if request.expires_ms <= now_ms]
-        late += [request for shard, mine in self._mine.items() if self.refuses(shard) for request in mine.values()]
         for request in late:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)

@@ -285,8 +285,9 @@ class Dispatcher:
 
     def _failed(self, shard: _Shard, request: Request, verdict: Verdict) -> None:
         shard.ready, shard.rests = 0, True
-        if verdict is Verdict.GONE or not self._answering():
-            for consumer in list(self._waiting if verdict is Verdict.GONE else self._overdue):
+        hopeless = verdict is Verdict.GONE or all(self._router.refuses(one.key) for one in self._shards)
+        if hopeless or not self._answering():
+            for consumer in list(self._waiting if hopeless else self._overdue):
                 self._remove(consumer).end(request, verdict, None)
 
     def _answering(self) -> list[_Shard]:

@@ -21,6 +21,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import Change, KeyValue
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ReachChanged
+from distribution_manager.core.limits import SHARD_LOOK_MS
 from distribution_manager.core.reach import (
     BACK_AFTER_MS,
     BACK_AFTER_RELAPSE_MS,
@@ -33,6 +34,7 @@ from shadowq.now import Now
 from shadowq.protocol.commands import Content, Receive, Send, ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, OPERATION_HOLD_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import Welcome
+from tests.cluster.sharded_world import ShardedWorld
 from tests.cluster.virtual_cluster import World
 
 SEND = Send([Content("body")])
@@ -253,6 +255,25 @@ def test_an_isolated_manager_ends_what_waits_and_refuses_what_comes(owner: str) 
     world.run(10_000)
     assert not cut_off(world)
     assert world.ask(SEND)[0] is Verdict.DONE
+
+
+def test_a_long_poll_of_a_queue_with_several_shards_ends_too() -> None:
+    world = ShardedWorld(shards=2)
+    poll = world.submit(Receive(1), wait_ms=20_000)
+    world.run(500)
+    separate(world, {"m1", "a"}, {"m2", "b", "m3", "c", "etcd"})
+    world.run(NOTICED_MS)
+    assert poll == [(Verdict.EXPIRED, None, None)]
+    assert world.ask(Receive(1), wait_ms=20_000, within_ms=2 * SHARD_LOOK_MS)[0] is Verdict.EXPIRED
+
+
+def test_managers_tell_each_other_that_they_have_no_quorum() -> None:
+    world = World(managers=3)
+    world.ask(SEND)
+    world.crash("b")
+    world.crash("c")
+    world.run(NOTICED_MS)
+    assert cut_off(world) == ["m1", "m2", "m3"]
 
 
 @pytest.mark.parametrize(
