@@ -24,6 +24,7 @@ an upgrade is finished, the former release can read everything.
        Schedules may have cron expressions that cronsim does not read, such as @daily.
        Retries of sends and receives are recognised (Attempted, Recall, Bars).
        Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled).
+       Managers tell each other which nodes they reach (ManagerPong.nodes).
 
 docs/design/versions.md has the rules for changes.
 """
