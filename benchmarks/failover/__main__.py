@@ -1,7 +1,8 @@
 """The longest call of any client when a region fails: at a distance, silently, with its member of etcd.
 
 Needs root on Linux. Prints a Markdown table, and each run to stderr. The exit status is 1 if a row could not be
-measured, or if a call to ShadowQ failed, or it lost or doubled a message. benchmarks/README.md has the method.
+measured, or if a call to ShadowQ failed, or it lost or doubled a message; boto3 without the proxy is only
+there for contrast. benchmarks/README.md has the method.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from pathlib import Path
 
 from benchmarks.failover.cluster import Cluster, ShadowQ
 from benchmarks.failover.network import STOP_SIGNALS, Network, Processes
+from benchmarks.failover.outside import CONTRAST
 from benchmarks.failover.peers import Nats, Rabbit
 from benchmarks.failover.runs import Line, measure, measure_price, note
 from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
@@ -107,7 +109,7 @@ def run_row(network: Network, name: str, row: str, options: argparse.Namespace) 
     for lines in zip(*measured, strict=True):
         longest = [line.history.longest(*span).seconds for line in lines for span in line.spans]
         times = (f"{seconds:.2f}" for seconds in (max(longest), statistics.median(longest)))
-        good &= report(lines, lines[0].text, cluster.name, f"{fault_s:g}", *times)
+        good &= report(lines, lines[0].text, cluster.name, f"{fault_s:g}", *times) or lines[0].queue == CONTRAST
     return good or system is not ShadowQ
 
 

@@ -22,6 +22,8 @@ TEXTS = {
     "celery": "Celery",
 }
 """Each client has a queue of this name, and a line of its own in the table."""
+CONTRAST = "plain"
+"""It has no other endpoint, so its calls may fail."""
 PUSHED = ("worker", "celery")
 PROXY = f"http://{HOST}:{SQS_PORT}"
 NODE_MODULES = Path(sys.prefix) / "javascript" / "node_modules"
