@@ -14,6 +14,7 @@ class Mutation:
     """Replaces ``before``, which occurs once in the file, by ``after``.
 
     ``also``: more replacements (path, before, after), if another check in the code would hide the fault.
+    ``test``: a scripted test in tests/simulation/ that finds it. Then no seeds are run.
     """
 
     name: str
@@ -22,6 +23,7 @@ class Mutation:
     after: str
     profile: str = "all"
     also: tuple[tuple[str, str, str], ...] = ()
+    test: str = ""
 
     @property
     def edits(self) -> tuple[tuple[str, str, str], ...]:

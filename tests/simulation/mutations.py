@@ -18,6 +18,7 @@ from pathlib import Path
 from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
 from tests.simulation.flows.mutations import FLOW_MUTATIONS
 from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
+from tests.simulation.outages.mutations import CLAIM_MUTATIONS
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
 
@@ -209,7 +210,7 @@ MUTATIONS = (
         "append accepts any token",
         f"{NODE}/replica.py",
         "        if token != self.promised:\n"
-        "            return Stale(self.shard, token, self.promised)\n"
+        "            return self._stale(token)\n"
         "        if token.epoch < self.log.last.epoch:",
         "        if False:",
     ),
@@ -229,8 +230,8 @@ MUTATIONS = (
     Mutation(
         "a takeover chooses the longest log, whatever its epoch",
         f"{MANAGER}/shard/takeover.py",
-        "key=lambda node: (votes[node].last, node)",
-        "key=lambda node: (votes[node].last.seq, node)",
+        "key=lambda node: (votes[node].last, ",
+        "key=lambda node: (votes[node].last.seq, ",
         "tails",
     ),
     Mutation(
@@ -573,10 +574,11 @@ MUTATIONS = (
     Mutation(
         "takeovers: a shard is taken from an owner that runs",
         f"{MANAGER}/ownership.py",
-        "            if not env.links.owner_gone(record, holder, env.now.monotonic_ms):\n",
-        "            if not env.links.owner_gone(record, holder, env.now.monotonic_ms) and record.epoch > 3:\n",
+        "and not has_failed(env, shard, record, holder)):",
+        "and not has_failed(env, shard, record, holder) and record.epoch > 3):",
         "none",
     ),
+    *CLAIM_MUTATIONS,
     *TASK_MUTATIONS,
     *SHARD_MUTATIONS,
     *ASYNC_MUTATIONS,
@@ -641,6 +643,14 @@ def _python(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+def _hunt_by_test(mutation: Mutation, root: Path) -> str:
+    done = _python(root, "pytest", "-q", "--tb=short", f"tests/simulation/{mutation.test}")
+    error = re.search(r"^E +(.*)", done.stdout, re.MULTILINE)
+    if done.returncode != 1 or error is None:
+        return f"| {mutation.name} | not by its test | | | {done.stdout[-200:]!r}"
+    return f"| {mutation.name} | | | {mutation.test} | {error[1][:200].replace('|', '/')}"
+
+
 def hunt(mutation: Mutation | None, seeds: int, jobs: int) -> str:
     """Returns a row of the table. ``mutation`` None: the unchanged code, which must not fail."""
     with tempfile.TemporaryDirectory() as directory:
@@ -648,6 +658,8 @@ def hunt(mutation: Mutation | None, seeds: int, jobs: int) -> str:
         copy_to(root)
         if mutation is not None:
             apply(mutation, root)
+        if mutation is not None and mutation.test:
+            return _hunt_by_test(mutation, root)
         profile = "all" if mutation is None else mutation.profile
         start = time.monotonic()
         scripts = re.findall(r"^--- (\w+)\.txt", _python(root, "tests.scenarios").stdout, re.MULTILINE)

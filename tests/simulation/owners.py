@@ -2,8 +2,8 @@
 
 Writes each change into the history, for checkers/takeovers.py.
 Invariants checked here, as long as etcd was not restored:
-- Of the tokens of one epoch, at most one appends.
-- An owner that etcd has not named yet changes no replica set and no layout.
+- In one epoch, only one process appends, with one token.
+- An owner that etcd has not named yet changes neither the record nor the layout.
 - etcd names the newest owner soon after that can reach it.
 """
 
@@ -37,7 +37,7 @@ class Owners:
         self._holders: dict[str, Holder] = {}
         self._recorded: set[tuple[str, Token]] = set()
         """Each token that etcd has ever had."""
-        self._appending: dict[tuple[str, int], Token] = {}
+        self._appending: dict[tuple[str, int], Holder] = {}
         """By shard and epoch."""
         self._unrecorded_us: dict[tuple[str, Token], int] = {}
         """Since when each owner could have written its record."""
@@ -58,11 +58,11 @@ class Owners:
 
     def appends(self, shard: str, token: Token, process: ManagerProcess) -> None:
         first = self._appending.get((shard, token.epoch))
-        if first == token or self._world.is_deleted(shard):
+        if first == (token, process) or self._world.is_deleted(shard):
             return
-        self._appending[shard, token.epoch] = token
+        self._appending[shard, token.epoch] = Holder(token, process)
         if first is not None and not self._world.cluster.generation:
-            self._world.watch.violation("epoch", f"{shard}: both {first} and {token} append")
+            self._world.watch.violation("epoch", f"{shard}: epoch {token.epoch} is used twice, first by {first}")
         if (shard, token) not in self._recorded:
             self.happened["claims"] += 1
             self._unrecorded_us[shard, token] = self._world.loop.now_us

@@ -23,17 +23,14 @@ OUTAGES = {
 }
 """Each with the seconds that a call may take."""
 MANY_QUEUES_S = 1.5
-slow_takeover = pytest.mark.xfail(reason="takeovers wait for the silence bound and for etcd")
 
 
-@slow_takeover
 @pytest.mark.parametrize("outage", OUTAGES)
 def test_an_outage_delays_no_call_for_long(outage: str) -> None:
     failure, longest_s = OUTAGES[outage]
     assert Script(failure).longest_call_s() <= longest_s
 
 
-@slow_takeover
 @pytest.mark.parametrize("queues", [30, pytest.param(500, marks=pytest.mark.long)])
 @pytest.mark.parametrize("outage", ["dark", pytest.param("killed", marks=pytest.mark.long)])
 def test_many_queues_are_taken_over_as_quickly(outage: str, queues: int) -> None:

@@ -37,7 +37,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.records import ReplicaId as ReplicaName
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.shard.change_reasons import BUSIER_NODE, FULLER_NODE
+from distribution_manager.core.shard.change_reasons import BUSIER_NODE, CLAIMED, FULLER_NODE
 from distribution_manager.core.shard.membership import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
@@ -61,7 +61,7 @@ from shadowq.protocol.commands import (
     decode_entry,
 )
 from shadowq.protocol.log_pages import LogPage
-from shadowq.protocol.node_messages import NO_TOKEN, Appended, Fenced, Retired, Token, ToManager
+from shadowq.protocol.node_messages import NO_TOKEN, Appended, Fenced, LinkState, Retired, Sightings, Token, ToManager
 from shadowq.protocol.versions import OLDEST
 from tests.simulation.shards import sizes
 from tests.simulation.tasks.verdict import Applied
@@ -107,6 +107,7 @@ class Watch:
         self.confirmed_us: dict[tuple[int, str], int] = {}
         """By session and queue id: when a quorum last stood behind one of its receives or questions."""
         self.entries = 0
+        self.suspicions = 0
         self.replica_moves = Counter[str]()
         self.digests_checked = 0
 
@@ -188,6 +189,8 @@ class Watch:
             if stale and not self.world.is_deleted(message.shard):
                 self.violation("promise", f"{node.name} promised {before} and then the older {message.token}")
             self._note_log_end(node, message)
+        elif isinstance(message, Sightings):
+            self.suspicions += sum(one.state is LinkState.SUSPECT for one in message.sightings)
 
     def _note_log_end(self, node: NodeProcess, message: Fenced | Appended | Retired) -> None:
         shard, token = message.shard, message.token
@@ -280,8 +283,6 @@ class Watch:
     def on_change(self, replication: Replication, before: ShardRecord, after: ShardRecord) -> None:
         """An owner asks etcd to change the replica set. A new member must already hold all committed entries."""
         shard, seq = replication.shard, replication.commit_seq
-        if after.replicas != before.replicas:
-            self.world.owners.changes(shard, replication.token, "replica set")
         for newcomer in set(after.replicas) - set(before.replicas):
             node = self.world.nodes[newcomer.node]
             if node.corrupted or node.lost or node.incarnation != newcomer.incarnation or self.world.is_deleted(shard):
@@ -401,6 +402,8 @@ class WatchedReplication(Replication):
 
 class WatchedMembership(Membership):
     def _begin(self, wanted: RecordChange) -> Transaction:
+        if Watch.current is not None and wanted.cause != CLAIMED:
+            Watch.current.world.owners.changes(self._shard, self.record.token, "record")
         if not self.busy and Watch.current is not None:
             Watch.current.on_change(self._replication, self.record, wanted.record)
             if wanted.cause in {BUSIER_NODE, FULLER_NODE}:

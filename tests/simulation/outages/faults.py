@@ -192,7 +192,9 @@ class OutageFaults(RareFaults):
         """It lasts until all faults end."""
         if not self.world.cluster.available:
             return False
-        mark = Put(node_drain_key(random.choice(self.world.node_list).name), encode_record(Drain(evacuate=True)))
+        aimed = [node for node in self.world.node_list if node.region in fault.regions]
+        node = random.choice(aimed or self.world.node_list)
+        mark = Put(node_drain_key(node.name), encode_record(Drain(evacuate=True)))
         self.world.cluster.transact(Transaction([], [mark]))
         return None
 

@@ -1,6 +1,6 @@
-"""A run whose faults a test chooses: three regions, of which ``a`` owns all queues and has etcd's leader.
+"""A run whose faults a test chooses: regions on a line, of which ``a`` owns all queues and has etcd's leader.
 
-Model: clients in the other regions call the manager of their own, and repeat nothing. No process takes time to compute.
+Model: clients in ``b`` and ``c`` call the manager of their own region. No process takes time to compute.
 """
 
 from __future__ import annotations
@@ -12,11 +12,12 @@ from tests.cluster.loop import MS, SECOND
 from tests.simulation.clients import Client
 from tests.simulation.history import Op
 from tests.simulation.plan import Fault, Plan
+from tests.simulation.shards.backend import ShardsBackend
 from tests.simulation.world import World
 
 REGIONS = "abc"
 HOP_US = 20 * MS
-"""The regions lie on a line: round trips take 40, 40 and 80 ms."""
+"""Round trips between three regions take 40, 40 and 80 ms."""
 BEGIN_US = 2 * SECOND
 """When a fault begins."""
 CALLS_PER_SECOND = 100
@@ -31,6 +32,7 @@ class LocalClient(Client):
 
     def __init__(self, world: World, name: str, region: str, queue: str = "") -> None:
         super().__init__(world, name)
+        self.backend = ShardsBackend if world.plan.shards else self.backend
         self._manager, self._queue = world.managers[f"m{region}"], queue
 
     def _next(self) -> None:
@@ -44,15 +46,22 @@ class LocalClient(Client):
 class Script(World):
     """Runs at once, and must pass all checks. ``attributes``: of each queue. ``more``: other fields of the plan."""
 
-    def __init__(self, *faults: Fault, queues: int = 1, attributes: dict[str, str] | None = None, **more: Any) -> None:
+    def __init__(
+        self,
+        *faults: Fault,
+        regions: str = REGIONS,
+        queues: int = 1,
+        attributes: dict[str, str] | None = None,
+        **more: Any,
+    ) -> None:
         wanted = {"PreferredPrimaryRegion": "a"} | (attributes or {})
         clients = max(6, queues)
         fields: dict[str, Any] = {
             "seed": 1,
-            "regions": list(REGIONS),
-            "nodes": {f"n{region}": region for region in REGIONS},
-            "managers": {f"m{region}": region for region in REGIONS},
-            "latency_us": {a: {b: abs(ord(a) - ord(b)) * HOP_US or 100 for b in REGIONS} for a in REGIONS},
+            "regions": list(regions),
+            "nodes": {f"n{region}": region for region in regions},
+            "managers": {f"m{region}": region for region in regions},
+            "latency_us": {a: {b: abs(ord(a) - ord(b)) * HOP_US or 100 for b in regions} for a in regions},
             "etcd_leader": "a",
             "jitter": 0.02,
             "hiccups": 0.0,
@@ -78,7 +87,7 @@ class Script(World):
         }
         super().__init__(Plan(**fields | more))
         report = self.run()
-        assert (report.verdict, report.violations) == ("valid", [])
+        assert report.verdict == "valid", report.violations
 
     def _create_queues(self, kind: Callable[[World, str], Client]) -> None:
         """Each queue gets a message, so that it is in use."""
@@ -93,8 +102,8 @@ class Script(World):
         for number in range(self.plan.clients):
             LocalClient(self, f"c{number}", "bc"[number % 2], self.names[number % len(self.names)]).start()
 
-    def longest_call_s(self) -> float:
-        """Of the clients in ``b`` and ``c``. None of their calls may have failed."""
-        calls = [op for op in self.history.ops if op.client[1:].isdigit()]
+    def longest_call_s(self, regions: str = "bc") -> float:
+        """Of the clients in these regions. None of their calls may have failed."""
+        calls = [op for op in self.history.ops if op.client[1:].isdigit() and op.manager[1:] in regions]
         assert [op for op in calls if op.completed_us is not None and op.status != "ok"] == []
         return max((op.completed_us or self.loop.now_us) - op.invoked_us for op in calls) / SECOND
