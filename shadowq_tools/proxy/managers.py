@@ -44,9 +44,11 @@ class UnansweredError(Exception):
 
 @dataclass(eq=False)
 class _Attempt:
+    """``stay_s``: how long it stays at least, if its endpoint is down and another is not."""
+
     index: int
     began_s: float
-    may_leave: bool
+    stay_s: float
     deadline: asyncio.Timeout
     down_s: float = 0.0
 
@@ -81,14 +83,15 @@ class Managers:
         request = _with_id(request)
         problems: dict[int, str] = {}
         tried: set[int] = set()
-        give_up_s = math.inf
+        # a manager that is about to stop is not ready, but still answers: a young attempt stays
+        give_up_s, stay_s = math.inf, SILENCE_S_MIN if idempotent else math.inf
         while True:
             began_s, refusal = self._now_s(), None
             index = self._failover.choose(began_s, tried)
             try:
                 if not idempotent:
                     await self._check(index)
-                answer = await self._attempt(index, request, share, may_leave=idempotent)
+                answer = await self._attempt(index, request, share, stay_s)
                 if answer.status not in _TRY_ANOTHER or not idempotent:
                     return answer
                 problems[index], refusal = f"HTTP status {answer.status}", answer if answer.status == 503 else None
@@ -100,6 +103,8 @@ class Managers:
             self._failover.failed(index)
             tried.add(index)
             request, now_s = _retry_of(request), self._now_s()
+            if now_s - began_s >= stay_s:
+                stay_s *= 2  # the call itself may be what stalls each manager
             give_up_s = min(give_up_s, now_s + PATIENCE_S)
             following = self._failover.choose(now_s, tried)
             if following not in tried and not self._failover.problem(following):
@@ -116,18 +121,18 @@ class Managers:
     async def _check(self, index: int) -> None:
         """So that a call which cannot leave does not go to an endpoint that has just gone dark."""
         try:
-            problem = _problem_in(await self._attempt(index, _PROBE, None, may_leave=True))
+            problem = _problem_in(await self._attempt(index, _PROBE, None, SILENCE_S_MIN))
         except NoAnswerError as error:
             problem = str(error)
         if problem:
             raise NoAnswerError(problem, sent=False)
 
-    async def _attempt(self, index: int, request: Request, share: Share | None, *, may_leave: bool) -> Answer:
+    async def _attempt(self, index: int, request: Request, share: Share | None, stay_s: float) -> Answer:
         """Raises NoAnswerError."""
         heard = partial(self._failover.heard, index)
         try:
             async with asyncio.timeout(ATTEMPT_S_MAX) as deadline:
-                attempt = _Attempt(index, self._now_s(), may_leave, deadline)
+                attempt = _Attempt(index, self._now_s(), stay_s, deadline)
                 self._attempts.add(attempt)
                 try:
                     return await self._connections.ask(self._endpoints[index], request, share, heard)
@@ -149,9 +154,8 @@ class Managers:
             await asyncio.sleep(TICK_S)
 
     def _must_end(self, attempt: _Attempt, now_s: float) -> bool:
-        """A young attempt stays: a manager that is about to stop is not ready, but still answers."""
-        leaves = attempt.may_leave and now_s - attempt.began_s >= SILENCE_S_MIN
-        return (leaves and self._failover.should_leave(attempt.index)) or attempt.down_s >= PATIENCE_S
+        leaves = now_s - attempt.began_s >= attempt.stay_s and self._failover.should_leave(attempt.index)
+        return leaves or attempt.down_s >= PATIENCE_S
 
     async def _probe(self, index: int) -> None:
         problem = "no answer in time"

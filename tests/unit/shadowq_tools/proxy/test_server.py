@@ -185,6 +185,23 @@ async def test_a_purge_is_never_sent_twice(site: Site, calls: str, monkeypatch: 
     assert (len(site.a.seen), site.b.seen) == (1, [])
 
 
+async def test_a_call_that_stalls_each_manager_ends(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    stays_s = []
+
+    async def attempt(_: int, request: object, share: object, stay_s: float) -> sqs.Answer:
+        stays_s.append(stay_s)
+        if stay_s > 1:
+            return sqs.Answer(200, [], b"done")
+        clock.append(clock[-1] + stay_s + 0.01)
+        raise managers.NoAnswerError("silent")
+
+    clock = [0.0]
+    monkeypatch.setattr(site.proxy._managers, "_attempt", attempt)
+    monkeypatch.setattr(site.proxy._managers, "_now_s", lambda: clock[-1])
+    assert await site.call("SendMessage") == (200, b"done")
+    assert stays_s == pytest.approx([0.3, 0.6, 1.2])
+
+
 async def test_a_purge_is_not_sent_into_the_dark(site: Site) -> None:
     site.a.dark = True
     assert await site.call("PurgeQueue") == (200, b"b")
