@@ -30,7 +30,7 @@ TREE = Path(sys.argv[1])
 DATA = Path("data").resolve()
 REGIONS = ("r-one", "r-two", "r-three")
 PROGRAMS = {
-    "shadowq": "distribution_manager.cli",
+    "shadowq": "distribution_manager.__main__",
     "shadowq node": "shadow_nodes.__main__",
     "shadowq dev": "shadowq_dev.__main__",
     "shadowq worker": "shadowq.worker.__main__",
