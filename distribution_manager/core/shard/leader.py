@@ -147,7 +147,8 @@ class Leader:
         for node in takeover.still_fenced:
             self.replication.follow(node, fenced=True)
         self.membership.log_members(seq, takeover.former)
-        for node, answer in takeover.fenced.items():
+        # the longest logs first: a replica that is far behind copies from one of them
+        for node, answer in sorted(takeover.fenced.items(), key=lambda item: item[1].last, reverse=True):
             self.replication.fenced(node, answer)
         self._results.choose()
         self._env.flush_soon(self.shard)
