@@ -20,6 +20,7 @@ from distribution_manager.core.limits import (
 from distribution_manager.core.routing import waiting_bytes
 from shadowq.protocol.commands import Batch, Content, Receive, Refusal, Refused, Result, Send
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB, OPERATION_HOLD_MS
+from shadowq.protocol.node_messages import Appended
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import Answer, World
 
@@ -130,15 +131,15 @@ def test_a_lost_forward_is_repeated_with_the_next_owner() -> None:
 
 @pytest.mark.parametrize("manager", ["m1", "m2"], ids=["at the owner", "forwarded"])
 def test_a_request_ends_once_at_its_deadline(manager: str) -> None:
-    """The owner is alive, but has no quorum."""
+    """The owner and its links are alive, but no quorum confirms its entries."""
     world = owned_by_m1()
-    world.deaf = {"b", "c"}
+    world.loses = lambda source, target, message: source != "a" and isinstance(message, Appended)
     answers = world.submit(SEND, manager=manager)
     world.run(OPERATION_HOLD_MS - 10)
     assert answers == []
     world.run(LATE_MS + 10)
     assert answers == [(Verdict.EXPIRED, None, None)]
-    world.deaf.clear()
+    world.loses = lambda source, target, message: False
     world.run(10_000)
     assert len(answers) == 1
 
