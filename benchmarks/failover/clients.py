@@ -7,8 +7,10 @@ everything in FILE. After the stop it goes on consuming until it is killed.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 import sys
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -27,12 +29,13 @@ from shadowq.open_files import allow_open_files
 VISITS_PER_S = 150
 """A visit is a send, or else a receive with its delete."""
 EMPTYING_PAUSE_S = 0.2
+EMPTYING_AT_ONCE = 64
 
 
 async def sqs(record: Recorder, site: str, *queues: str) -> None:
     """Calls its own region's manager, and never retries.
 
-    The first queue is used all the time. The others share VISITS_PER_S.
+    The first queue is used all the time. The others share VISITS_PER_S in turn, each with one visit at a time.
     """
     endpoint = f"http://{ADDRESS[site]}:{SQS_PORT}"
     client = SqsClient(endpoint, len(queues) + 2)
@@ -59,17 +62,27 @@ async def sqs(record: Recorder, site: str, *queues: str) -> None:
 
     async def visit(queue: str) -> None:
         await random.choice((send, take))(queue)
+        visited.remove(queue)
+
+    async def visit_others() -> None:
+        began_s = time.monotonic()
+        async with asyncio.TaskGroup() as visits:
+            for number, queue in enumerate(itertools.cycle(random.sample(others, len(others)))):
+                await asyncio.sleep(began_s + number / VISITS_PER_S - time.monotonic())
+                if record.stopped:
+                    break
+                if queue not in visited:
+                    visited.add(queue)
+                    visits.create_task(visit(queue))
 
     async def empty(queue: str) -> None:
-        while await take(queue) == BATCH:
-            pass
+        async with emptying:
+            while await take(queue) == BATCH:
+                pass
 
     first, *others = queues
-    await asyncio.gather(
-        repeat(record, partial(send, first)),
-        repeat(record, partial(take, first)),
-        *(repeat(record, partial(visit, queue), max(PAUSE_S, len(others) / VISITS_PER_S)) for queue in others),
-    )
+    visited, emptying = set[str](), asyncio.Semaphore(EMPTYING_AT_ONCE)
+    await asyncio.gather(repeat(record, partial(send, first)), repeat(record, partial(take, first)), visit_others())
     await asyncio.gather(*map(empty, queues))
     record.done()
     while True:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable
 
 from benchmarks.failover.history import Recorder
@@ -14,9 +13,8 @@ PATIENCE_S = 60.0
 BATCH = 10
 
 
-async def repeat(record: Recorder, work: Callable[[], Awaitable[object]], pause_s: float = PAUSE_S) -> None:
+async def repeat(record: Recorder, work: Callable[[], Awaitable[object]]) -> None:
     """Until the stop."""
-    await asyncio.sleep(random.random() * pause_s)
     while not record.stopped:
         await work()
-        await asyncio.sleep(pause_s)
+        await asyncio.sleep(PAUSE_S)
