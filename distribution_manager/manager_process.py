@@ -347,7 +347,12 @@ class Manager:
         if config.grpc_listen is not None:
             load = LoadMeter(self.metrics.request_totals, lambda: self.driver.core.router.open_requests)
             grpc = GrpcServer(
-                gate, config.connections_max, self.health.starts_or_stops, load, cut_off=self.health.cut_off
+                gate,
+                config.connections_max,
+                self.health.starts_or_stops,
+                load,
+                cut_off=self.health.cut_off,
+                in_doubt=self.health.in_doubt,
             )
             if (cert := config.tls_cert) and (key := config.tls_key):
                 self.files.add("tls-cert", partial(grpc.load_certificate, cert, key), cert, key)

@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 import pytest
-from grpc_health.v1.health_pb2 import HealthCheckResponse
 
 from distribution_manager.frontends.grpc.open_services import OpenServices
 from distribution_manager.queues.errors import UnavailableError
@@ -96,7 +95,7 @@ async def test_a_probe_tells_not_serving_from_a_refusal(client: Client, monkeypa
     manager, check = client.managers.choose(), OpenServices._asks_about_this_service
 
     async def fall_ill(services: OpenServices, context: Any) -> bool:
-        monkeypatch.setattr(services, "_health", HealthCheckResponse.NOT_SERVING)
+        monkeypatch.setattr(services, "_in_doubt", lambda: "it may be cut off")
         return await check(services, context)
 
     assert await manager.probe() == ""

@@ -42,7 +42,10 @@ Method = Callable[[Any], Awaitable[None]]
 
 
 class OpenServices:
-    def __init__(self, load: LoadMeter | None) -> None:
+    """``in_doubt``: a reason that fails a health check at once. Watches wait for ``set_health``."""
+
+    def __init__(self, load: LoadMeter | None, in_doubt: Callable[[], str] = lambda: "") -> None:
+        self._in_doubt = in_doubt
         self._load = load
         self._reflection = reflection.aio.ReflectionServicer([SERVICE, HEALTH, reflection.SERVICE_NAME])
         self._health = HealthCheckResponse.NOT_SERVING
@@ -113,7 +116,8 @@ class OpenServices:
 
     async def _check(self, context: Any) -> None:
         if await self._asks_about_this_service(context):
-            await context.write(HealthCheckResponse(status=self._health).SerializeToString())
+            status = HealthCheckResponse.NOT_SERVING if self._in_doubt() else self._health
+            await context.write(HealthCheckResponse(status=status).SerializeToString())
         else:
             _fail(context, grpc.StatusCode.NOT_FOUND, f"The only service is {SERVICE}.")
 

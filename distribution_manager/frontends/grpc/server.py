@@ -41,6 +41,7 @@ class GrpcServer:
 
     ``cut_off``: why it should get none, though it goes on serving what it can. Workers are sent away when that begins.
     The stream of one that returns ends by itself if all its queues are refused.
+    ``in_doubt``: why clients that probe should fail over, before that is certain.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class GrpcServer:
         load: LoadMeter | None = None,
         *,
         cut_off: Callable[[], str] = lambda: "",
+        in_doubt: Callable[[], str] = lambda: "",
     ) -> None:
         self._cut_off = cut_off
         self.tasks = TasksService(gate, not_ready, load)
@@ -58,7 +60,7 @@ class GrpcServer:
         self._load = load
         self._certificate: Any = None
         self._renewed: Any = None
-        self._open = OpenServices(load)
+        self._open = OpenServices(load, in_doubt)
         self._background = BackgroundTasks(log, "a task of the gRPC server failed")
         self._server = grpc.aio.server(
             handlers=[self.tasks.handlers(), *self._open.handlers()],
