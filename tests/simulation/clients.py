@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from shadowq.protocol.commands import (
+    FINGERPRINT_BYTES,
+    FIRST_ATTEMPT,
     Batch,
     ChangeVisibility,
     Command,
@@ -31,7 +36,10 @@ if TYPE_CHECKING:
 VISIBLE_MS = (300, 1_000, 3_000, 8_000)
 DEAD = "connection refused"
 DEDUPS = 6
+ATTEMPTS_MAX = 3
 BUNDLES = (BATCH_MESSAGES_MAX + 1, 33, BUNDLE_MESSAGES_MAX, BUNDLE_MESSAGES_MAX)
+LATE_MS = (0, 0, 0, 100, 500, 2_000, 6_000)
+"""How long an attempt that its client abandons is on its way; and how long a client waits before it retries a send."""
 Work = Callable[[Backend, Op, Callable[[str, Any], None]], None]
 
 
@@ -42,6 +50,7 @@ class Client:
     waits_ms: tuple[int, ...] = (0, 0, 500, 2_500)
     groups = 3
     backend = Backend
+    abandoned_share = 0.15
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
@@ -50,7 +59,8 @@ class Client:
         self.held: list[tuple[str, str, int, int]] = []
         """(queue name, queue id, key, delivery) of each message that it has received and not deleted."""
         self._bodies = 0
-        self._again: list[tuple[str, list[SentMessage]]] = []
+        self._again: list[tuple[str, list[SentMessage], int]] = []
+        """(queue name, messages, attempt) of sends to repeat. Attempt 0: without an invocation id."""
         self._attempt_again: tuple[str, str] | None = None
         self._kinds = [kind for kind, weight in world.plan.weights.items() for _ in range(weight)]
 
@@ -100,6 +110,27 @@ class Client:
         chosen.input(self._way_us(), arrive)
         loop.later(self.random.choice(world.plan.timeouts_us), complete, "unknown", None)
 
+    def _identifies(self) -> bool:
+        """Whether a call gets an invocation id. The models of tasks and flows know no retries."""
+        plan = self.world.plan
+        return plan.version > 2 and plan.tasks is None and plan.flows is None and self.random.random() < 0.8
+
+    def _perhaps_abandoned(self, work: Work, odds: int = 1) -> Work:
+        """The client gives up soon, and the manager does not notice. It may get the request only after the retry."""
+        if self.random.random() >= self.abandoned_share * odds:
+            return work
+
+        def abandoned(backend: Backend, op: Op, answer: Callable[[str, Any], None]) -> None:
+            def unheard(status: str, value: Any) -> None:
+                if status == "ok" and isinstance(value[2], Batch):
+                    op.unseen = [(one.key, one.delivery) for one in value[2].messages]
+
+            process, op.abandoned = backend.process, True
+            process.timer(self.random.choice(LATE_MS) * MS, work, self.backend(process, lambda: True), op, unheard)
+            self.world.loop.later(self.random.uniform(0, 300 * MS), answer, "unknown", None)
+
+        return abandoned
+
     def _way_us(self) -> float:
         return self.random.uniform(0.2 * MS, 3 * MS)
 
@@ -112,30 +143,46 @@ class Client:
     # --- what clients do -------------------------------------------------------------------------------------------
 
     def _send(self, name: str) -> None:
-        fifo = name.endswith(".fifo")
         if self._again and self.random.random() < 0.7:
-            name, messages = self._again.pop()
+            self._attempt_send(*self._again.pop())
         else:
-            messages = self._messages(fifo)
+            fifo = name.endswith(".fifo")
+            self._attempt_send(name, self._messages(fifo), FIRST_ATTEMPT if not fifo and self._identifies() else 0)
+
+    def _attempt_send(self, name: str, messages: list[SentMessage], attempt: int) -> None:
+        """Each message of a bundle is a call of its own."""
+        fifo, is_bundle = name.endswith(".fifo"), len(messages) > BATCH_MESSAGES_MAX
+        calls = [[message] for message in messages] if is_bundle and attempt else [messages]
         op = self._op("send")
         op.sent = messages
         contents = [
             Content(m.body, b"", m.group, m.dedup, "", "", m.delay_ms or None if not fifo else None) for m in messages
         ]
         command = self._send_command(contents)
+        if attempt:
+            op.call = b"".join(_fingerprint(call[0].body) for call in calls)
+            command = replace(command, calls=op.call, attempt=attempt)
+
+        def work(backend: Backend, op: Op, answer: Callable[[str, Any], None]) -> None:
+            backend.execute(name, op, command, 0, answer)
 
         def ended(op: Op, value: Any) -> None:
+            outcomes = value[2].messages if op.status == "ok" and isinstance(value[2], Sent) else []
+            if attempt > FIRST_ATTEMPT + 1 and (Refusal.RETRIED in outcomes or value == Refused(Refusal.RETRIED)):
+                op.status, op.abandoned = "unknown", True  # an earlier retry has come late
             if op.status == "ok":
                 session, counter, result = value
                 op.id = session, counter
                 op.sent = [self._acknowledged(m, i, session, counter, result) for i, m in enumerate(messages)]
                 self._sent(op)
             elif op.status == "unknown" and self.random.random() < 0.7:
-                self._again.append((name, messages))
+                some = self.random.sample(calls, min(len(calls), 3))
+                again = [(name, call, attempt and attempt + 1) for call in some]
+                self.world.loop.later(self.random.choice(LATE_MS) * MS if attempt else 0, self._again.extend, again)
             op.full = value == Refused(Refusal.FULL)
             self._think()
 
-        self.ask(op, lambda backend, op, answer: backend.execute(name, op, command, 0, answer), ended)
+        self.ask(op, self._perhaps_abandoned(work, 4 if is_bundle else 2) if attempt else work, ended)
 
     def _send_command(self, contents: list[Content]) -> Send:
         return Send(contents)
@@ -185,23 +232,29 @@ class Client:
         self.receive(name, visible_ms, self.random.choice(self.waits_ms), attempt)
 
     def receive(self, name: str, visible_ms: int, wait_ms: int, attempt: str) -> None:
-        op = self._op("receive")
-        op.visible_ms, op.wait_ms, op.attempt = visible_ms, wait_ms, attempt
-        command = Receive(self.random.choice(self.takes), visible_ms, attempt)
+        call = _fingerprint(f"receive {self.world.number()}") if self._identifies() else b""
+        command = Receive(self.random.choice(self.takes), visible_ms, attempt, calls=call)
+        self._attempt_receive(name, command, wait_ms, self.world.loop.now_us)
+
+    def _attempt_receive(self, name: str, command: Receive, wait_ms: int, began_us: int) -> None:
+        op, attempt = self._op("receive"), command.attempt_id
+        op.visible_ms, op.wait_ms, op.attempt = command.visibility_timeout_ms or 0, wait_ms, attempt
+        op.call, op.invoked_us = command.calls, began_us
+
+        def work(backend: Backend, op: Op, answer: Callable[[str, Any], None]) -> None:
+            backend.execute(name, op, command, wait_ms, answer)
 
         def ended(op: Op, value: Any) -> None:
+            if op.call and op.status == "unknown" and self.world.working and command.attempt < ATTEMPTS_MAX:
+                self._attempt_receive(name, replace(command, attempt=command.attempt + 1), wait_ms, began_us)
+                return
             if op.status == "ok":
                 self.got(name, op, value[2])
             if attempt and (op.status == "unknown" or self.random.random() < 0.1):
                 self._attempt_again = (name, attempt)
             self._think()
 
-        self.ask(
-            op,
-            lambda backend, op, answer: backend.execute(name, op, command, wait_ms, answer),
-            ended,
-            self.world.consumers_manager,
-        )
+        self.ask(op, self._perhaps_abandoned(work) if op.call else work, ended, self.world.consumers_manager)
 
     def got(self, name: str, op: Op, result: Any) -> None:
         assert isinstance(result, Batch), result
@@ -315,6 +368,10 @@ class Client:
                 self.world.loop.later(500 * MS, self.create, queue, then)
 
         self.ask(self._op("create"), lambda backend, op, answer: backend.create(queue, op, answer), ended)
+
+
+def _fingerprint(name: str) -> bytes:
+    return blake2b(name.encode(), digest_size=FINGERPRINT_BYTES).digest()
 
 
 def _done_each(result: Any, count: int) -> list[bool]:

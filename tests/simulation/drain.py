@@ -19,7 +19,7 @@ ANSWER_US = 8 * SECOND
 
 class Drainer(Client):
     takes = (10,)
-    bundle_share = 0.0
+    bundle_share = abandoned_share = 0.0
 
     def __init__(self, world: World, name: str, live_us: int) -> None:
         super().__init__(world, f"drain.{name}")

@@ -59,6 +59,12 @@ class Op(msgspec.Struct):
     """The manager that the client called."""
     full: bool = False
     """The send was refused because of the queue's size."""
+    call: bytes = b""
+    """Its fingerprints, if it has an invocation id. A retried receive has the ``invoked_us`` of its first attempt."""
+    abandoned: bool = False
+    """The client gave up early, of its own accord; or an attempt that it had given up so has barred this one."""
+    unseen: list[tuple[int, int]] = []
+    """(key, delivery) of what a receive has got after its client had abandoned it."""
 
 
 class QueueFacts(msgspec.Struct, frozen=True):

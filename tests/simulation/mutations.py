@@ -19,6 +19,7 @@ from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
 from tests.simulation.flows.mutations import FLOW_MUTATIONS
 from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
 from tests.simulation.outages.mutations import CLAIM_MUTATIONS
+from tests.simulation.retry_mutations import RETRY_MUTATIONS
 from tests.simulation.shards.mutations import SHARD_MUTATIONS
 from tests.simulation.tasks.mutations import TASK_MUTATIONS
 
@@ -581,6 +582,7 @@ MUTATIONS = (
     *CLAIM_MUTATIONS,
     *TASK_MUTATIONS,
     *SHARD_MUTATIONS,
+    *RETRY_MUTATIONS,
     *ASYNC_MUTATIONS,
     *FLOW_MUTATIONS,
     Mutation(

@@ -318,6 +318,7 @@ class World(Chance):
                 if (us := (op.completed_us or 0) - op.invoked_us) > 0
                 and (op.status == "unknown" or self._wrongly_refused(op))
                 and op.queue not in dropped
+                and not op.abandoned
                 and op.manager not in victims
                 and not (op.kind == "configure" and op.manager in self.faults.cut_from_etcd)
             ][:5]

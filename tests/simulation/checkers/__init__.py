@@ -12,6 +12,7 @@ from tests.simulation.checkers.handles import check_handles
 from tests.simulation.checkers.holders import check_holders
 from tests.simulation.checkers.loss import check_lost, check_resurrected, check_unexpected
 from tests.simulation.checkers.order import check_order
+from tests.simulation.checkers.retries import check_retried_receives, check_retried_sends
 from tests.simulation.checkers.waiting import check_empty_answers
 from tests.simulation.history import History
 
@@ -25,6 +26,8 @@ CHECKS = (
     check_order,
     check_deduplication,
     check_duplicates,
+    check_retried_sends,
+    check_retried_receives,
     check_dead_letters,
     check_empty_answers,
     check_expiry,

@@ -1,0 +1,66 @@
+"""Deliberate faults in the code for clients' retries. See mutations.py."""
+
+from __future__ import annotations
+
+from tests.simulation.mutation import MANAGER, NODE, Mutation
+
+_RETRIES = f"{NODE}/machine/retries.py"
+
+RETRY_MUTATIONS = (
+    Mutation(
+        "retries: a first attempt that comes after its retry is stored",
+        f"{NODE}/machine/sending.py",
+        "if barred := retries.barred_messages(state, command):",
+        "if barred := []:",
+        "none",
+    ),
+    Mutation(
+        "retries: only the first call of a bundle is logged",
+        f"{NODE}/machine/sending.py",
+        "record = (command.calls, session, counter)",
+        "record = (command.calls[:12], session, counter)",
+        "bundles",
+    ),
+    Mutation(
+        "retries: a restart forgets the calls",
+        f"{NODE}/machine/checkpoint.py",
+        "if row.retries is not None:",
+        "if False:",
+        "nodes",
+    ),
+    Mutation(
+        "retries: only the home shard is asked",
+        f"{MANAGER}/sharding/recalling.py",
+        "[] if is_for_home else",
+        "[] if True else",
+        "calm-shards",
+    ),
+    Mutation(
+        "retries: a shard that was closed meanwhile is not asked",
+        _RETRIES,
+        '(shard_state != "idle" or state.idle_since_ms.get(number, horizon_ms) > horizon_ms)',
+        'shard_state == "open"',
+        "calm-shards",
+    ),
+    Mutation(
+        "retries: a shard opens without the bars",
+        f"{MANAGER}/sharding/keeper.py",
+        "if opening and ended.summaries[queue.home].has_bars:",
+        "if False:",
+        "calm-shards",
+    ),
+    Mutation(
+        "retries: a receive leaves its earlier messages in flight",
+        f"{MANAGER}/sharding/queue_poll.py",
+        "if isinstance(result, Recalled) and result.handles:",
+        "if False:",
+        "none",
+    ),
+    Mutation(
+        "retries: an abandoned receive still takes messages",
+        f"{NODE}/machine/receiving.py",
+        "if retries.barred(state, command):",
+        "if False:",
+        "none",
+    ),
+)
