@@ -1,4 +1,8 @@
-"""Deliberate faults in the code for clients' retries. See mutations.py."""
+"""Deliberate faults in the code for clients' retries. See mutations.py.
+
+Seeds that find them, in this order, each of its profile: 10, 4, 4, 3, 3, none yet, 4, 2. A change of the plan or of the
+clients makes other runs of them. The sixth is found by tests/unit/distribution_manager/core/sharding/test_recalling.py.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ RETRY_MUTATIONS = (
         f"{NODE}/machine/checkpoint.py",
         "if row.retries is not None:",
         "if False:",
-        "nodes",
+        "files",
     ),
     Mutation(
         "retries: only the home shard is asked",
@@ -54,7 +58,7 @@ RETRY_MUTATIONS = (
         f"{MANAGER}/sharding/queue_poll.py",
         "if isinstance(result, Recalled) and result.handles:",
         "if False:",
-        "none",
+        "calm-shards",
     ),
     Mutation(
         "retries: an abandoned receive still takes messages",
