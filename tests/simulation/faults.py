@@ -39,6 +39,8 @@ HARMLESS_KINDS = frozenset(
     | {"evacuation", "etcd_leader_moved"}
 )
 """These make no owner look gone."""
+SHORT_PAUSE_US = 200 * MS
+"""Nor does a shorter pause of one process: nodes wait longer for a pulse."""
 
 
 class Faults(OutageFaults, ShardFaults):
@@ -61,7 +63,8 @@ class Faults(OutageFaults, ShardFaults):
             self._lasting(fault.lasts_us, undo)
         hit = self.victims[victims:] + self.cut_from_etcd[cut_off:]
         hidden = hit if self.world.plan.promises_success else self.world.managers
-        self._note(() if fault.kind in HARMLESS_KINDS else hidden, self._undo_by_number.keys() - earlier)
+        harmless = fault.kind in HARMLESS_KINDS or (fault.kind.endswith("_pause") and fault.lasts_us < SHORT_PAUSE_US)
+        self._note(() if harmless else hidden, self._undo_by_number.keys() - earlier)
 
     def end_all(self) -> None:
         if not self.world.plan.promises_success:  # processes start, and clocks are set right

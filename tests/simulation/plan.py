@@ -380,7 +380,7 @@ def _asynchronous(plan: Plan, random: Random) -> Plan:
 
 
 def _with_outages(plan: Plan, random: Random) -> Plan:
-    """A short run with few clients. Regions are apart, and each has a manager and a member of etcd."""
+    """A short run with few clients. Regions are apart, and each has a member of etcd."""
     mixture = random.choice(schedule.MIXTURES)
     for queue in plan.queues:
         queue["factor"] = max(2, queue["factor"])
@@ -397,7 +397,7 @@ def _with_outages(plan: Plan, random: Random) -> Plan:
     return msgspec.structs.replace(
         plan,
         version=NEWEST,
-        managers={f"m{region[1:]}a": region for region in plan.regions},
+        managers={f"m{region[1:]}a": region for region in plan.regions[: random.choice(schedule.MANAGERS)]},
         latency_us=_latencies(random, plan.regions, (20_000, 40_000, 60_000)),
         jitter=min(plan.jitter, 0.2),
         etcd_leader=random.choice(plan.regions),

@@ -14,7 +14,7 @@ from tests.simulation.history import Disturbance, History, Takeover
 AFTERMATH_US = 5 * SECOND
 """For this long after a fault has ended, managers may still act on what they saw during it."""
 STORM_US = 1_500 * MS
-"""As long as it takes to notice a silent owner."""
+"""About as long as it takes to suspect four owners, one after the other."""
 STORM_TAKEOVERS_MAX = 4
 """Of one shard within STORM_US. Each fault or planned move that begins or ends then allows one more."""
 CALM_TAKEOVERS_MAX = 1

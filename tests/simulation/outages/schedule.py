@@ -14,6 +14,8 @@ from tests.cluster.loop import MS, SECOND
 LOAD_US = 10 * SECOND
 EPISODE_US = 4_500 * MS
 REGIONS = (3, 3, 3, 4, 4, 5)
+MANAGERS = (3, 3, 3, 4)
+"""At most. Their pulses are most of a run's work."""
 MIXTURES = ("plain", "sets", "sets", "sets", "shards", "deletions", "async")
 OUTAGES = (
     *("region_dark", "region_dark", "region_killed", "link_cut", "region_deaf", "region_lossy", "region_flapping"),
