@@ -101,6 +101,15 @@ class Disturbance(msgspec.Struct):
     managers: frozenset[str] = frozenset()
 
 
+class Lapse(msgspec.Struct, frozen=True):
+    """A message between a manager and a node was so late that the node may have suspected the manager."""
+
+    began_us: int
+    ended_us: int
+    manager: str
+    node: str
+
+
 class History(msgspec.Struct):
     """``lost_ms``: how long monotonic clocks have stood still, in all: timeouts may last that much longer.
 
@@ -126,6 +135,7 @@ class History(msgspec.Struct):
     sharded: bool = False
     takeovers: list[Takeover] = []
     faults: list[Disturbance] = []
+    lapses: list[Lapse] = []
     calm: bool = False
     """Faults come one at a time, and each hits one process."""
     moves_unasked: bool = False

@@ -16,6 +16,7 @@ from tests.cluster.connection import FIN, Connection
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.node import Node
 from tests.cluster.process import Process
+from tests.simulation.history import Lapse
 
 if TYPE_CHECKING:
     from tests.simulation.chance import Chance
@@ -28,6 +29,8 @@ DIAL_US = 3 * SECOND
 SWEEP_US = 1 * SECOND
 RETRANSMISSION_US = 200 * MS
 """Linux retransmits after a round trip and this time. Each further attempt waits twice as long."""
+LATE_US = 125 * MS
+"""A message that is this much later than usual, and an answer that is as well, can make a node suspect a manager."""
 
 
 class Place(Protocol):
@@ -63,6 +66,9 @@ class Pipe:
                 network.hold_ups.append((due_us, due_us + lost_us))
             due_us += lost_us
         self.last_us = max(self.last_us, due_us)
+        usual_us = network.world.plan.latency_us[self.source.region][self.target.region]
+        if due_us - now_us > usual_us + LATE_US and isinstance(self.connection.listener, Node):
+            network.lapses.append(Lapse(now_us, due_us, self.connection.dialler.name, self.connection.listener.name))
         network.world.loop.later(self.last_us - now_us, self._arrive, self.sent, payload)
         self.sent += 1
 
@@ -167,6 +173,7 @@ class Network:
         """The share of packets that are lost, by (sender, receiver)."""
         self.hold_ups: list[tuple[int, int]] = []
         """From when to when messages for a node have waited in a connection, before they were delivered."""
+        self.lapses: list[Lapse] = []
         self._cuts: dict[tuple[str, str], int] = {}
         self._number = 0
         world.loop.later(SWEEP_US, self._sweep)

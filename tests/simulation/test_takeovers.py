@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.checkers.takeovers import check_takeovers
-from tests.simulation.history import Disturbance, History, Takeover
+from tests.simulation.history import Disturbance, History, Lapse, Takeover
 
 CUT = Disturbance(10 * SECOND, 20 * SECOND, frozenset({"a", "b"}))
 
@@ -32,6 +32,13 @@ def test_a_fault_is_a_reason_only_until_shortly_after_its_end() -> None:
 
 def test_a_fault_of_another_process_is_no_reason() -> None:
     assert "without a reason" in found([taken(12_000, "c")], CUT)
+
+
+def test_late_messages_are_a_reason_if_two_nodes_have_just_missed_the_owner() -> None:
+    first, second, other = (Lapse(4 * SECOND, 5 * SECOND, *link) for link in ("a1", "a2", "b2"))
+    assert not found([taken(5_000)], lapses=[first, second])
+    assert "without a reason" in found([taken(5_000)], lapses=[first, first, other])
+    assert "without a reason" in found([taken(11_000)], lapses=[first, second])
 
 
 def test_a_handoff_needs_an_offer_and_the_offer_a_reason() -> None:

@@ -304,7 +304,7 @@ class World(Chance):
     # --- the verdict -----------------------------------------------------------------------------------------------
 
     def _report(self) -> Report:
-        self.history.hold_ups = self.network.hold_ups
+        self.history.hold_ups, self.history.lapses = self.network.hold_ups, self.network.lapses
         if self.losses:
             self.losses.judge()
         violations = list(self.watch.violations)

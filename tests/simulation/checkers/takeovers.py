@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from tests.cluster.loop import MS, SECOND
-from tests.simulation.history import Disturbance, History, Takeover
+from tests.simulation.history import Disturbance, History, Lapse, Takeover
 
 AFTERMATH_US = 5 * SECOND
 """For this long after a fault has ended, managers may still act on what they saw during it."""
@@ -33,7 +33,7 @@ def check_takeovers(history: History) -> list[tuple[str, str]]:
     ]
 
 
-def _is_recent(disturbance: Disturbance, takeover: Takeover) -> bool:
+def _is_recent(disturbance: Disturbance | Lapse, takeover: Takeover) -> bool:
     return disturbance.began_us <= takeover.at_us <= disturbance.ended_us + AFTERMATH_US
 
 
@@ -42,10 +42,17 @@ def _hides(disturbance: Disturbance, takeover: Takeover) -> bool:
     return _is_recent(disturbance, takeover) and takeover.former in disturbance.managers
 
 
+def _was_late(history: History, takeover: Takeover) -> bool:
+    """Whether two nodes may have missed the former owner: one for a late message, the other for that or a fault."""
+    nodes = {lapse.node for lapse in history.lapses if lapse.manager == takeover.former and _is_recent(lapse, takeover)}
+    return len(nodes) + any(_is_recent(cause, takeover) for cause in history.faults) >= 2
+
+
 def _without_reason(history: History, takeovers: list[Takeover]) -> str:
     for one in takeovers:
         planned = one.offered and (history.moves_unasked or any(_is_recent(cause, one) for cause in history.faults))
-        if one.former_runs and not planned and not any(_hides(cause, one) for cause in history.faults):
+        hidden = any(_hides(cause, one) for cause in history.faults) or _was_late(history, one)
+        if one.former_runs and not planned and not hidden:
             return f"{one.manager} took it from {one.former} at {one.at_us / SECOND} s without a reason"
     return ""
 
@@ -61,7 +68,7 @@ def _storm(history: History, takeovers: list[Takeover]) -> str:
 
 def _repeated(history: History, takeovers: list[Takeover]) -> str:
     for fault in history.faults if history.calm else ():
-        count = sum(_is_recent(fault, one) and not one.offered for one in takeovers)
+        count = sum(_is_recent(fault, one) and not one.offered and not _was_late(history, one) for one in takeovers)
         if fault.managers and count > CALM_TAKEOVERS_MAX:
             return f"{count} takeovers for the one fault at {fault.began_us / SECOND} s"
     return ""
