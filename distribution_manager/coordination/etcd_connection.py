@@ -1,6 +1,6 @@
 """Connections to etcd, one per endpoint. Every call has a timeout, and every failure a defined meaning.
 
-Model: all calls go to one endpoint until a call gets no answer. Then this endpoint is suspect, and the next is used.
+Model: all calls go to one endpoint until a call gets no answer. Then it is suspect, and a probe finds another.
 (gRPC's round robin would send every n-th call to a member that is frozen or has lost its peers.) Endpoints are IP
 addresses; etcd_names.py sets them, and may change them at any time.
 Invariant: calls are sent only on a trusted connection, whose last call was answered. Otherwise they wait, at no cost,
