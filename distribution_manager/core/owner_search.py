@@ -1,7 +1,7 @@
 """Asks the other managers who owns a shard, when etcd does not tell.
 
 Model: a request may wait for a shard whose record this manager lacks, or for a lock that etcd does not answer. At each
-tick, all linked managers are asked about such shards. They answer from their copies of etcd.
+tick, all linked managers are asked about such shards. They answer from their copies of etcd, or with their claims.
 Invariant: an answer is only a hint where to send requests. No lock is taken or given up because of it.
 """
 
@@ -21,7 +21,9 @@ class OwnerSearch:
         self._ownership = ownership
 
     def tick(self) -> None:
-        shards = list(filter(self._is_in_doubt, self._router.busy_shards()))
+        wanted = dict.fromkeys([*self._router.busy_shards(), *sorted(self._router.turned_down)])
+        self._router.turned_down.clear()
+        shards = list(filter(self._is_in_doubt, wanted))
         if shards and self._env.version > 1:  # release 0.1 does not know the question
             for manager in self._env.links.managers:
                 self._env.send_to_manager(manager, WhoOwns(shards))
@@ -33,7 +35,11 @@ class OwnerSearch:
     def asked(self, connection: ConnectionId, message: WhoOwns) -> None:
         """Hints are not passed on: one from before a restore of etcd would never die out."""
         known = self._env.directory.shards
-        records = [(shard, known[shard][0]) for shard in message.shards if shard in known]
+        records = [
+            (shard, known[shard][0] if (leader := self._ownership.leader(shard)) is None else leader.record)
+            for shard in message.shards
+            if shard in known
+        ]
         self._env.reply(connection, Owners([(shard, record.epoch, record.owner) for shard, record in records]))
 
     def answered(self, message: Owners) -> None:

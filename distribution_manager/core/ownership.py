@@ -105,12 +105,14 @@ class Ownership:
         holder = record.owner
         ours = holder is not None and holder.manager == env.me.manager
         is_others = holder is not None and not ours
+        had_successor = ours and directory.epoch_and_owner(shard)[0] > record.epoch
         if self._follows_hint(shard, record) or (is_others and holder and not has_failed(env, shard, record, holder)):
             self._orphaned_since.pop(shard, None)
             return None
         if is_others and not self._my_turn(shard, record):
             return None
-        if is_others and can_be_claimed(env, record) and env.registered and shard not in self._unclaimable:
+        replaces_one = is_others or had_successor
+        if replaces_one and can_be_claimed(env, record) and env.registered and shard not in self._unclaimable:
             place = successors(env, record).index(env.me.manager)
             return self._take(Takeover(env, shard, record, revision, granted=False, place=place), change_reasons.GONE)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me

@@ -123,6 +123,8 @@ class Replica:
         self.holder: tuple[Token, tuple[str, int]] | None = None
         """A promised token, and the manager and process that got the promise. It is not stored."""
         self._retired = record.retired
+        self._may_be_relearning = record.retired
+        """It has left its set once, and may be copying the log anew. A part of that log may end with a former set."""
         self.quarantined = ""
         self.diverged = False
         """It is quarantined because it has committed a history that differs from its owner's."""
@@ -229,6 +231,8 @@ class Replica:
             return None
         if self.refuses(message.token) or self.log.last.epoch > message.replaces:
             return self._stale(message.token)
+        if self._may_be_relearning:
+            return Unsettled(self.shard, message.token)
         newest = self._newest_set()
         if not newest.settled or (newest.version, newest.members) != (message.set_version, message.members):
             return Unsettled(self.shard, message.token)
@@ -278,7 +282,7 @@ class Replica:
         Until it has copied a log, a new owner must not count its empty one.
         """
         if not self._retired:
-            self._retired = True
+            self._retired = self._may_be_relearning = True
             self._pending().retired = True
 
     def append(self, message: Append, now: Now, results: EntryResults | None) -> int | AppendRefusal:
@@ -309,6 +313,8 @@ class Replica:
             self._clock.hear(message.shard_ms, now)
         self.matched = max(self.matched, end)
         self._advance(min(message.commit_seq, self.matched), results)
+        if self._may_be_relearning and self.committed.epoch == message.token.epoch:
+            self._may_be_relearning = self.committed.seq < message.commit_seq
         return self.matched
 
     def _refusal(self, message: Append) -> AppendRefusal | None:

@@ -112,6 +112,8 @@ class Router:
         """Requests whose shard has no owner that can be reached."""
         self._passing: dict[tuple[ConnectionId, int], _ForwardedRequest] = {}
         """Requests of other managers that are not finished, by connection and number."""
+        self.turned_down: set[ShardKey] = set()
+        """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
         self._waiting_bytes = WaitingBytes()
         self._unconfirmed: dict[ShardKey, int] = {}
         """The greatest counter of a large result that replicas may still keep."""
@@ -230,6 +232,7 @@ class Router:
         elif not self._waiting_bytes.admit(request):
             request.finish(Verdict.EXPIRED)
         elif not self._own(request) and not self._pass_on(request):
+            self.turned_down.add(request.shard)
             request.finish(Verdict.NOT_OWNER)
 
     def withdrawn(self, connection: ConnectionId, number: int) -> None:

@@ -6,9 +6,18 @@ import msgspec
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Forward, Verdict
-from distribution_manager.core.cluster.records import ManagerProcess, encode_record, meta_key, shard_record_key
+from distribution_manager.core.cluster.records import (
+    Drain,
+    ManagerProcess,
+    encode_record,
+    meta_key,
+    node_drain_key,
+    shard_record_key,
+)
 from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE
+from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import SETTLE_AFTER_MS, WELL_AFTER_MS
+from shadow_nodes.core.copies import Pull
 from shadowq.protocol.commands import Content, Receive, Send
 from shadowq.protocol.node_messages import Claim, LinkState, Pulse, Sightings, Unsettled
 from tests.cluster.cluster import QUEUE_ID, SHARD
@@ -101,6 +110,36 @@ def test_a_former_owner_that_etcd_still_names_does_not_take_the_shard_back():
     assert owners(world) == ["m2"]
 
 
+def replaced_without_etcd():
+    """m1 runs, and etcd names it. m2 serves the shard."""
+    world = busy()
+    without_etcd(world)
+    world.managers["m1"].pause()
+    keep_busy(world, 600, ["m2", "m3"])
+    world.managers["m1"].resume()
+    keep_busy(world, 4_000)
+    assert owners(world) == ["m2"]
+    return world
+
+
+@pytest.mark.parametrize("failure", ["pause", "crash"])
+def test_a_former_owner_that_etcd_still_names_replaces_its_failed_successor(failure):
+    world = replaced_without_etcd()
+    world.crash("m2") if failure == "crash" else world.managers["m2"].pause()
+    assert world.ask(send("x"), manager="m3", within_ms=1_500) == DONE
+    assert bodies(world, "m3") == ["first", "x"]
+    world.loses = lambda *_: False
+    world.run(5_000)
+    assert world.record.token == world.managers["m1"].owners[SHARD].record.token
+
+
+def test_a_successor_is_found_by_managers_that_have_forgotten_it():
+    world = replaced_without_etcd()
+    for name in ("m1", "m3"):
+        world.managers[name].core.directory.refute_hint(SHARD, world.managers["m2"].core.env.me)
+    assert world.ask(send("x"), manager="m3") == DONE
+
+
 def test_nobody_claims_a_shard_whose_set_may_be_changing():
     world = busy()
     world.delays["m1", "etcd"] = 60_000
@@ -123,6 +162,51 @@ def test_a_successor_with_an_old_record_does_not_serve_with_the_old_set():
     world.crash("m1")
     assert world.ask(send("x"), manager="m2") == DONE
     assert len(world.managers["m2"].owners[SHARD].record.replicas) == 5
+
+
+def b_learns_again(loses):
+    """The set has gone from abc to ade, unknown to c and m3. Then b is asked to copy the log anew."""
+    world = busy(spares="de", heal_after_ms=2_000)
+    for _ in range(3):
+        world.ask(send("x" * 200_000))
+    world.run(500)
+    world.managers["m3"].etcd.watch.interrupted = True
+    world.loses = lambda *way: apart({"c", "m3"}, *way) or loses(*way)
+    world.write_key(node_drain_key("b"), encode_record(Drain(evacuate=True)))
+    world.run(12_000)
+    assert (world.members, world.nodes["b"].core.replicas[SHARD].blank) == ("ade", True)
+    world.etcd.transact(Transaction([], [Remove(node_drain_key("b"))]))
+    world.set_factor(3)
+    world.run(4_000)
+    return world
+
+
+def apart(group, source, target, _):
+    return (source in group) != (target in group) and target != "disk"
+
+
+def test_a_former_member_that_copies_the_log_anew_grants_no_claim_on_its_former_set():
+    world = b_learns_again(lambda source, _, message: source == "b" and isinstance(message, Pull) and message.after_seq)
+    copied = world.nodes["b"].core.replicas[SHARD].machine.replica_set
+    assert (copied.version, copied.settled) == (1, True)
+    world.loses = lambda *way: apart({"b", "c", "m3"}, *way)
+    world.run(6_000)
+    assert world.ask(send("x"), manager="m3", within_ms=15_000)[0] is Verdict.EXPIRED
+    assert "b" in {source for source, _ in sent(world, Unsettled)}
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_former_member_that_is_back_in_the_set_grants_claims(restarts):
+    world = b_learns_again(lambda *_: False)
+    assert world.members == "abde"
+    if restarts:
+        world.crash("b")
+        world.start("b")
+        world.run(2_000)
+    world.loses = lambda *way: apart({"c", "m3"}, *way) or "etcd" in way[:2]
+    world.crash("a")
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2") == DONE
 
 
 def test_the_set_is_settled_again_if_the_announced_change_does_not_come():
