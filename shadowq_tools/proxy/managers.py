@@ -85,6 +85,7 @@ class Managers:
         tried: set[int] = set()
         # a manager that is about to stop is not ready, but still answers: a young attempt stays
         give_up_s, stay_s = math.inf, SILENCE_S_MIN if idempotent else math.inf
+        renews_until_s = self._now_s() + ATTEMPT_S_MAX
         while True:
             began_s, refusal = self._now_s(), None
             index = self._failover.choose(began_s, tried)
@@ -101,8 +102,10 @@ class Managers:
                     text = f"{self._endpoints[index]}: {error}. The call is not idempotent, and may have taken effect."
                     raise UnansweredError(text) from error
             self._failover.failed(index)
-            tried.add(index)
             request, now_s = _retry_of(request), self._now_s()
+            if began_s + PATIENCE_S <= now_s < renews_until_s and (refusal is None or refusal.closes):
+                tried, give_up_s = set(), math.inf  # a long poll: the earlier failures are outdated
+            tried.add(index)
             if now_s - began_s >= stay_s:
                 stay_s *= 2  # the call itself may be what stalls each manager
             give_up_s = min(give_up_s, now_s + PATIENCE_S)

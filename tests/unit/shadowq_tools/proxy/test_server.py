@@ -149,6 +149,29 @@ async def test_a_long_poll_stays_until_its_manager_is_cut_off(site: Site) -> Non
     assert await poll == (200, b"b")
 
 
+async def test_a_long_poll_returns_to_a_manager_that_failed_long_ago(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(managers, "PATIENCE_S", 0.1)
+    site.a.calls, site.b.calls = "drop", "hold"
+    poll = asyncio.create_task(site.call("ReceiveMessage"))
+    await until(lambda: site.b.seen)
+    site.a.calls, site.b.calls = "answer", "cut off"
+    assert await poll == (200, b"a")
+
+
+async def test_a_call_that_fails_late_everywhere_ends(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def attempt(*_: object) -> sqs.Answer:
+        clock.append(clock[-1] + managers.ATTEMPT_S_MAX / 4)
+        assert len(clock) < 10
+        raise managers.NoAnswerError("reset")
+
+    clock = [0.0]
+    monkeypatch.setattr(site.proxy._managers, "_attempt", attempt)
+    monkeypatch.setattr(site.proxy._managers, "_now_s", lambda: clock[-1])
+    assert (await site.call("ReceiveMessage"))[0] == 503
+
+
 @pytest.mark.parametrize("calls", ["drop", "refuse", "cut off"])
 async def test_a_failed_call_goes_to_the_next_manager(site: Site, calls: str) -> None:
     site.a.calls = calls
