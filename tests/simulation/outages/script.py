@@ -29,6 +29,7 @@ def fault(kind: str, lasts_s: float, regions: str = "a", after_s: float = 0) -> 
 
 class LocalClient(Client):
     waits_ms = (0,)
+    abandoned_share = 0.0
 
     def __init__(self, world: World, name: str, region: str, queue: str = "") -> None:
         super().__init__(world, name)
