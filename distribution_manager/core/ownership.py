@@ -47,8 +47,8 @@ class Ownership:
         self._granted: dict[ShardKey, Token] = {}
         self._orphaned_since: dict[ShardKey, tuple[int, int]] = {}
         """The epoch of an owner that is gone, and since when that is known."""
-        self._unclaimable: set[ShardKey] = set()
-        """Shards whose hinted owner does not serve them. Nodes would only name it again, so the lock is taken."""
+        self._given_up: dict[ShardKey, int] = {}
+        """The epoch of a hinted owner that does not serve the shard. Nodes would name it again: a claim goes above."""
         self._claimed: dict[ShardKey, None] = {}
         """The claimed shards whose records are not written yet, the oldest first."""
         self._scan = ShardScan()
@@ -111,10 +111,10 @@ class Ownership:
             return None
         if is_others and not self._my_turn(shard, record):
             return None
-        replaces_one = is_others or had_successor
-        if replaces_one and can_be_claimed(env, record) and env.registered and shard not in self._unclaimable:
-            place = successors(env, record).index(env.me.manager)
-            return self._take(Takeover(env, shard, record, revision, granted=False, place=place), change_reasons.GONE)
+        replaces_one = is_others or had_successor or (ours and shard in self._given_up)
+        if replaces_one and can_be_claimed(env, record) and env.registered:
+            claim = max(record.epoch, self._given_up.get(shard, 0)), successors(env, record).index(env.me.manager)
+            return self._take(Takeover(env, shard, record, revision, granted=False, claim=claim), change_reasons.GONE)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
         is_new = granted or (holder == env.me and record.token == Token(1, 0))  # see Planner.first_record
         cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else change_reasons.GONE
@@ -148,9 +148,9 @@ class Ownership:
     def disowned(self, shard: ShardKey, process: ManagerProcess) -> None:
         """The process says that it does not serve the shard. If its lease has ended, it cannot get the lock either."""
         directory = self._env.directory
-        known = directory.shards.get(shard)
-        if known is not None and process != known[0].owner and process == directory.epoch_and_owner(shard)[1]:
-            self._unclaimable.add(shard)
+        known, (epoch, holder) = directory.shards.get(shard), directory.epoch_and_owner(shard)
+        if known is not None and process == holder and epoch > known[0].epoch:
+            self._given_up[shard] = epoch
         self._take_if_lease_ended(shard, process)
 
     def unreached(self, shard: ShardKey) -> None:
@@ -179,7 +179,7 @@ class Ownership:
     def _take(self, takeover: Takeover, cause: str) -> ShardOwner:
         shard = takeover.shard
         self._orphaned_since.pop(shard, None)
-        self._unclaimable.discard(shard)
+        self._given_up.pop(shard, None)
         self.takeovers += 1
         owner = self.owners[shard] = ShardOwner(self._env, takeover, cause)
         self.active[shard] = owner
@@ -203,7 +203,7 @@ class Ownership:
                 leader.record_claim()
 
     def record_changed(self, shard: ShardKey) -> None:
-        self._unclaimable.discard(shard)
+        self._given_up.pop(shard, None)
         owner = self.owners.get(shard)
         if owner is not None and isinstance(owner.state, Leader):
             owner.state.name_owner()
@@ -296,5 +296,5 @@ class Ownership:
         if owner is not None:
             owner.lose()
         self._orphaned_since.pop(shard, None)
-        self._unclaimable.discard(shard)
+        self._given_up.pop(shard, None)
         self._granted.pop(shard, None)

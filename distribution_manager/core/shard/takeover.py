@@ -92,12 +92,12 @@ class Takeover:
         *,
         granted: bool,
         unless_registered: str = "",
-        place: int | None = None,
+        claim: tuple[int, int] | None = None,
     ) -> None:
         """``granted``: this process has the lock already, because it has created the queue.
 
         ``unless_registered``: the lock is taken only while etcd itself has no manager of this name.
-        ``place``: this process's place among the successors, if it may claim the shard.
+        ``claim``: if the shard may be claimed, the epoch of the owner that it replaces, and our place among successors.
         """
         self.shard = shard
         self.record = record
@@ -124,15 +124,14 @@ class Takeover:
         """The same for the queue's record: its version; 0 if that is not known."""
         self.predecessor: ShardRecord | None = None
         """While the shard is claimed: the record in etcd. ``record`` then has our token, which etcd does not know."""
-        self._place = place or 0
-        self._replaces = 0
+        self._replaces, self._place = claim or (0, 0)
         self._unsettled: set[str] = set()
         """The replicas that have refused the claim."""
         if granted:
             self._begin_fence()
-        elif place is not None:
+        elif claim is not None:
             self.predecessor = record
-            self._begin_claim(record.epoch)
+            self._begin_claim(self._replaces)
         else:
             self._begin_lock()
 

@@ -140,6 +140,28 @@ def test_a_successor_is_found_by_managers_that_have_forgotten_it():
     assert world.ask(send("x"), manager="m3") == DONE
 
 
+def test_the_promise_to_a_claim_that_has_lost_needs_no_etcd_either():
+    """m2 and m3 both claim. m3's greater epoch stays on one replica, and deposes m2 when their link is back."""
+    world = busy()
+    without_etcd(world)
+    cut = [("m2", "c"), ("m2", "m3"), ("m3", "m2"), ("m3", "b")]
+    for link in cut:
+        world.unlink(*link)
+    world.delays["m3", "a"] = 20
+    keep_busy(world, 4_000)
+    world.managers["m1"].pause()
+    keep_busy(world, 600, ["m2", "m3"])
+    world.managers["m1"].resume()
+    keep_busy(world, 1_000)
+    assert [node.core.replicas[SHARD].promised.epoch for node in world.nodes.values()] == [2, 2, 3]
+    for link in cut:
+        world.link(*link)
+    world.run(2_000)
+    for manager in world.managers:
+        assert world.ask(send(manager), manager=manager) == DONE
+    assert bodies(world, "m1") == ["first", "m1", "m2", "m3"]
+
+
 def test_nobody_claims_a_shard_whose_set_may_be_changing():
     world = busy()
     world.delays["m1", "etcd"] = 60_000
