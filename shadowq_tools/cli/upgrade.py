@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import argparse
+from contextlib import suppress
 from typing import Any, Final
 
-from shadowq.client.admin import AdminClient, Record
+from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.protocol.versions import NEWEST
 from shadowq.terminal import fail
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
@@ -21,7 +23,7 @@ def add_commands(commands: Any) -> None:
 
 
 def run_upgrade(options: argparse.Namespace) -> int:
-    admin = admin_client(options)
+    admin = _of_this_release(admin_client(options))
     if options.finish:
         return _finish(options, admin)
     report = admin.upgrade_state()
@@ -34,6 +36,17 @@ def run_upgrade(options: argparse.Namespace) -> int:
     lines += [f"refused: {refusal}" for refusal in report.get("refused", [])]  # release 0.1 does not report it
     print_result(options, report, "\n".join(lines))
     return 0
+
+
+def _of_this_release(admin: AdminClient) -> AdminClient:
+    """A manager of the former release knows of no upgrade, and calls it finished. So we ask a newer one, if any."""
+    with suppress(ClusterError):
+        if admin.upgrade_state()["newest"] < NEWEST:
+            for client in admin.each().values():
+                with suppress(ClusterError):
+                    if client.upgrade_state()["newest"] >= NEWEST:
+                        return client
+    return admin
 
 
 def _finish(options: argparse.Namespace, admin: AdminClient) -> int:

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol.versions import NEWEST
 from shadowq.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.cli import progress, upgrade
@@ -15,10 +17,32 @@ from shadowq_tools.cli import progress, upgrade
 def test_processes_that_are_refused_are_named(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    report = {"version": 2, "newest": 2, "obstacles": [], "shards_behind": 0, "refused": ["node b is old"]}
+    report = {"version": NEWEST, "newest": NEWEST, "obstacles": [], "shards_behind": 0, "refused": ["node b is old"]}
     monkeypatch.setattr(upgrade, "admin_client", lambda _: SimpleNamespace(upgrade_state=lambda: report))
     assert cli.main(["upgrade"]) == 0
     assert capsys.readouterr().out.splitlines()[1:] == ["refused: node b is old"]
+
+
+def test_a_manager_of_the_former_release_does_not_speak_for_the_cluster(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def state(client: AdminClient) -> dict[str, Any]:
+        if client._urls[0] == "http://down":
+            raise ClusterError("no answer")
+        if client._urls[0] == "http://old":
+            return {"version": NEWEST - 1, "newest": NEWEST - 1, "obstacles": [], "shards_behind": 0}
+        return {"version": NEWEST - 1, "newest": NEWEST, "obstacles": ["manager a is old"], "shards_behind": 0}
+
+    def finish_upgrade(client: AdminClient) -> dict[str, Any]:
+        if state(client)["obstacles"]:
+            raise ClusterError("manager a is old")
+        return state(client)
+
+    monkeypatch.setattr(AdminClient, "upgrade_state", state)
+    monkeypatch.setattr(AdminClient, "finish_upgrade", finish_upgrade)
+    monkeypatch.setattr(upgrade, "admin_client", lambda _: AdminClient(["http://old", "http://down", "http://new"]))
+    assert (cli.main(["upgrade"]), capsys.readouterr().out) == (0, "manager a is old\n")
+    assert cli.main(["upgrade", "--finish"]) == FAILED
 
 
 @pytest.fixture
@@ -35,7 +59,8 @@ def finish(monkeypatch: pytest.MonkeyPatch) -> Any:
         def finish_upgrade() -> dict[str, int]:
             return {"version": 2, "shards_behind": left.pop(0) if len(left) > 1 else left[0]}
 
-        monkeypatch.setattr(upgrade, "admin_client", lambda _: SimpleNamespace(finish_upgrade=finish_upgrade))
+        admin = SimpleNamespace(finish_upgrade=finish_upgrade, upgrade_state=lambda: {"newest": NEWEST})
+        monkeypatch.setattr(upgrade, "admin_client", lambda _: admin)
         return cli.main(["upgrade", "--finish"])
 
     monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: clock[0], sleep=sleep))
