@@ -243,7 +243,7 @@ class AdminApi:
     def _shard(self, shard: str, count: int, replicas: dict[str, dict[str, Inspection]]) -> dict[str, Any]:
         """``count``: how many replicas there should be. ``without_vote``: new stores that are being filled."""
         record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
-        _, owner = self._core.directory.epoch_and_owner(shard)
+        epoch, owner = self._core.directory.epoch_and_owner(shard)
         seen = replicas.get(shard, {})
         here = sum(item.node in self._core.env.links.nodes for item in record.replicas)
         newest = max((item.committed_seq for item in seen.values()), default=0)
@@ -252,7 +252,7 @@ class AdminApi:
             "primary": record.primary,
             "shadows": record.shadows,
             "owner": None if owner is None else owner.manager,
-            "epoch": record.epoch,
+            "epoch": epoch,
             "version": record.version,
             "learner": record.learner,
             "outside": list(record.outside),

@@ -12,7 +12,7 @@ import http.client
 import json
 import ssl
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import copy
@@ -93,6 +93,12 @@ class AdminClient:
         """A client that asks our first manager last."""
         client = copy(self)
         client._urls = self._urls[1:] + self._urls[:1]
+        return client
+
+    def without(self, addresses: Container[str]) -> AdminClient:
+        """A client that leaves these managers out, unless we have no others."""
+        client = copy(self)
+        client._urls = [url for url in self._urls if urlsplit(url).netloc not in addresses] or self._urls
         return client
 
     def post_bytes(self, path: str, query: Record, body: bytes, *, timeout_s: float = TIMEOUT_S) -> bytes:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from statistics import median_low
 from typing import Final
 
+from shadowq.client.admin import Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
 from shadowq_tools.cli import flow_diagnosis
@@ -31,6 +32,7 @@ USED_MAX: Final = 0.8
 REFUSALS_MAX: Final = 10
 """With one error code, in a minute."""
 BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise look at its disk, its processor and the network."
+LOST_QUORUM_PAGE: Final = "docs/operating.md#one-replica-is-away-and-another-is-new"
 THROTTLED: Final = "RequestThrottled"
 REFUSALS: Final = {
     "SignatureDoesNotMatch": "Give these clients the right secret of their access key, or set their clocks right.",
@@ -76,8 +78,8 @@ def _silent_managers(look: Look) -> Iterator[Finding]:
 def _etcd(look: Look) -> Iterator[Finding]:
     if look.checkups and not any(any(checkup["etcd"].values()) for checkup in look.checkups.values()):
         remedy = (
-            "Bring a majority of its members back. Messages flow meanwhile, but no queue can be created and no owner "
-            "replaced: restart no manager."
+            "Bring a majority of its members back. Messages flow meanwhile, but no queue can be created, and not "
+            "every queue can fail over: restart no manager."
         )
         yield Finding("etcd", "etcd", "it has no quorum, or does not answer any manager", remedy)
         return
@@ -93,7 +95,7 @@ def _etcd(look: Look) -> Iterator[Finding]:
 
 def _full_etcd(look: Look) -> Iterator[Finding]:
     if any(checkup["etcd_full"] for checkup in look.checkups.values()):
-        problem = "it has reached its quota and takes no writes: no queue can be created, and no owner replaced"
+        problem = "it has reached its quota and takes no writes: no queue can be created, and not all can fail over"
         remedy = (
             "Restart no manager. Make room with etcdctl compact and etcdctl defrag, or raise quota-backend-bytes. "
             "Then: etcdctl alarm disarm"
@@ -253,7 +255,7 @@ def _replicas(look: Look) -> Iterator[Finding]:
             replicas, missing = shard["replicas"], shard["missing"]
             if missing > (len(replicas) - 1) // 2:
                 stopped.append(queue["name"])
-            elif missing:
+            elif missing and not _lacks_votes(shard):
                 lacking.append(queue["name"])
             for replica in replicas:
                 if replica["state"] == "unreachable":
@@ -275,6 +277,27 @@ def _replicas(look: Look) -> Iterator[Finding]:
         yield Finding("quarantined", node, f"has set its replica of {_queues(queues)} aside", remedy)
     for node, queues in behind.items():
         yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", BEHIND_REMEDY)
+
+
+def _new_stores(look: Look) -> Iterator[Finding]:
+    shards = [(queue["name"], shard) for queue in look.status["queues"] for shard in queue["shards"]]
+    if waiting := [(name, shard) for name, shard in shards if _lacks_votes(shard)]:
+        queues = _queues([name for name, _ in waiting])
+        new = first_names(sorted({node for _, shard in waiting for node in shard["without_vote"]}))
+        away = first_names(sorted({node for _, shard in waiting for node in _away(shard)}))
+        problem = f"{queues} cannot be used: replicas are away, and the store of {new} has no vote yet"
+        remedy = f"Restart no manager, and bring back {away}. If that is impossible: {LOST_QUORUM_PAGE}"
+        yield Finding("no-votes", "queues", problem, remedy)
+
+
+def _lacks_votes(shard: Record) -> bool:
+    """Whether a new store leaves the shard without a quorum until a node is back."""
+    away, new = _away(shard), set(shard.get("without_vote", ()))
+    return bool(shard["missing"] and away and new) and len(away | new) > (len(shard["replicas"]) - 1) // 2
+
+
+def _away(shard: Record) -> set[str]:
+    return {replica["node"] for replica in shard["replicas"] if replica["state"] == "unreachable"}
 
 
 def _late_nodes(look: Look) -> Iterator[Finding]:
@@ -352,6 +375,7 @@ def _queues(names: list[str]) -> str:
 
 
 CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
+    _new_stores,
     *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
     *(_room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
     *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),

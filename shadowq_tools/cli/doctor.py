@@ -50,10 +50,13 @@ def finding_text(finding: Finding) -> str:
 
 def look(admin: AdminClient, queue: str = "") -> Look:
     """At one queue, or at all. Raises ClusterError if no manager answers."""
-    status = admin.get("/admin/status", {"consumption": "1", "queue": queue})
     named, silent = _ask({address: client.checkup for address, client in admin.each().items()})
+    admin = admin.without(silent)
+    status = admin.get("/admin/status", {"consumption": "1", "queue": queue})
     known = {other["name"]: other["address"] for checkup in named.values() for other in checkup["managers"]}
-    others, away = _ask({name: partial(admin.checkup, name) for name in known if name not in named})
+    linked = {other["name"] for checkup in named.values() for other in checkup["managers"] if other["linked"]}
+    others, away = _ask({name: partial(admin.checkup, name) for name in linked - named.keys()})
+    away |= dict.fromkeys(known.keys() - linked - named.keys(), "no manager that answers has a link to it")
     # others may reach a manager that we cannot reach, and an address is not named again beside its manager
     silent = {address: why for address, why in silent.items() if address not in {known[name] for name in others | away}}
     return Look(time.time(), named | others, silent | away, status)

@@ -140,7 +140,8 @@ def _detail(record: Record) -> str:  # noqa: PLR0911 (a table)
             return f"{record['primary_before']} to {record['primary']} ({record['cause']})"
         case "replica-set":
             before, after = ",".join(record["replicas_before"]), ",".join(record["replicas"])
-            return f"{before} to {after}, version {record['version']} ({record['cause']})"
+            nodes = after if before == after else f"{before} to {after}"
+            return f"{nodes}, version {record['version']} ({record['cause']})"
         case "configure":
             return f"version {record['settings']['version']}"
         case "upgrade":

@@ -28,6 +28,8 @@ from shadowq_tools.local_cluster.status import table
 
 NEAR_MS: Final = 10.0
 """Nothing is to be gained where a send takes less."""
+NO_VOTE: Final = "no vote yet"
+"""The state of a replica whose store is new, or was set back."""
 
 
 class ReplicaTime(msgspec.Struct, frozen=True):
@@ -110,12 +112,14 @@ def explain(
     """``queue``: its status. ``ways``: all links that are measured. ``clients``: the share of each region."""
     owner = queue["owner"] or ""
     to_nodes = {way["peer"]: way for way in ways if way["manager"] == owner and way["peer_kind"] == "node"}
+    states = {replica["node"]: replica["state"] for replica in queue["replicas"]}
+    states |= dict.fromkeys(queue.get("without_vote", ()), NO_VOTE)
     replicas = sorted(
         (
             ReplicaTime(
                 replica["node"],
                 to_nodes[replica["node"]]["peer_region"] if replica["node"] in to_nodes else "?",
-                replica["state"] if replica["node"] in to_nodes else "unreachable",
+                states[replica["node"]] if replica["node"] in to_nodes else "unreachable",
                 to_nodes.get(replica["node"], {}).get("round_trip_ms", 0.0),
                 writes.get(replica["node"]),
             )
@@ -145,8 +149,12 @@ def _advice(why: Why, home: str) -> str:
         return "no manager owns this queue now: one takes it over with the next request. If that fails: shadowq doctor"
     if not home:
         return f"the owner {why.owner} has not reported its round trips: try again soon, or see shadowq doctor"
-    away = ", ".join(replica.node for replica in why.replicas if replica.state != "up")
+    away = ", ".join(replica.node for replica in why.replicas if replica.state not in {"up", NO_VOTE})
+    new = ", ".join(replica.node for replica in why.replicas if replica.state == NO_VOTE)
     decides = why.decides
+    if decides is None and new:
+        remedy = f"bring back {away}" if away else "see shadowq doctor"
+        return f"the store of {new} has no vote yet, so there is no quorum and clients get errors: {remedy}"
     if decides is None:
         return f"too few replicas can be reached, so clients get errors: bring back {away}"
     shares = {region: why.clients.get(region, 0.0) * ms for region, ms in why.to_owner_ms.items()}

@@ -91,6 +91,18 @@ def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
     assert "that are away (n-b)" in lacking.remedy
 
 
+def test_a_new_store_has_no_vote_while_another_replica_is_away(look: Look) -> None:
+    shard = look.status["queues"][0]["shards"][0]
+    shard["without_vote"] = ["n-a"]
+    assert found(look) == [], "it is being filled"
+    shard["missing"] = 1
+    shard["replicas"][1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    (waiting,) = diagnose(look, look)
+    assert "cannot be used" in waiting.problem
+    assert "the store of n-a has no vote" in waiting.problem
+    assert "bring back n-b." in waiting.remedy
+
+
 def test_a_replica_that_was_set_aside(look: Look) -> None:
     look.status["queues"][0]["shards"][0]["replicas"][2]["state"] = "quarantined"
     assert found(look) == [("quarantined", "n-c")]
@@ -156,8 +168,11 @@ def test_a_manager_without_links_to_others(look: Look) -> None:
 def test_managers_that_cannot_be_reached_are_asked_through_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """m-b answers only m-a, m-c nobody. Nothing is known of x."""
 
+    asked = []
+
     def get(client: AdminClient, path: str, query: dict[str, str] | None = None) -> Any:
         (url, *_), name = client._urls, (query or {}).get("manager", "m-a")
+        asked.extend(client._urls)
         if path == "/admin/status":
             return healthy().status
         if url != "http://a:9424" or name == "m-c":
@@ -165,7 +180,8 @@ def test_managers_that_cannot_be_reached_are_asked_through_others(monkeypatch: p
         return checkup(name[-1])
 
     monkeypatch.setattr(AdminClient, "get", get)
-    look = doctor.look(AdminClient([f"http://{host}:9424" for host in ("a", "b", "c", "x")]))
+    look = doctor.look(AdminClient([f"http://{host}:9424" for host in ("x", "a", "b", "c")]))
+    assert asked.count("http://x:9424") == 1, "each question to a dark region costs a timeout"
     assert (sorted(look.checkups), look.silent) == (["m-a", "m-b"], {"x:9424": "no answer", "m-c": "no answer"})
 
 

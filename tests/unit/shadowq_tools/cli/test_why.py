@@ -15,6 +15,7 @@ REGIONS = {"a": 1.0, "b": 40.0, "c": 90.0}
 def look(
     *,
     away: str = "",
+    new: str = "",
     owner: str | None = "m-a",
     clients: str = "a",
     writes: dict[str, float] | None = None,
@@ -24,6 +25,7 @@ def look(
     queue = {
         "name": "q",
         "owner": owner,
+        "without_vote": [f"n-{name}" for name in new],
         "asynchronous": asynchronous,
         "replicas": [{"node": f"n-{name}", "state": "unreachable" if name in away else "up"} for name in REGIONS],
     }
@@ -52,6 +54,8 @@ def look(
         (look(away="b"), "n-c", "the way to n-c, since n-b is away: bring it back"),
         (look(writes={"n-a": 70.0, "n-b": 0.5}), "n-a", "the disk of n-a"),
         (look(away="bc"), None, "so clients get errors: bring back n-b, n-c"),
+        (look(new="b"), "n-c", "the way to n-c in c"),
+        (look(new="b", away="c"), None, "n-b has no vote yet, so there is no quorum and clients get errors: bring"),
         (look(owner=None), None, "no manager owns this queue now"),
     ],
 )
