@@ -217,13 +217,15 @@ class Directory:
             return
         value = (record, item.mod_revision) if kind.with_revision else record
         if prefix == "shards":
+            # a hint may be from before a restore, and would keep us from taking the shard. But an owner may still
+            # change its record when a successor serves already
+            if name not in self.shards or self.shards[name][0].token != record.token:
+                self._hints.pop(name, None)
             self._uncount(name)
             for replica in record.replicas:
                 self.replica_counts[replica.node] += 1
         self._tables[prefix][item.key if kind.whole_key else name] = value
         self._mark_readable(item.key)
-        if prefix == "shards":
-            self._hints.pop(name, None)  # it may be from before a restore, and would keep us from taking the shard
         if kind.notice:
             self.changed.append((prefix, name))
 
