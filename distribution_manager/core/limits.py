@@ -136,6 +136,9 @@ QUICK_PULSES_MS = 2_000
 STALL_MARGIN = 1.5
 STALL_REMEMBERED_MS = 600_000
 """A manager asks for so many times the patience that its longest stall needed, and for half of it after this long."""
+DELAY_EXCUSED_MS = 150
+DELAY_REMEMBERED_MS = 2_000
+"""Most nodes' answers may be late at once for so long, within about so long. Two lost packets that coincide do that."""
 LAPSE_COUNTS_MS = 3_000
 """For how long a node's suspicion counts after it has ended. A lossy region's links stall often, but seldom at once."""
 WELL_AFTER_MS = 10_000

@@ -2,7 +2,8 @@
 
 Model: each Pulse tells a node for how long this manager may be silent before the node suspects it. The bound follows
 the link's round trip. It is longer if this process has stalled lately, and shorter while the node's answers are
-overdue: a manager that is heard but hears nothing is of no use either. Pulses are quick while there are requests.
+overdue: a manager that is heard but hears nothing is of no use either. It is shorter still if most nodes are late
+again and again, as behind a network that loses many packets. Pulses are quick while there are requests.
 Invariant: a process that has just stalled blames no link for it.
 """
 
@@ -12,8 +13,15 @@ from collections.abc import Callable
 
 from distribution_manager.core.cluster.failure_detector import LATE_MS, ManagerLink, NodeLink
 from distribution_manager.core.cluster.manager_messages import ManagerPulse
+from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import QUICK_PULSES_MS, STALL_MARGIN, STALL_REMEMBERED_MS
+from distribution_manager.core.limits import (
+    DELAY_EXCUSED_MS,
+    DELAY_REMEMBERED_MS,
+    QUICK_PULSES_MS,
+    STALL_MARGIN,
+    STALL_REMEMBERED_MS,
+)
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, PULSE_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
 from shadowq.protocol.node_messages import Pulse
 
@@ -31,6 +39,8 @@ class Pulses:
         self._stall_ms = 0
         """The longest stall that is remembered."""
         self._stalled_at_ms = 0
+        self._delayed_ms = 0.0
+        """For how long most nodes' answers have been late at once, lately."""
 
     def tick(self) -> None:
         if self._env.version > 2 and not self._quick:
@@ -53,14 +63,25 @@ class Pulses:
         stalled = self._note_stall(now_ms, interval_ms)
         # a lost packet is sent again after the next one, or after TCP's shortest timeout
         patience_ms = 2 * interval_ms + max(LATE_MS, int(STALL_MARGIN * self._stall_ms))
+        overdue = {node: _overdue_ms(link, now_ms, stalled=stalled) for node, link in env.links.nodes.items()}
+        late = [node for node, overdue_ms in overdue.items() if overdue_ms > PULSE_INTERVAL_MS]
+        excess_ms = self._note_delay(interval_ms, most_are_late=quorum(len(overdue)) <= len(late) < len(overdue))
         for node, link in env.links.nodes.items():
-            bound_ms = patience_ms + link.round_trip.least_ms - _overdue_ms(link, now_ms, stalled=stalled)
+            bound_ms = patience_ms + link.round_trip.least_ms - overdue[node] - excess_ms * (node in late)
             env.send(node, Pulse(max(0, bound_ms)))
         for manager, other in list(env.links.managers.items()):
             env.send_to_manager(manager, ManagerPulse())
             if _overdue_ms(other, now_ms, stalled=stalled) > LATE_MS + interval_ms and not other.lapsed:
                 other.lapsed = True
                 self._lapsed(manager)
+
+    def _note_delay(self, interval_ms: int, *, most_are_late: bool) -> int:
+        """Returns by how much the late links' bounds shrink. If all links are late, the cause may be this process."""
+        self._delayed_ms *= 1 - interval_ms / DELAY_REMEMBERED_MS
+        if not most_are_late:
+            return 0
+        self._delayed_ms += PULSE_INTERVAL_MS
+        return max(0, int(self._delayed_ms) - DELAY_EXCUSED_MS)
 
     def _note_stall(self, now_ms: int, interval_ms: int) -> bool:
         """After a stall beyond SILENCE_BOUND_MS no takeover was needless, so it is not remembered."""

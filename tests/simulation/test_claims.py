@@ -35,7 +35,7 @@ def test_a_successor_that_restarts_does_not_use_its_epoch_again() -> None:
 def test_a_replaced_owner_that_reaches_etcd_changes_no_replica_set() -> None:
     run = Script(*split(7), regions="abcde", heal_after_ms=1_000, think_us=SLOW_US)
     assert successors(run)[0] == "mb"
-    assert run.history.takeovers[0].at_us < run.history.faults[0].began_us + SECOND
+    assert run.longest_call_s() < 1
 
 
 class SplitAtChange(Script):

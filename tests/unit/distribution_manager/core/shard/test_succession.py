@@ -89,6 +89,19 @@ def test_an_owner_that_is_heard_but_hears_nothing_is_replaced():
     assert world.record.owner.manager == "m2"
 
 
+@pytest.mark.parametrize(("times", "owner"), [(1, "m1"), (5, "m2")])
+def test_an_owner_whose_links_are_late_again_and_again_is_replaced(times, owner):
+    """No single gap is long enough for a suspicion."""
+    world = busy()
+    for _ in range(times):
+        world.loses = lambda source, target, message: target == "m1" and source in {"b", "c"}
+        keep_busy(world, 200, ["m2"])
+        world.loses = lambda *_: False
+        world.run(50)
+    keep_busy(world, 1_000)
+    assert world.record.owner.manager == owner
+
+
 def test_a_second_failure_before_etcd_is_back():
     world = busy()
     without_etcd(world)
