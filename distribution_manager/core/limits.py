@@ -127,6 +127,9 @@ TAKEOVER_STAGGER_MS = 40
 """If an owner is gone, the other managers try to take its lock one after the other, this far apart, nearest first."""
 SUCCESSOR_STAGGER_MS = 1_000
 """The same if the shard can be claimed. Then nobody waits for it: requests go to the first successor."""
+ADOPTION_STAGGER_MS = 10_000
+"""The same without a request. The first successor is busy with many shards, and two claims of one get in each other's
+way."""
 CLAIM_REPLICAS_MIN = 3
 """A smaller replica set has no quorum when a region is lost, so a claim would gain nothing."""
 CLAIMS_RECORDED_MAX = 32

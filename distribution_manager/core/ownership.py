@@ -16,6 +16,7 @@ from distribution_manager.core.cluster.records import ManagerProcess, ShardRecor
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import (
     ADOPTION_SLOT_MS,
+    ADOPTION_STAGGER_MS,
     ADOPTIONS_MAX,
     CLAIMS_RECORDED_MAX,
     IDLE_OWNERS_TOLD_MAX,
@@ -96,7 +97,7 @@ class Ownership:
             owner = self.take_if_due(request.shard)
         return owner is not None and owner.submit(request)
 
-    def take_if_due(self, shard: ShardKey) -> ShardOwner | None:
+    def take_if_due(self, shard: ShardKey, stagger_ms: int = SUCCESSOR_STAGGER_MS) -> ShardOwner | None:
         env, directory = self._env, self._env.directory
         known = directory.shards.get(shard)
         if known is None or directory.metadata(shard) is None:
@@ -109,7 +110,7 @@ class Ownership:
         if self._follows_hint(shard, record) or (is_others and holder and not has_failed(env, shard, record, holder)):
             self._orphaned_since.pop(shard, None)
             return None
-        if is_others and not self._my_turn(shard, record):
+        if is_others and not self._my_turn(shard, record, stagger_ms):
             return None
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
         if replaces_one and can_be_claimed(env, record) and env.registered:
@@ -232,13 +233,19 @@ class Ownership:
             known = shards.get(shard)
             if known is None or shard in self.owners or self._leaves_alone(known[0]):
                 continue
-            if (known[0].owner != self._env.me or needs_owner(shard, known[0])) and self.take_if_due(shard):
+            is_wanted = known[0].owner != self._env.me or needs_owner(shard, known[0])
+            if is_wanted and self.take_if_due(shard, ADOPTION_STAGGER_MS):
                 self._adopting[shard] = now_ms
                 under_way += 1
 
     def _leaves_alone(self, record: ShardRecord) -> bool:
-        """Whether the shard's manager runs, perhaps after a restart, or a takeover would only join many that wait."""
+        """Whether the shard's manager runs, perhaps after a restart, or a takeover would only join many that wait.
+
+        Or it would wait for this process's first links, and with it the clients of a successor that serves already.
+        """
         env = self._env
+        if any(env.links.expects(replica.node, env.now.monotonic_ms) for replica in record.replicas):
+            return True
         if record.owner is not None and (link := env.links.managers.get(record.owner.manager)) is not None:
             process = ManagerProcess(manager=record.owner.manager, process_id=link.process_id)
             if not env.links.owner_gone(record, process, env.now.monotonic_ms):
@@ -247,11 +254,10 @@ class Ownership:
 
     # --- taking turns ----------------------------------------------------------------------------------------------
 
-    def _my_turn(self, shard: ShardKey, record: ShardRecord) -> bool:
+    def _my_turn(self, shard: ShardKey, record: ShardRecord, stagger_ms: int) -> bool:
         """Competing managers try one after the other."""
         env, now_ms = self._env, self._env.now.monotonic_ms
-        stagger_ms = SUCCESSOR_STAGGER_MS if can_be_claimed(env, record) else TAKEOVER_STAGGER_MS
-        turn_ms = len(self._before_us(record)) * stagger_ms
+        turn_ms = len(self._before_us(record)) * (stagger_ms if can_be_claimed(env, record) else TAKEOVER_STAGGER_MS)
         epoch, since_ms = self._orphaned_since.get(shard, (0, now_ms))
         if epoch != record.epoch:
             since_ms = now_ms

@@ -287,3 +287,10 @@ def test_claims_of_many_shards_are_written_to_etcd_a_few_at_a_time() -> None:
     del world.delays["m2", "etcd"]
     world.run(10_000)
     assert {record.owner for record, _ in core.directory.shards.values()} == {core.env.me}
+
+
+def test_orphans_are_left_to_the_first_successor_for_a_while() -> None:
+    world = crowded(managers=3)
+    world.crash("m1")
+    world.run(5_000)
+    assert [world.managers[name].core.ownership.takeovers for name in ("m2", "m3")] == [QUEUES, 0]
