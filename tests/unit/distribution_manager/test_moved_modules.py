@@ -20,3 +20,9 @@ def test_a_former_path_gives_the_present_module(former, present):
 def test_what_never_existed_is_not_found():
     with pytest.raises(ModuleNotFoundError, match=r"distribution_manager\.cli\.nothing"):
         import_module("distribution_manager.cli.nothing")
+
+
+@pytest.mark.parametrize("name", ["ERASE_LINE", "FAILED", "MISUSED", "Parser", "fail", "notify"])
+def test_what_has_left_a_module_is_still_found_there(name):
+    former = import_module("distribution_manager.cli.arguments")
+    assert getattr(former, name) is getattr(import_module("shadowq.terminal"), name)
