@@ -199,12 +199,14 @@ class MessageCalls(QueueFinder):
         client: str = "",
         conditions: Mapping[str, str] = NO_CONDITIONS,
         invocation: Invocation = NO_INVOCATION,
+        only_again: bool = False,
     ) -> Later[list[Message]]:
         """At most ``max_messages`` messages; waits up to ``wait_ms`` for the first. Raises OperationRefusedError.
 
         ``visibility_timeout_ms``, ``wait_ms``: None takes the queue's. ``attempt_id``: for FIFO queues; a receive that
         is repeated with the same id gets the same messages again. ``client``: its address, for messages' statuses.
         ``invocation``: a retry gets the messages that an earlier attempt has got, while they are in flight.
+        ``only_again``: the retry takes no others. It needs ``knows_retries``.
         The permission is checked again while it waits, and before it answers. Raises the errors of ``check_again``.
         """
         if wait_ms is None:
@@ -212,9 +214,8 @@ class MessageCalls(QueueFinder):
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         call, attempt = invocation if self._core.env.version > 2 else NO_INVOCATION
-        command = Receive(
-            max_messages, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt
-        )
+        wanted = 0 if only_again else max_messages
+        command = Receive(wanted, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt)
         if not self.access.enforced or principal is INTERNAL:
             return self._receive(queue, command, wait_ms, principal.access_key_id, self._driver.receive)
 
@@ -352,6 +353,10 @@ class MessageCalls(QueueFinder):
         self.check_upgraded()
         check_task_texts(texts)
         return tuple(texts[place] for place in places)
+
+    @property
+    def knows_retries(self) -> bool:
+        return self._core.env.version > 2
 
     def check_upgraded(self) -> None:
         if self._core.env.version == 1:

@@ -14,6 +14,8 @@ TEXT_BYTES_MAX: Final = 8_192
 """Of a task's progress, and of its result."""
 WATCHED_MAX: Final = 100
 QUEUES_MAX: Final = 100
+RECALLS_MAX: Final = 4
+"""Failed streams that a new one recalls."""
 WEIGHT_MAX: Final = 100
 RETRY_S_MAX: Final = 12 * 3600
 

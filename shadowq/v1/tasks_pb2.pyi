@@ -172,7 +172,7 @@ class TaskStatus(_message.Message):
     def __init__(self, task: _Optional[str] = ..., id: _Optional[str] = ..., state: _Optional[_Union[TaskStatus.State, str]] = ..., reason: _Optional[str] = ..., attempts: _Optional[int] = ..., progress: _Optional[str] = ..., result: _Optional[str] = ..., worker: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., time: _Optional[_Union[_timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class WorkRequest(_message.Message):
-    __slots__ = ("queues", "worker", "heartbeat", "more", "reports", "stop")
+    __slots__ = ("queues", "worker", "heartbeat", "more", "reports", "stop", "recallable", "recalls")
     class QueuesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -186,13 +186,42 @@ class WorkRequest(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     REPORTS_FIELD_NUMBER: _ClassVar[int]
     STOP_FIELD_NUMBER: _ClassVar[int]
+    RECALLABLE_FIELD_NUMBER: _ClassVar[int]
+    RECALLS_FIELD_NUMBER: _ClassVar[int]
     queues: _containers.ScalarMap[str, int]
     worker: str
     heartbeat: _duration_pb2.Duration
     more: int
     reports: _containers.RepeatedCompositeFieldContainer[Report]
     stop: bool
-    def __init__(self, queues: _Optional[_Mapping[str, int]] = ..., worker: _Optional[str] = ..., heartbeat: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., more: _Optional[int] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., stop: bool = ...) -> None: ...
+    recallable: bool
+    recalls: _containers.RepeatedCompositeFieldContainer[Recall]
+    def __init__(self, queues: _Optional[_Mapping[str, int]] = ..., worker: _Optional[str] = ..., heartbeat: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., more: _Optional[int] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., stop: bool = ..., recallable: bool = ..., recalls: _Optional[_Iterable[_Union[Recall, _Mapping]]] = ...) -> None: ...
+
+class Recall(_message.Message):
+    __slots__ = ("stream", "queues", "asked")
+    class QueuesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: Unseen
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[Unseen, _Mapping]] = ...) -> None: ...
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FIELD_NUMBER: _ClassVar[int]
+    stream: str
+    queues: _containers.MessageMap[str, Unseen]
+    asked: int
+    def __init__(self, stream: _Optional[str] = ..., queues: _Optional[_Mapping[str, Unseen]] = ..., asked: _Optional[int] = ...) -> None: ...
+
+class Unseen(_message.Message):
+    __slots__ = ("first", "gaps")
+    FIRST_FIELD_NUMBER: _ClassVar[int]
+    GAPS_FIELD_NUMBER: _ClassVar[int]
+    first: int
+    gaps: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, first: _Optional[int] = ..., gaps: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("queue", "receipt", "working", "done", "retry", "failed")
@@ -237,17 +266,21 @@ class Failed(_message.Message):
     def __init__(self, reason: _Optional[str] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
-    __slots__ = ("tasks", "answers", "stopped")
+    __slots__ = ("tasks", "answers", "stopped", "stream", "recalled")
     TASKS_FIELD_NUMBER: _ClassVar[int]
     ANSWERS_FIELD_NUMBER: _ClassVar[int]
     STOPPED_FIELD_NUMBER: _ClassVar[int]
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    RECALLED_FIELD_NUMBER: _ClassVar[int]
     tasks: _containers.RepeatedCompositeFieldContainer[Task]
     answers: _containers.RepeatedCompositeFieldContainer[Answer]
     stopped: bool
-    def __init__(self, tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., stopped: bool = ...) -> None: ...
+    stream: str
+    recalled: bool
+    def __init__(self, tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., answers: _Optional[_Iterable[_Union[Answer, _Mapping]]] = ..., stopped: bool = ..., stream: _Optional[str] = ..., recalled: bool = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("queue", "id", "receipt", "body", "metadata", "binary_metadata", "group", "name", "attempt", "progress", "time_left", "traceparent")
+    __slots__ = ("queue", "id", "receipt", "body", "metadata", "binary_metadata", "group", "name", "attempt", "progress", "time_left", "traceparent", "receive", "partial")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -274,6 +307,8 @@ class Task(_message.Message):
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     TIME_LEFT_FIELD_NUMBER: _ClassVar[int]
     TRACEPARENT_FIELD_NUMBER: _ClassVar[int]
+    RECEIVE_FIELD_NUMBER: _ClassVar[int]
+    PARTIAL_FIELD_NUMBER: _ClassVar[int]
     queue: str
     id: str
     receipt: str
@@ -286,7 +321,9 @@ class Task(_message.Message):
     progress: str
     time_left: _duration_pb2.Duration
     traceparent: str
-    def __init__(self, queue: _Optional[str] = ..., id: _Optional[str] = ..., receipt: _Optional[str] = ..., body: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., binary_metadata: _Optional[_Mapping[str, bytes]] = ..., group: _Optional[str] = ..., name: _Optional[str] = ..., attempt: _Optional[int] = ..., progress: _Optional[str] = ..., time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., traceparent: _Optional[str] = ...) -> None: ...
+    receive: int
+    partial: bool
+    def __init__(self, queue: _Optional[str] = ..., id: _Optional[str] = ..., receipt: _Optional[str] = ..., body: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., binary_metadata: _Optional[_Mapping[str, bytes]] = ..., group: _Optional[str] = ..., name: _Optional[str] = ..., attempt: _Optional[int] = ..., progress: _Optional[str] = ..., time_left: _Optional[_Union[_duration_pb2.Duration, _Mapping]] = ..., traceparent: _Optional[str] = ..., receive: _Optional[int] = ..., partial: bool = ...) -> None: ...
 
 class Answer(_message.Message):
     __slots__ = ("receipt", "code", "message")

@@ -2,9 +2,9 @@
 
 Model: a lease lasts three heartbeats. The first passes until it is renewed. For the second at most, the worker waits
 for the answer. The third is left to renew it at another manager. If probes find its manager down, it does not wait: the
-next stream begins at once. The abandoned one is asked to stop, and is still read for a heartbeat.
-Invariants: no task is left on the way unless a stream breaks, or is silent for a heartbeat. Only the newest stream
-reports.
+next stream begins at once, and recalls the tasks that were on their way. The abandoned one is asked to stop. If it has
+no id for a recall (release 0.2), its tasks are still taken for a heartbeat.
+Invariants: a stream's tasks are taken from it or from its recall, never from both. Only the newest stream reports.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from shadowq.client.attempts import Attempt
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.leases import Heartbeat, Leases
 from shadowq.worker.managers import ClientError, Manager, Managers, client_error
+from shadowq.worker.recalls import Recalls, Seen
 
 LOOKS_PER_HEARTBEAT = 10
 COMPLAIN_S = 10.0
@@ -51,11 +52,12 @@ class Link:
         self.changed = asyncio.Event()
         self.leases = Leases(self.changed.set)
         self.heartbeat = Heartbeat(heartbeat_s)
+        self.recalls = Recalls()
         self.managers = managers
         self.room = room
         self.take = take
         self.stopping = False
-        self._queues = queues
+        self.queues = queues
         self._name = name
         self._refused = refused
         self._streams: set[asyncio.Task[ClientError | None]] = set()
@@ -73,8 +75,12 @@ class Link:
         try:
             while self.leases.held or not self.stopping:
                 stream = _Stream(self, self.managers.choose(self._tried))
-                queues = None if self.stopping else self._queues
-                error = await self._use(stream, pb.WorkRequest(queues=queues, worker=self._name))
+                queues = None if self.stopping else self.queues
+                recalls = [seen.recall for seen in self.recalls.streams]
+                first = pb.WorkRequest(queues=queues, worker=self._name, recallable=True, recalls=recalls)
+                error = await self._use(stream, first)
+                if stream.seen is not None and stream.seen.recall.asked and error is not None:
+                    self.recalls.streams.append(stream.seen)
                 if error is None or time.monotonic() > stream.began_s + COMPLAIN_S:
                     self._tried.clear()
                 if error is None:
@@ -117,6 +123,8 @@ class _Stream:
     def __init__(self, link: Link, manager: Manager) -> None:
         self.manager = manager
         self.answered = False
+        self.seen: Seen | None = None
+        """None: it cannot be recalled."""
         self.began_s = time.monotonic()
         self.abandoned: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._link = link
@@ -176,10 +184,13 @@ class _Stream:
             leaves |= self.answered and link.managers.choose() is not self.manager
         if leaves and not self._leaving:
             request.stop = self._leaving = True
-        if not self._leaving:
+        if self.answered and not self._leaving:  # before, it lacks the id for a recall
             request.more = max(0, link.room() - self._asked)
             self._asked += request.more
-        request.reports.extend(link.leases.take_reports(now_s))
+            if self.seen is not None:
+                self.seen.note_asked(self._asked)
+        if not request.recallable:  # without reports, the first request is answered at once
+            request.reports.extend(link.leases.take_reports(now_s))
 
     async def _keep_reading(self) -> None:
         link = self._link
@@ -187,20 +198,35 @@ class _Stream:
             while (response := await self._call.read()) is not grpc.aio.EOF:
                 if not self.answered:
                     log.info("connected to manager %s", self.manager.address)
+                    self.seen = Seen(response.stream, link.queues) if response.stream else None
+                    link.changed.set()
                 self.answered, self._silent_since_s, self._stopped = True, math.inf, response.stopped
                 link.managers.failover.heard(self.manager.index)
                 for answer in () if self.abandoned.done() else response.answers:
                     link.leases.answered(answer)
                 self._asked -= len(response.tasks)
-                for task in response.tasks:
-                    link.take(task)
-                if response.tasks and self.abandoned.done():
-                    link.leases.renew_all()  # they were long on their way
+                self._take(response)
                 if self._stopped:
                     link.changed.set()
         except grpc.aio.AioRpcError as failure:
             raise client_error(failure) from None
         raise ClientError("UNAVAILABLE", "the stream has ended")
+
+    def _take(self, response: pb.WorkResponse) -> None:
+        link = self._link
+        if self.seen is None:
+            for task in response.tasks:
+                link.take(task)
+            if response.tasks and self.abandoned.done():
+                link.leases.renew_all()  # they were long on their way
+        elif not self.abandoned.done():
+            for task in response.tasks:
+                if task.receive:
+                    self.seen.note_task(task)
+                if task.receive or link.recalls.admit(task):
+                    link.take(task)
+            if response.recalled:
+                link.recalls.streams.clear()
 
     async def _watch(self) -> None:
         """Wakes the writer for heartbeats, and ends a stream whose answers are overdue."""

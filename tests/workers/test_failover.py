@@ -6,15 +6,18 @@ Timeouts and heartbeats are longer than a test may take, so only probes can make
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 import pytest
 
+from distribution_manager.frontends.grpc import work_stream
 from distribution_manager.frontends.grpc.open_services import OpenServices
 from distribution_manager.queues.errors import UnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq import Client, ClientError, NewTask, Task, Worker
+from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker import managers
 from shadowq_dev.testing import ShadowQ
 from tests.silent_relay import SilentRelay
@@ -126,9 +129,18 @@ async def test_a_worker_and_a_watch_go_on_at_the_next_manager(near: Client, rela
     assert attempts == [("first", 1), ("second", 1)]
 
 
-async def test_a_task_on_an_abandoned_stream_is_taken_if_it_still_arrives(
-    near: Client, relay: SilentRelay, client: Client, shadowq: ShadowQ, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("upgraded", [True, False], ids=["recalled", "arrives late, before an upgrade is finished"])
+async def test_a_task_on_an_abandoned_stream_is_not_stranded(
+    near: Client,
+    relay: SilentRelay,
+    client: Client,
+    *,
+    shadowq: ShadowQ,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    upgraded: bool,
 ) -> None:
+    monkeypatch.setattr(QueueService, "knows_retries", upgraded, raising=False)
     caplog.set_level("INFO")
     app = Worker(heartbeat_s=NEVER_S)
     app.task("q")(lambda task: task.attempt)
@@ -137,7 +149,87 @@ async def test_a_task_on_an_abandoned_stream_is_taken_if_it_still_arrives(
     relay.answers.clear()
     task = await client.submit("q", "x")
     await until(lambda: f"connected to manager {shadowq.grpc}" in caplog.text)
-    relay.come_back()
-    assert (await client.wait("q", task)).result == "1"
+    if not upgraded:
+        relay.come_back()
+    async with asyncio.timeout(10):
+        assert (await client.wait("q", task)).result == "1"
     app.stop()
     await running
+
+
+def hold_streams(monkeypatch: pytest.MonkeyPatch, *passing: int) -> tuple[list[pb.Task], asyncio.Event]:
+    """A response has one task. Each of the first streams writes so many, and holds the next until the event is set."""
+    held: list[pb.Task] = []
+    late, left, begin = asyncio.Event(), list(passing), work_stream.WorkStream.__init__
+    next_response = work_stream.WorkStream._next_response
+
+    def one_task(stream: work_stream.WorkStream) -> pb.WorkResponse:
+        with monkeypatch.context() as patch:
+            patch.setattr(work_stream, "UNSENT_BYTES_MAX", 1)
+            return next_response(stream)
+
+    def holding(stream: work_stream.WorkStream, caller: Any, read: Any, write: Any) -> None:
+        tasks = left.pop(0) if left else math.inf
+
+        async def write_or_hold(response: pb.WorkResponse) -> None:
+            nonlocal tasks
+            if response.tasks and (tasks := tasks - 1) == -1:
+                held.extend(response.tasks)
+                await late.wait()
+            await write(response)
+
+        begin(stream, caller, read, write_or_hold)
+
+    monkeypatch.setattr(work_stream.WorkStream, "_next_response", one_task)
+    monkeypatch.setattr(work_stream.WorkStream, "__init__", holding)
+    return held, late
+
+
+@pytest.mark.parametrize(
+    ("queue", "tasks", "passing"),
+    [("q", 25, [0]), ("q", 25, [13]), ("q", 25, [3, 5]), ("q.fifo", 40, [2]), ("spread", 25, [3])],
+    ids=[
+        "none arrives",
+        "part of a receive arrives",
+        "the recall fails, too",
+        "more receives than run at once",
+        "shards",
+    ],
+)
+async def test_the_next_manager_recalls_the_tasks_that_were_on_their_way(
+    client: Client, monkeypatch: pytest.MonkeyPatch, queue: str, tasks: int, passing: list[int]
+) -> None:
+    """The abandoned streams deliver all that they have, too."""
+    (held, late), abandons, attempt = hold_streams(monkeypatch, *passing), [], client.managers.attempt
+    app, attempts, finish = Worker(heartbeat_s=NEVER_S, concurrency=50), [], asyncio.Event()
+
+    @app.task(queue)
+    async def handle(task: Task) -> None:
+        attempts.append((int(task.body), task.attempt))
+        await finish.wait()
+
+    def note_stream(manager: managers.Manager, abandon: Any) -> Any:
+        if abandon.__qualname__ == "_Stream._abandon":
+            abandons.append(abandon)
+        return attempt(manager, abandon)
+
+    await client.create_queue("q.fifo")
+    await client.create_queue("spread", Shards=3)
+    await client.submit_many(
+        queue,
+        [NewTask(str(n), group=f"g{n}", unique_key=f"k{n}") if "." in queue else NewTask(str(n)) for n in range(tasks)],
+    )
+    monkeypatch.setattr(client.managers, "attempt", note_stream)
+    running = asyncio.create_task(app.run(client))
+    async with asyncio.timeout(15):
+        for failed in range(len(passing)):
+            await until(lambda failed=failed: len(held) > failed)
+            while (await client.counts(queue)).waiting:
+                pass
+            abandons[failed]("a false alarm")
+        await until(lambda: len(attempts) >= tasks)
+        late.set()
+        finish.set()
+        app.stop()
+        await running
+    assert sorted(attempts) == [(n, 1) for n in range(tasks)]

@@ -48,8 +48,9 @@ async def test_a_worker_pauses_between_streams_that_fail_at_once(
 ) -> None:
     app, times_s = Worker(), []
 
-    async def refuse(*_: object, **__: object) -> None:
-        times_s.append(time.monotonic())
+    async def refuse(*_: object, only_again: bool, **__: object) -> None:
+        if not only_again:
+            times_s.append(time.monotonic())
         await asyncio.sleep(0)
         raise UnavailableError("not now")
 

@@ -7,10 +7,11 @@ import json
 from typing import Any
 
 import aiohttp
+import grpc
 import pytest
 
 from distribution_manager.queues.invocations import invocation_of
-from shadowq import Client
+from shadowq import Client, NewTask
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq_dev.testing import ShadowQ
 
@@ -101,3 +102,27 @@ async def test_a_submit_is_retried_as_a_whole_or_from_where_it_stopped(client: C
     assert await submit(25, ("shadowq-retry", "1")) == ids
     assert await submit(15, ("shadowq-retry", "2")) == ids[10:]
     assert len(set(ids)) == len(bodies(shadowq)) == 25
+
+
+async def test_a_recall_takes_no_new_task_and_bars_the_former_stream(client: Client) -> None:
+    await client.submit_many("q", [NewTask("a"), NewTask("b")])
+    former = client.managers.choose().methods["Work"]()
+    await former.write(pb.WorkRequest(queues={"q": 1}, recallable=True))
+    stream = (await former.read()).stream
+    await former.write(pb.WorkRequest(more=1))
+    while not (tasks := (await former.read()).tasks):
+        pass
+    recall = {"stream": stream, "asked": 1, "queues": {"q": {"first": 1}, "deleted": {"first": 1}}}
+    work = client.managers.choose().methods["Work"]
+    answer, call = pb.WorkResponse(), work()
+    await call.write(pb.WorkRequest(stop=True, recalls=[recall]))
+    while not answer.stopped:
+        answer.MergeFrom(await call.read())
+    call.cancel()
+    assert answer.recalled
+    assert [(one.receipt, one.attempt) for one in answer.tasks] == [(tasks[0].receipt, 1)]
+    await former.write(pb.WorkRequest(more=1))
+    await former.read()
+    with pytest.raises(grpc.aio.AioRpcError, match="Another attempt"):
+        await former.read()
+    assert (await client.counts("q")).waiting == 1

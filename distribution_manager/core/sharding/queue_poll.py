@@ -105,16 +105,16 @@ class QueuePoll(Consumer):
     def _recall(self) -> None:
         """A client's retry first bars the earlier attempts in every shard, and takes over the messages that they got.
 
-        Of several shards, one that fails or is silent is left out.
+        Of several shards, one that fails or is silent is left out. A retry that wants no new messages ends with that.
         """
         queue, (key, origin) = self._spread_queue(), self._caller
         shards = [self._home] if queue is None else live_shards_with(queue, self._env.directory.hinted_shards(queue))
         awaited = set(shards)
 
-        def go_on() -> None:
+        def go_on(request: Request) -> None:
             if awaited and not self.ended:
                 awaited.clear()
-                self._seek()
+                self._got_again(request, Verdict.DONE, NOTHING, None)
 
         def back(request: Request, verdict: Verdict, result: Result | None, _: Summary | None) -> None:
             if self.ended or not awaited:
@@ -127,17 +127,17 @@ class QueuePoll(Consumer):
             elif queue is None and not isinstance(result, Recalled):
                 self.end(request, verdict, result)
             elif awaited == {request.shard}:
-                go_on()
+                go_on(request)
             awaited.discard(request.shard)
 
-        if queue is not None:
-            self._env.later(SHARD_SILENT_MS, go_on)
         for shard in shards:
             recall = Recall(self._command.calls, self._command.attempt)
-            self._dispatchers.router.send(shard, recall, back, key=key, origin=origin)
+            sent = self._dispatchers.router.send(shard, recall, back, key=key, origin=origin)
+        if queue is not None:
+            self._env.later(SHARD_SILENT_MS, lambda: go_on(sent))
 
     def _got_again(self, request: Request, verdict: Verdict, result: Result | None, _: Summary | None) -> None:
-        if result == NOTHING and not self.ended:
+        if result == NOTHING and self.max_messages and not self.ended:
             self._seek()
         else:
             self.end(request, verdict, result)

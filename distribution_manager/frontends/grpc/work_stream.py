@@ -1,7 +1,8 @@
 """One worker's stream: receives for it, and its reports.
 
 Model: a lease is a visibility timeout, and a heartbeat renews it. So the queue knows who has what, and the stream knows
-nothing that another manager would need. One task reads, one writes, and each call of the queue service has its own.
+nothing that another manager would need. If it fails, the next one recalls the tasks that were on their way
+(recalling.py). One task reads, one writes, and each call of the queue service has its own.
 Invariants: a stream that ends in order has handed over all tasks whose leases last, and answered all reports.
 A worker that does not read makes the manager hold the tasks that it has asked for, until their leases end.
 """
@@ -9,20 +10,23 @@ A worker that does not read makes the manager hold the tasks that it has asked f
 from __future__ import annotations
 
 import asyncio
+import secrets
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import LONG_POLL_SLICE_MS
-from distribution_manager.frontends.calls.callers import Caller
+from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code, check_range, invalid
 from distribution_manager.frontends.calls.watching import check_name
-from distribution_manager.frontends.grpc import reports
+from distribution_manager.frontends.grpc import recalling, reports
 from distribution_manager.frontends.grpc.codec import seconds_of, task_of
 from distribution_manager.frontends.grpc.demand import Demand, Receive, Source
 from distribution_manager.frontends.trace_parents import from_w3c
 from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.invocations import NO_INVOCATION, Invocation
 from distribution_manager.queues.message_rules import content_bytes
 from shadowq import v1
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
@@ -33,6 +37,8 @@ UNSENT_BYTES_MAX = v1.MESSAGE_BYTES_MAX // 2
 REPORTING_BYTES_MAX = v1.MESSAGE_BYTES_MAX
 """With more in requests whose reports are under way, no further request is read."""
 DROP_INTERVAL_S = 5.0
+RECALL_FIRST_S = 0.5
+"""So long at most, new receives wait for recalls, whose tasks need the worker's room."""
 RECEIPT_CHARACTERS_MAX = 1024
 WORKER_ACTIONS = ("ReceiveMessage", "ChangeMessageVisibility", "DeleteMessage")
 
@@ -68,12 +74,20 @@ class WorkStream:
         self._written = asyncio.Event()
         self._stopping = False
         self._ending = False
+        self._id = ""
+        """Empty: its receives cannot be recalled."""
+        self._searches: set[recalling.Search] = set()
+        self._recalls_first = False
+        self._owes_recalled = False
         self._error: CallError | None = None
 
     async def run(self, first: pb.WorkRequest) -> None:
         """Raises CallError."""
         await self._open(first)
         async with self._calls:
+            if self._searches:
+                self._recalls_first = True
+                self._calls.create_task(self._recall_all())
             reading = self._calls.create_task(self._keep_reading(first))
             dropping = self._calls.create_task(self._keep_dropping())
             await self._keep_writing()
@@ -104,6 +118,10 @@ class WorkStream:
                 check_range(f"queues[{name}]", weight, 1, v1.WEIGHT_MAX)
                 # a worker runs its tasks side by side, so it must not get two of one FIFO group
                 self._demand.sources.append(Source(name, weight, 1 if queue.fifo else BATCH_MESSAGES_MAX))
+        searches = set(recalling.searches(first.recalls))
+        if self._caller.gate.queues.knows_retries:
+            self._id = secrets.token_hex(16) if first.recallable else ""
+            self._searches, self._owes_recalled = searches, bool(first.recalls)
 
     # --- from the worker -------------------------------------------------------------------------------------------
 
@@ -123,7 +141,7 @@ class WorkStream:
         self.end()
 
     def _take(self, request: pb.WorkRequest) -> None:
-        if self._ending and self._demand.at_rest:
+        if self._ending and self._at_rest:
             return  # or heartbeats could keep it from ending. The worker repeats its reports elsewhere
         check_range("more", request.more, 0, v1.TASKS_MAX - self._demand.wanted, "tasks")
         check_range("reports", len(request.reports), 0, v1.TASKS_MAX, "reports")
@@ -151,8 +169,12 @@ class WorkStream:
 
     # --- from the queues -------------------------------------------------------------------------------------------
 
+    @property
+    def _at_rest(self) -> bool:
+        return self._demand.at_rest and not self._searches
+
     def _begin_receives(self) -> None:
-        if not (self._stopping or self._ending) and self._unsent_bytes < UNSENT_BYTES_MAX:
+        if not (self._stopping or self._ending or self._recalls_first) and self._unsent_bytes < UNSENT_BYTES_MAX:
             for receive in self._demand.receives():
                 self._calls.create_task(self._receive(receive))
 
@@ -169,32 +191,98 @@ class WorkStream:
                 self.end(error)
             else:
                 await asyncio.sleep(RETRY_AFTER_S[error.code])
+        if self._id:
+            for task in tasks:
+                task.receive, task.partial = receive.number, task is not tasks[-1]
+        self._hand_over(tasks, lease_s)
+        self._demand.ended(receive, len(tasks))
+
+    def _hand_over(self, tasks: list[pb.Task], lease_s: float) -> None:
         for task in tasks:
             self._unsent.append(_Unsent(task, size := task.ByteSize(), time.monotonic() + lease_s))
             self._unsent_bytes += size
-        self._demand.ended(receive, len(tasks))
         self._changed.set()
 
     async def _tasks_of(self, receive: Receive) -> list[pb.Task]:
         """It waits briefly, so that it never has to be cancelled: that could strand what it has just taken."""
-        gate, name = self._caller.gate, receive.source.queue
         with self._caller.call("ReceiveMessage") as call:
-            messages = await gate.queues.receive(
-                await call.queue(name),
-                self._caller.principal,
-                max_messages=receive.tasks,
-                visibility_timeout_ms=self._lease_ms,
+            key = self._caller.principal.access_key_id
+            return await self._call_queue(
+                call,
+                await call.queue(receive.source.queue),
+                recalling.invocation(key, self._id, receive.number) if self._id else NO_INVOCATION,
+                tasks=receive.tasks,
                 wait_ms=LONG_POLL_SLICE_MS if receive.waits else 0,
-                client=self._worker,
-                conditions=self._caller.conditions,
             )
-            call.used.received = len(messages)
-            call.used.received_bytes = sum(content_bytes(message.content) for message in messages)
-            tasks = [task_of(name, message) for message in messages]
-            for task in tasks:
-                if gate.spans is not None and (sender := from_w3c(task.traceparent)):
-                    gate.spans.deliver(call.record, sender, task.id)
-            return tasks
+
+    async def _call_queue(
+        self, call: Call, queue: QueueMetadata, invocation: Invocation, *, tasks: int, wait_ms: int = 0
+    ) -> list[pb.Task]:
+        """``tasks``: how many new ones."""
+        gate = self._caller.gate
+        messages = await gate.queues.receive(
+            queue,
+            self._caller.principal,
+            max_messages=tasks or 1,
+            visibility_timeout_ms=self._lease_ms,
+            wait_ms=wait_ms,
+            client=self._worker,
+            conditions=self._caller.conditions,
+            invocation=invocation,
+            only_again=not tasks,
+        )
+        call.used.received += len(messages)
+        call.used.received_bytes += sum(content_bytes(message.content) for message in messages)
+        given = [task_of(queue.name, message) for message in messages]
+        for task in given:
+            if gate.spans is not None and (sender := from_w3c(task.traceparent)):
+                gate.spans.deliver(call.record, sender, task.id)
+        return given
+
+    # --- from failed streams ---------------------------------------------------------------------------------------
+
+    async def _recall_all(self) -> None:
+        await asyncio.wait(
+            [self._calls.create_task(self._recall(one)) for one in self._searches], timeout=RECALL_FIRST_S
+        )
+        self._recalls_first = False
+        self._changed.set()
+
+    async def _recall(self, search: recalling.Search) -> None:
+        """It gives up when the leases have ended. If the stream ends before, the next one begins again."""
+        until_s = time.monotonic() + self._lease_ms / 1000
+        while search.numbers and time.monotonic() < until_s:
+            if self._ending:
+                self._owes_recalled = False
+                break
+            if self._unsent_bytes >= UNSENT_BYTES_MAX:
+                self._written.clear()
+                await self._written.wait()
+                continue
+            try:
+                found = await self._recall_next(search)
+            except CallError as error:
+                if error.code not in RETRY_AFTER_S:
+                    break  # such as a deleted queue, which must not keep a worker from reporting on others
+                if self._stopping:
+                    self._owes_recalled = False
+                    break
+                await asyncio.sleep(RETRY_AFTER_S[error.code])
+                continue
+            search.advance(len(found))
+            tasks = [task for some in found for task in some]
+            self._demand.wanted -= len(tasks)
+            self._hand_over(tasks, self._lease_ms / 1000)
+        self._searches.remove(search)
+        self._changed.set()
+
+    async def _recall_next(self, search: recalling.Search) -> list[list[pb.Task]]:
+        """The tasks of those receives that have any."""
+        with self._caller.call("ReceiveMessage") as call:
+            queue, key = await call.queue(search.queue), self._caller.principal.access_key_id
+            retries = [recalling.invocation(key, search.stream, number, retry=True) for number in search.numbers]
+            found = await asyncio.gather(*(self._call_queue(call, queue, retry, tasks=0) for retry in retries))
+            return [tasks for tasks in found if tasks]
 
     # --- to the worker ---------------------------------------------------------------------------------------------
 
@@ -208,16 +296,21 @@ class WorkStream:
         """Another worker may have these tasks by now. New ones would lapse, too, and each would lose an attempt."""
         while self._unsent and self._unsent[0].leased_until_s < time.monotonic():
             self._unsent_bytes -= self._unsent.popleft().size
+            self._written.set()
             self.end(CallError(Code.DEADLINE_EXCEEDED, "The worker did not read its tasks within three heartbeats."))
 
     async def _keep_writing(self) -> None:
-        told_stopped = False
+        told_stopped, untold_id = False, self._id
         while True:
             self._changed.clear()
             response = self._next_response()
             self._begin_receives()
-            drained = self._demand.at_rest and not self._unsent
+            drained = self._at_rest and not self._unsent
             response.stopped = self._stopping and drained
+            response.stream, untold_id = untold_id, ""
+            if self._owes_recalled and not self._searches and all(one.task.receive for one in self._unsent):
+                response.recalled, self._owes_recalled = True, False
+            self._owes_response |= bool(response.stream) or response.recalled
             if response.tasks or response.answers or self._owes_response or response.stopped > told_stopped:
                 self._owes_response, told_stopped = False, response.stopped
                 await self._write(response)
