@@ -51,6 +51,7 @@ class Client:
     groups = 3
     backend = Backend
     abandoned_share = 0.15
+    patience_min_us = 0
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
@@ -108,7 +109,7 @@ class Client:
             return
         chosen.calls[number] = lambda: complete("unknown", None)
         chosen.input(self._way_us(), arrive)
-        loop.later(self.random.choice(world.plan.timeouts_us), complete, "unknown", None)
+        loop.later(max(self.random.choice(world.plan.timeouts_us), self.patience_min_us), complete, "unknown", None)
 
     def _identifies(self) -> bool:
         """Whether a call gets an invocation id. The models of tasks and flows know no retries."""

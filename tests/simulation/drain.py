@@ -20,6 +20,8 @@ ANSWER_US = 8 * SECOND
 class Drainer(Client):
     takes = (10,)
     bundle_share = abandoned_share = 0.0
+    patience_min_us = 3 * SECOND
+    """The network's hiccups go on after the faults. Two of them can add up to a second."""
 
     def __init__(self, world: World, name: str, live_us: int) -> None:
         super().__init__(world, f"drain.{name}")
