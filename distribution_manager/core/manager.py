@@ -371,6 +371,7 @@ class ManagerCore:
         """The link to a manager that we have dialled is up."""
         self.env.links.manager_up(greeting, self.env.now.monotonic_ms)
         self.router.recall(greeting.manager)
+        self._owner_search.manager_up(greeting.manager)
 
     def manager_down(self, manager: str) -> None:
         if self.env.links.manager_down(manager):

@@ -2,6 +2,7 @@
 
 Model: a request may wait for a shard whose record this manager lacks, or for a lock that etcd does not answer. At each
 tick, all linked managers are asked about such shards. They answer from their copies of etcd, or with their claims.
+After a restart, each is asked once about the shards that etcd still gives to the former process.
 Invariant: an answer is only a hint where to send requests. No lock is taken or given up because of it.
 """
 
@@ -11,6 +12,7 @@ from distribution_manager.core.cluster.manager_messages import Owners, WhoOwns
 from distribution_manager.core.environment import ConnectionId, Environment
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.routing.router import Router
+from distribution_manager.core.shard.succession import may_have_successor
 from shadowq.protocol.commands import ShardKey
 
 
@@ -28,9 +30,20 @@ class OwnerSearch:
             for manager in self._env.links.managers:
                 self._env.send_to_manager(manager, WhoOwns(shards))
 
+    def manager_up(self, manager: str) -> None:
+        """Taking the lock of a shard that a successor serves would make its clients wait a second time."""
+        env = self._env
+        shards = [shard for shard, (record, _) in env.directory.shards.items() if may_have_successor(env, record)]
+        if shards:
+            env.send_to_manager(manager, WhoOwns(shards))
+
     def _is_in_doubt(self, shard: ShardKey) -> bool:
         owner = self._ownership.owners.get(shard)
         return shard not in self._env.directory.shards if owner is None else owner.waits_for_etcd
+
+    def _is_wanted(self, shard: ShardKey) -> bool:
+        known = self._env.directory.shards.get(shard)
+        return self._is_in_doubt(shard) or (known is not None and may_have_successor(self._env, known[0]))
 
     def asked(self, connection: ConnectionId, message: WhoOwns) -> None:
         """Hints are not passed on: one from before a restore of etcd would never die out."""
@@ -47,7 +60,7 @@ class OwnerSearch:
         news = {
             shard: owner
             for shard, epoch, owner in message.owners
-            if self._is_in_doubt(shard) and hint(shard, epoch, owner)
+            if self._is_wanted(shard) and hint(shard, epoch, owner)
         }
         if news:
             self._router.recall_from(lambda shard, asked: news.get(shard, asked) != asked)

@@ -27,7 +27,7 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
-from distribution_manager.core.shard.succession import can_be_claimed, has_failed, successors
+from distribution_manager.core.shard.succession import can_be_claimed, has_failed, may_have_successor, successors
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
@@ -46,8 +46,8 @@ class Ownership:
         self._env = env
         self._reconsider = reconsider
         self._granted: dict[ShardKey, Token] = {}
-        self._orphaned_since: dict[ShardKey, tuple[int, int]] = {}
-        """The epoch of an owner that is gone, and since when that is known."""
+        self._orphaned_since: dict[ShardKey, tuple[int, int, int]] = {}
+        """The epoch of an owner that is gone, since when we wait for our turn, and how long each before us gets."""
         self._given_up: dict[ShardKey, int] = {}
         """The epoch of a hinted owner that does not serve the shard. Nodes would name it again: a claim goes above."""
         self._claimed: dict[ShardKey, None] = {}
@@ -241,11 +241,16 @@ class Ownership:
     def _leaves_alone(self, record: ShardRecord) -> bool:
         """Whether the shard's manager runs, perhaps after a restart, or a takeover would only join many that wait.
 
-        Or it would wait for this process's first links, and with it the clients of a successor that serves already.
+        Or this process has just started: it lacks its first links, or has not heard whether a successor of its former
+        process serves already (owner_search.py).
         """
         env = self._env
         if any(env.links.expects(replica.node, env.now.monotonic_ms) for replica in record.replicas):
             return True
+        if may_have_successor(env, record):
+            others = env.directory.managers.keys() - {env.me.manager}
+            if any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others):
+                return True
         if record.owner is not None and (link := env.links.managers.get(record.owner.manager)) is not None:
             process = ManagerProcess(manager=record.owner.manager, process_id=link.process_id)
             if not env.links.owner_gone(record, process, env.now.monotonic_ms):
@@ -255,13 +260,14 @@ class Ownership:
     # --- taking turns ----------------------------------------------------------------------------------------------
 
     def _my_turn(self, shard: ShardKey, record: ShardRecord, stagger_ms: int) -> bool:
-        """Competing managers try one after the other."""
+        """Competing managers try one after the other. A request's wait begins anew if only the scan has waited so far:
+        an earlier successor may serve the shard already, and has not been asked."""
         env, now_ms = self._env, self._env.now.monotonic_ms
         turn_ms = len(self._before_us(record)) * (stagger_ms if can_be_claimed(env, record) else TAKEOVER_STAGGER_MS)
-        epoch, since_ms = self._orphaned_since.get(shard, (0, now_ms))
-        if epoch != record.epoch:
+        epoch, since_ms, former_stagger_ms = self._orphaned_since.get(shard, (0, now_ms, stagger_ms))
+        if epoch != record.epoch or (stagger_ms < former_stagger_ms and can_be_claimed(env, record)):
             since_ms = now_ms
-            self._orphaned_since[shard] = record.epoch, now_ms
+            self._orphaned_since[shard] = record.epoch, now_ms, stagger_ms
             if turn_ms:
                 env.later(turn_ms, lambda: self._reconsider(shard))
         return now_ms - since_ms >= turn_ms

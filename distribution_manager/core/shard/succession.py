@@ -20,6 +20,12 @@ def can_be_claimed(env: Environment, record: ShardRecord) -> bool:
     return env.version > 2 and len(record.replicas) >= CLAIM_REPLICAS_MIN
 
 
+def may_have_successor(env: Environment, record: ShardRecord) -> bool:
+    """Whether the record names this manager as it was before its restart, and another may have claimed the shard."""
+    owner = record.owner
+    return owner is not None and owner.manager == env.me.manager and owner != env.me and can_be_claimed(env, record)
+
+
 def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> bool:
     """Whether the owner is to be replaced.
 

@@ -112,6 +112,28 @@ def test_a_second_failure_before_etcd_is_back():
     assert bodies(world, "m3") == ["first", "x", "y"]
 
 
+def test_a_restarted_owner_leaves_the_shard_to_a_successor_that_etcd_does_not_name_yet():
+    world = busy()
+    world.delays["m2", "etcd"] = 4_000
+    world.crash("m1")
+    world.ask(send("x"), manager="m2")
+    world.start("m1")
+    world.run(2_000)
+    world.ask(send("y"), manager="m1")
+    assert owners(world) == ["m2"]
+    assert world.managers["m2"].core.ownership.losses == 0
+
+
+def test_a_late_first_request_goes_to_the_first_successor_though_the_scan_has_met_the_shard():
+    world = busy()
+    world.delays["m2", "etcd"] = 4_000
+    world.crash("m1")
+    world.run(2_000)
+    world.ask(send("x"), manager="m3")
+    assert "m2" in owners(world)
+    assert world.managers["m3"].core.ownership.takeovers == 0
+
+
 def test_a_former_owner_that_etcd_still_names_does_not_take_the_shard_back():
     world = busy()
     world.delays["m2", "etcd"] = 3_000
