@@ -503,6 +503,9 @@ class ManagerCore:
         if owner is not None:
             self.env.log(event)
             self.repair.lost(event.shard)
+            known = self.directory.shards.get(event.shard)
+            if known is not None and self.directory.epoch_and_owner(event.shard)[0] > known[0].epoch:
+                self.router.send(event.shard, None, lambda *_: None)  # finds out whether that claim was given up
         self._in_question.add(event.shard)
 
     # --- what etcd says --------------------------------------------------------------------------------------------

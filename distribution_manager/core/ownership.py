@@ -27,7 +27,13 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
-from distribution_manager.core.shard.succession import can_be_claimed, has_failed, may_have_successor, successors
+from distribution_manager.core.shard.succession import (
+    can_be_claimed,
+    has_failed,
+    may_be_taken_in_doubt,
+    may_have_successor,
+    successors,
+)
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
@@ -159,10 +165,17 @@ class Ownership:
 
         No link to such an owner will open, since etcd lacks its address. Any other owner is left to ``take_if_due``.
         This manager must have a lease itself. Otherwise two could take the shard from each other again and again.
+
+        An owner that only a hint names may have given its claim up, and nobody else could tell us. So the hint is
+        dropped, but not for an asynchronous queue, which may lose messages by a needless takeover.
         """
         env = self._env
-        known, (_, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
+        known, (epoch, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
         if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
+            return
+        if epoch > known[0].epoch and env.registered and may_be_taken_in_doubt(env, shard, known[0]):
+            self._given_up[shard] = epoch
+            env.directory.refute_hint(shard, holder)
             return
         runs = env.links.is_seen_running(holder) and not env.links.owner_gone(known[0], holder, env.now.monotonic_ms)
         if runs and env.registered:

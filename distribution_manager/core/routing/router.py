@@ -255,6 +255,8 @@ class Router:
         request.finished = True
         self._waiting_bytes.release(request)
         self._passing.pop((request.connection, request.number), None)
+        if verdict is Verdict.NOT_OWNER:  # the asker would go on believing a hint that has come back to us
+            self._env.directory.refute_hint(request.shard, self._env.me)
         epoch, owner = self._env.directory.epoch_and_owner(request.shard)
         usable_ms = None if request.visible_ms == inf else int(request.visible_ms) - request.arrived_ms
         answer = Reply(request.number, verdict, result, summary, epoch, owner, usable_ms, request.may_find_more)

@@ -20,6 +20,12 @@ def can_be_claimed(env: Environment, record: ShardRecord) -> bool:
     return env.version > 2 and len(record.replicas) >= CLAIM_REPLICAS_MIN
 
 
+def may_be_taken_in_doubt(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:
+    """Whether a needless takeover is quick and loses nothing."""
+    queue = env.directory.metadata(shard)
+    return can_be_claimed(env, record) and queue is not None and not is_asynchronous(queue)
+
+
 def may_have_successor(env: Environment, record: ShardRecord) -> bool:
     """Whether the record names this manager as it was before its restart, and another may have claimed the shard."""
     owner = record.owner

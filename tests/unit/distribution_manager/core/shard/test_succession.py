@@ -134,6 +134,38 @@ def test_a_late_first_request_goes_to_the_first_successor_though_the_scan_has_me
     assert world.managers["m3"].core.ownership.takeovers == 0
 
 
+def deposed_by_a_lost_claim(*, stays_cut):
+    """m2 and m3 both claim. m3 loses, but its promise stays on c, and deposes m2 when that reaches c again."""
+    world = busy()
+    without_etcd(world)
+    between = [("m2", "m3"), ("m3", "m2")]
+    for link in [("m2", "c"), ("m3", "b"), *between]:
+        world.unlink(*link)
+    world.delays["m3", "a"] = 20
+    keep_busy(world, 4_000)
+    world.managers["m1"].pause()
+    keep_busy(world, 600, ["m2", "m3"])
+    world.managers["m1"].resume()
+    world.loses = lambda *_: False
+    for link in [("m3", "b"), *([] if stays_cut else between)]:
+        world.link(*link)
+    world.run(5_000)
+    world.link("m2", "c")
+    world.run(2_000)
+    assert world.managers["m2"].core.ownership.losses
+    return world
+
+
+@pytest.mark.parametrize("stays_cut", [False, True])
+def test_clients_of_an_owner_that_a_lost_claim_has_deposed_are_served(stays_cut):
+    world = deposed_by_a_lost_claim(stays_cut=stays_cut)
+    assert world.ask(send("x"), manager="m2", within_ms=20_000)[0] is Verdict.DONE
+
+
+def test_a_shard_whose_owner_a_lost_claim_has_deposed_gets_an_owner_without_a_request():
+    assert len(owners(deposed_by_a_lost_claim(stays_cut=False))) == 1
+
+
 def test_a_former_owner_that_etcd_still_names_does_not_take_the_shard_back():
     world = busy()
     world.delays["m2", "etcd"] = 3_000
