@@ -18,8 +18,11 @@ from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.calls.errors import CallError
 from distribution_manager.frontends.grpc import open_services, work_stream
 from distribution_manager.frontends.grpc.decoding import FIELDS_MAX, decode_request
+from distribution_manager.frontends.grpc.demand import RECEIVES_MAX
+from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.message_rules import ATTRIBUTES_MAX
-from shadowq import Client, ClientError
+from distribution_manager.queues.service import QueueService
+from shadowq import Client, ClientError, v1
 from shadowq.protocol.commands import Content
 from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
@@ -157,3 +160,43 @@ async def test_a_slow_worker_gets_no_task_whose_lease_has_ended(
     with pytest.raises(CallError, match="three heartbeats"):
         await stream.run(pb.WorkRequest(queues={"q": 1}, more=10, heartbeat={"nanos": 500_000_000}))
     assert len(tasks) <= 2
+
+
+def test_each_number_of_a_packed_list_counts_as_a_field() -> None:
+    def recalls(streams: int, queues: int, gaps: int) -> bytes:
+        unseen = {f"q{number}": {"first": 2**40, "gaps": range(2**30, 2**30 + gaps)} for number in range(queues)}
+        return pb.WorkRequest(recalls=[{"stream": "s", "queues": unseen}] * streams).SerializeToString()
+
+    decode_request(pb.WorkRequest, recalls(v1.RECALLS_MAX, v1.QUEUES_MAX, RECEIVES_MAX))
+    with pytest.raises(CallError, match=f"at most {FIELDS_MAX} fields"):
+        decode_request(pb.WorkRequest, recalls(1, 1, FIELDS_MAX))
+
+
+async def test_few_receives_are_recalled_at_once_even_if_some_fail(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begun = under_way = most = 0
+
+    async def receive(*_: object, **__: object) -> list[object]:
+        nonlocal begun, under_way, most
+        if (begun := begun + 1) % RECEIVES_MAX == 1:
+            raise NoSuchQueueError("q")
+        most = max(most, under_way := under_way + 1)
+        for _turn in range(20):
+            await asyncio.sleep(0)
+        under_way -= 1
+        return []
+
+    names = [f"q{number}" for number in range(5)]
+    for name in names:
+        await client.create_queue(name)
+    monkeypatch.setattr(QueueService, "receive", receive)
+    unseen = {name: {"first": 1} for name in names}
+    recalls = [{"stream": f"s{number}", "asked": 2**32 - 1, "queues": unseen} for number in range(v1.RECALLS_MAX)]
+    call = client.managers.choose().methods["Work"]()
+    await call.write(pb.WorkRequest(stop=True, recalls=recalls))
+    while not (await call.read()).stopped:
+        pass
+    call.cancel()
+    assert begun == v1.RECALLS_MAX * len(names) * RECEIVES_MAX
+    assert most <= work_stream.SEARCHES_MAX * RECEIVES_MAX

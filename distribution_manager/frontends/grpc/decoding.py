@@ -18,6 +18,7 @@ _FIELD_BYTES_MIN = 2
 _VARINT, _LENGTH_DELIMITED = 0, 2
 _FIXED_BYTES = {1: 8, 5: 4}
 _VARINT_BITS = range(0, 70, 7)
+_VARINT_GOES_ON = bytes(range(0x80, 0x100))
 
 
 def decode_request(kind: type[Message], data: bytes) -> Message:
@@ -45,11 +46,15 @@ def _has_too_many_fields(kind: type[Message], data: bytes) -> bool:
                 _, at = _varint(data, at)
             elif wire_type == _LENGTH_DELIMITED:
                 size, at = _varint(data, at)
+                if at + size > end:
+                    raise DecodeError
                 field = descriptor.fields_by_number.get(tag >> 3 & 0x1FFF_FFFF)
                 if field is not None and field.message_type is not None:
                     messages.append((field.message_type, at, at + size))
+                elif field is not None and field.type not in {field.TYPE_STRING, field.TYPE_BYTES}:
+                    fields += len(data[at : at + size].translate(None, _VARINT_GOES_ON))  # a packed list of numbers
             at += _FIXED_BYTES.get(wire_type, size)
-    return False
+    return fields > FIELDS_MAX
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:

@@ -39,6 +39,8 @@ REPORTING_BYTES_MAX = v1.MESSAGE_BYTES_MAX
 DROP_INTERVAL_S = 5.0
 RECALL_FIRST_S = 0.5
 """So long at most, new receives wait for recalls, whose tasks need the worker's room."""
+SEARCHES_MAX = 8
+"""Of a stream, so many recall at one time: each up to RECEIVES_MAX receives of one queue."""
 RECEIPT_CHARACTERS_MAX = 1024
 WORKER_ACTIONS = ("ReceiveMessage", "ChangeMessageVisibility", "DeleteMessage")
 
@@ -77,6 +79,7 @@ class WorkStream:
         self._id = ""
         """Empty: its receives cannot be recalled."""
         self._searches: set[recalling.Search] = set()
+        self._search_turns = asyncio.Semaphore(SEARCHES_MAX)
         self._recalls_first = False
         self._owes_recalled = False
         self._error: CallError | None = None
@@ -251,38 +254,42 @@ class WorkStream:
     async def _recall(self, search: recalling.Search) -> None:
         """It gives up when the leases have ended. If the stream ends before, the next one begins again."""
         until_s = time.monotonic() + self._lease_ms / 1000
-        while search.numbers and time.monotonic() < until_s:
-            if self._ending:
-                self._owes_recalled = False
-                break
-            if self._unsent_bytes >= UNSENT_BYTES_MAX:
-                self._written.clear()
-                await self._written.wait()
-                continue
-            try:
-                found = await self._recall_next(search)
-            except CallError as error:
-                if error.code not in RETRY_AFTER_S:
-                    break  # such as a deleted queue, which must not keep a worker from reporting on others
-                if self._stopping:
+        while search.numbers:
+            async with self._search_turns:
+                if time.monotonic() >= until_s:
+                    break
+                if self._ending:
                     self._owes_recalled = False
                     break
-                await asyncio.sleep(RETRY_AFTER_S[error.code])
-                continue
-            search.advance(len(found))
-            tasks = [task for some in found for task in some]
-            self._demand.wanted -= len(tasks)
-            self._hand_over(tasks, self._lease_ms / 1000)
+                if self._unsent_bytes >= UNSENT_BYTES_MAX:
+                    self._written.clear()
+                    await self._written.wait()
+                    continue
+                try:
+                    found = await self._recall_next(search)
+                except CallError as error:
+                    if error.code not in RETRY_AFTER_S:
+                        break  # such as a deleted queue, which must not keep a worker from reporting on others
+                    if self._stopping:
+                        self._owes_recalled = False
+                        break
+                    await asyncio.sleep(RETRY_AFTER_S[error.code])
+                    continue
+                search.advance(len(found))
+                tasks = [task for some in found for task in some]
+                self._demand.wanted -= len(tasks)
+                self._hand_over(tasks, self._lease_ms / 1000)
         self._searches.remove(search)
         self._changed.set()
 
     async def _recall_next(self, search: recalling.Search) -> list[list[pb.Task]]:
-        """The tasks of those receives that have any."""
+        """The tasks of those receives that have any. It waits for all even if one fails, or they would pile up."""
         with self._caller.call("ReceiveMessage") as call:
             queue, key = await call.queue(search.queue), self._caller.principal.access_key_id
             retries = [recalling.invocation(key, search.stream, number, retry=True) for number in search.numbers]
-            found = await asyncio.gather(*(self._call_queue(call, queue, retry, tasks=0) for retry in retries))
-            return [tasks for tasks in found if tasks]
+            calls = [asyncio.create_task(self._call_queue(call, queue, retry, tasks=0)) for retry in retries]
+            await asyncio.gather(*calls, return_exceptions=True)
+            return [tasks for one in calls if (tasks := one.result())]
 
     # --- to the worker ---------------------------------------------------------------------------------------------
 
