@@ -163,7 +163,7 @@ class Ownership:
     def unreached(self, shard: ShardKey) -> None:
         """A request has found no way to the owner. The shard is taken if the owner runs, but has lost its lease.
 
-        No link to such an owner will open, since etcd lacks its address. Any other owner is left to ``take_if_due``.
+        No link to such an owner will open, since etcd lacks its address.
         This manager must have a lease itself. Otherwise two could take the shard from each other again and again.
 
         An owner that only a hint names may have given its claim up, and nobody else could tell us. So the hint is

@@ -9,7 +9,7 @@ from typing import Any
 from distribution_manager.core import ownership, timers
 from distribution_manager.core.cluster import failure_detector
 from distribution_manager.core.placement import node_balance, node_gaps, node_rates, repair
-from distribution_manager.core.shard import early_acks, leader, replication, sequencer, takeover
+from distribution_manager.core.shard import early_acks, leader, log_fetch, replication, sequencer
 from distribution_manager.core.sharding import keeper
 from shadow_nodes.core import copies, node, replica
 from shadow_nodes.core.machine import kept_results, machine, outbox, paged_queue, receiving, state, tree, window
@@ -23,7 +23,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication, "APPEND_BYTES_MAX")],
     "ahead_ms": [(early_acks, "AHEAD_MS_MAX")],
     "ahead_messages": [(early_acks, "AHEAD_MESSAGES_MAX")],
-    "fetch_entries": [(takeover, "FETCH_ENTRIES_MAX")],
+    "fetch_entries": [(log_fetch, "FETCH_ENTRIES_MAX")],
     "entries_under_way": [(sequencer, "ENTRIES_UNDER_WAY_MAX")],
     "expire_per_entry": [(machine, "EXPIRE_PER_ENTRY_MAX")],
     "window_ms": [(state, "DEDUPLICATION_WINDOW_MS"), (state, "RECEIVE_ATTEMPT_WINDOW_MS")],

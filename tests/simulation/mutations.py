@@ -238,8 +238,8 @@ MUTATIONS = (
     Mutation(
         "a takeover drops the uncommitted tail",
         f"{MANAGER}/shard/takeover.py",
-        "        last = self.fenced[self._log_source].last\n        if self._fetched.seq < last.seq:\n",
-        "        last = self._fetched\n        if self._fetched.seq < last.seq:\n",
+        "        last = self.fenced[self.log.source].last\n        if self.log.end.seq < last.seq:\n",
+        "        last = self.log.end\n        if self.log.end.seq < last.seq:\n",
     ),
     Mutation(
         "time goes back at a takeover",
@@ -411,7 +411,7 @@ MUTATIONS = (
     Mutation(
         "the chosen log is not searched for a newer set",
         f"{MANAGER}/shard/takeover.py",
-        "        if not self._correct_record(self._logged_set):\n            self.step = Step.DONE\n",
+        "        if not self._correct_record(self.log.replica_set):\n            self.step = Step.DONE\n",
         "        self.step = Step.DONE\n",
         "restores",
     ),

@@ -107,7 +107,7 @@ class Leader:
         self.deposed = False
         self.ack_latencies = AckLatencies()
         """placement/promoter.py replaces them when it begins to watch the shard."""
-        self.replication = Replication(self.shard, self.token, env, takeover.base, takeover.entries)
+        self.replication = Replication(self.shard, self.token, env, takeover.log.base, takeover.log.entries)
         self._env = env
         self._began_ms = takeover.began_ms
         self._sequencer = Sequencer(env)
@@ -123,7 +123,7 @@ class Leader:
         )
         self._settings = settings_of(metadata, self.shard)
         self._version = env.version
-        self._logged_queue_version = takeover.logged_queue_version
+        self._logged_queue_version = takeover.log.queue_version
         self._housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
         self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if self._settings.schedules else None
         self._committed_ms = 0

@@ -45,8 +45,7 @@ def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: Ma
         return False
     if links.owner_gone(record, owner, now_ms):
         return True
-    queue = env.directory.metadata(shard)
-    return queue is not None and not is_asynchronous(queue) and not links.suspected(record, env.me, now_ms)
+    return may_be_taken_in_doubt(env, shard, record) and not links.suspected(record, env.me, now_ms)
 
 
 def successors(env: Environment, record: ShardRecord) -> list[str]:

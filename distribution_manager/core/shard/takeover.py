@@ -4,7 +4,7 @@ Model: the steps follow each other. Each asks a question, and ends with the answ
 
     LOCK   -> a transaction in etcd raises the epoch and names this process as the owner
     FENCE  -> every replica is asked to promise the new token, and to refuse older ones; a quorum must answer
-    FETCH  -> the end of the most recent log among them is fetched from its replica
+    FETCH  -> the end of the most recent log among them is fetched from its replica (log_fetch.py)
     DONE   -> the caller becomes the Leader, with this log
 
 A successor leaves LOCK out, and claims the shard with the epoch that is reserved for it (succession.py). Replicas
@@ -40,11 +40,11 @@ from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyV
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
 from distribution_manager.core.limits import TAKEOVER_RETRY_MS
+from distribution_manager.core.shard.log_fetch import LogFetch
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
-from distribution_manager.core.shard.replication import WindowEntry
 from distribution_manager.core.shard.shard_time import ShardTime
 from distribution_manager.core.shard.succession import has_failed, holder_of
-from shadowq.protocol.commands import NO_REPLICA_SET, Configure, Note, Open, ReplicaSet, ShardKey, decode_entry
+from shadowq.protocol.commands import ReplicaSet, ShardKey
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import (
     LOG_START,
@@ -70,8 +70,6 @@ class Step(enum.Enum):
 
 EPOCHS_SKIPPED = 1_000_000
 """More takeovers than a shard has between a backup of etcd and its restore."""
-FETCH_ENTRIES_MAX = 2_000
-"""The most entries that are fetched. A replica that lacks more than this copies from another node."""
 
 
 class Takeover:
@@ -105,8 +103,6 @@ class Takeover:
         self.step = Step.LOCK
         self.fenced: dict[str, Fenced] = {}
         self.time = ShardTime(env, self.fenced)
-        self.base: Position = LOG_START
-        self.entries: list[WindowEntry] = []
         self.began_ms = env.now.monotonic_ms
         self._value = encode_record(record)
         self._env = env
@@ -117,11 +113,8 @@ class Takeover:
         self._fenced_over: dict[str, NodeLink | None] = {}
         self._asked_ms = 0
         self._transacting = False
-        self._log_source = ""
-        self._logged_set = NO_REPLICA_SET
-        """The newest replica set in the chosen log, as far as it has been read."""
-        self.logged_queue_version = 0
-        """The same for the queue's record: its version; 0 if that is not known."""
+        self.log: LogFetch
+        """From FETCH on."""
         self.predecessor: ShardRecord | None = None
         """While the shard is claimed: the record in etcd. ``record`` then has our token, which etcd does not know."""
         self._replaces, self._place = claim or (0, 0)
@@ -269,7 +262,7 @@ class Takeover:
             if link is not None and self._fence_asked_ms.get(node, -inf) < link.up_since_ms:
                 self._fence_asked_ms[node] = self._env.now.monotonic_ms
             self._env.send(node, self._question())
-        elif self.step is Step.FETCH and node == self._log_source:
+        elif self.step is Step.FETCH and node == self.log.source:
             self._fetch()
 
     def _question(self) -> Fence | Claim:
@@ -288,7 +281,7 @@ class Takeover:
             return
         if self._correct_record(message.replica_set):
             return
-        if self.step is Step.FETCH and node == self._log_source and not _same_log(message, self.fenced[node]):
+        if self.step is Step.FETCH and node == self.log.source and not _same_log(message, self.fenced[node]):
             self._begin_fence()  # the chosen log is gone with its store
             return
         self.fenced[node], self._fenced_over[node] = message, self._env.links.nodes.get(node)
@@ -335,7 +328,7 @@ class Takeover:
     @property
     def former(self) -> tuple[ReplicaId, ...]:
         """The previous replica set, if the last owner died before it had logged the record's set; otherwise ()."""
-        return members_of(self._logged_set) if self._logged_set.version < self.record.version else ()
+        return members_of(self.log.replica_set) if self.log.replica_set.version < self.record.version else ()
 
     def _has_quorum(self) -> bool:
         return len(self._votes()) >= quorum(len(self.record.replicas))
@@ -407,62 +400,36 @@ class Takeover:
         if len(timely) >= quorum(len(self.record.replicas)):
             votes = timely
         self.time.floor_ms = max(vote.time_ms for vote in votes.values())
-        self._log_source = max(votes, key=lambda node: (votes[node].last, -self._env.distance_ms(node), node))
-        best = votes[self._log_source]
-        self._logged_set = best.replica_set
-        self.logged_queue_version = best.queue_version
-        behind = min(vote.committed.seq for vote in votes.values())
-        if best.last.seq - behind > FETCH_ENTRIES_MAX:
-            behind = best.committed.seq
-        # only the sequence number matters here: the fetched log brings the rest of the position
-        self.base = best.last if behind == best.last.seq else Position(0, behind, 0)
-        self.entries = []
+        source = max(votes, key=lambda node: (votes[node].last, -self._env.distance_ms(node), node))
+        self.log = LogFetch(source, votes[source], min(vote.committed.seq for vote in votes.values()))
         self.step = Step.FETCH
         self._fetch_or_done()
 
-    @property
-    def _fetched(self) -> Position:
-        return self.entries[-1].position if self.entries else self.base
-
     def _fetch_or_done(self) -> None:
-        last = self.fenced[self._log_source].last
-        if self._fetched.seq < last.seq:
+        last = self.fenced[self.log.source].last
+        if self.log.end.seq < last.seq:
             self._fetch()
             return
-        assert self._fetched == last, f"shard {self.shard}: fetched {self._fetched}, {self._log_source} said {last}"
-        if not self._correct_record(self._logged_set):
+        assert self.log.end == last, f"shard {self.shard}: fetched {self.log.end}, {self.log.source} said {last}"
+        if not self._correct_record(self.log.replica_set):
             self.step = Step.DONE
 
     def _fetch(self) -> None:
         self._asked_ms = self._env.now.monotonic_ms
-        self._env.send(self._log_source, Fetch(self.shard, self.record.token, self._fetched.seq))
+        self._env.send(self.log.source, Fetch(self.shard, self.record.token, self.log.end.seq))
 
     def on_log(self, node: str, message: Log) -> None:
-        if self.step is not Step.FETCH or node != self._log_source or message.token != self.record.token:
+        if self.step is not Step.FETCH or node != self.log.source or message.token != self.record.token:
             return
-        if message.after_seq != self._fetched.seq:
-            return
-        if not self.entries:
-            self.base = message.previous
-        if not message.available:
-            self.base, self.entries = self.fenced[self._log_source].committed, []
-        last = self.fenced[self._log_source].last
-        for data in message.entries:
-            entry = decode_entry(data)
-            if entry.seq <= last.seq:
-                self.entries.append(WindowEntry(Position(entry.epoch, entry.seq, entry.attempt), data))
-                for command in (operation.command for operation in entry.operations):
-                    if isinstance(command, Open | Note) and command.replica_set.version:
-                        self._logged_set = command.replica_set
-                    elif isinstance(command, Configure):
-                        self.logged_queue_version = max(self.logged_queue_version, command.queue.version)
-        self._fetch_or_done()
+        if message.after_seq == self.log.end.seq:
+            self.log.add(message, self.fenced[node])
+            self._fetch_or_done()
 
     # --- time ------------------------------------------------------------------------------------------------------
 
     def retry(self) -> None:
         """Repeats what was not answered in time. If the replica with the chosen log is gone, another is chosen."""
-        nodes = [self._log_source] if self.step is Step.FETCH else [replica.node for replica in self.record.replicas]
+        nodes = [self.log.source] if self.step is Step.FETCH else [replica.node for replica in self.record.replicas]
         bound_ms = max((self._env.timeout_ms(node, TAKEOVER_RETRY_MS) for node in nodes), default=TAKEOVER_RETRY_MS)
         if self._transacting or self._env.now.monotonic_ms - self._asked_ms < bound_ms:
             return
@@ -482,7 +449,7 @@ class Takeover:
             if self.has_met_tombstone:
                 self._env.report(TombstoneMet(self.shard))
         elif self.step is Step.FETCH:
-            if self._env.linked(self._log_source):
+            if self._env.linked(self.log.source):
                 self._fetch()
             else:
                 self._begin_fence()

@@ -142,7 +142,7 @@ def test_of_two_logs_with_the_same_epoch_the_committed_one_is_chosen() -> None:
     world.run(5_000)
     takeover.retry()
     assert takeover.step is Step.DONE
-    assert takeover.base == Position(7, 3, 111)
+    assert takeover.log.base == Position(7, 3, 111)
 
 
 def test_a_late_takeover_leaves_an_owner_alone_that_has_taken_the_lock_anew() -> None:

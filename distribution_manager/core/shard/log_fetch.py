@@ -1,0 +1,49 @@
+"""The end of the log that a takeover has chosen, read from the replica that has it.
+
+Model: entries are asked for after ``base``, up to the last that the replica had when it was fenced.
+Invariant: ``entries`` follow ``base`` without a gap.
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.shard.replication import WindowEntry
+from shadowq.protocol.commands import Configure, Note, Open, decode_entry
+from shadowq.protocol.node_messages import Fenced, Log, Position
+
+FETCH_ENTRIES_MAX = 2_000
+"""The most entries that are fetched. A replica that lacks more than this copies from another node."""
+
+
+class LogFetch:
+    """``replica_set`` and ``queue_version``: the newest in the log, as far as it has been read."""
+
+    def __init__(self, source: str, fenced: Fenced, behind: int) -> None:
+        """``behind``: the lowest sequence number that a voter knows to be committed."""
+        self.source = source
+        self.replica_set = fenced.replica_set
+        self.queue_version = fenced.queue_version
+        if fenced.last.seq - behind > FETCH_ENTRIES_MAX:
+            behind = fenced.committed.seq
+        # only the sequence number matters here: the fetched log brings the rest of the position
+        self.base = fenced.last if behind == fenced.last.seq else Position(0, behind, 0)
+        self.entries: list[WindowEntry] = []
+
+    @property
+    def end(self) -> Position:
+        return self.entries[-1].position if self.entries else self.base
+
+    def add(self, message: Log, fenced: Fenced) -> None:
+        """``message`` continues after ``end``. ``fenced``: the source's latest answer to the fence."""
+        if not self.entries:
+            self.base = message.previous
+        if not message.available:
+            self.base, self.entries = fenced.committed, []
+        for data in message.entries:
+            entry = decode_entry(data)
+            if entry.seq <= fenced.last.seq:
+                self.entries.append(WindowEntry(Position(entry.epoch, entry.seq, entry.attempt), data))
+                for command in (operation.command for operation in entry.operations):
+                    if isinstance(command, Open | Note) and command.replica_set.version:
+                        self.replica_set = command.replica_set
+                    elif isinstance(command, Configure):
+                        self.queue_version = max(self.queue_version, command.queue.version)
