@@ -159,7 +159,12 @@ class Keeper:
     def _step(self, ended: _Round, after: QueueMetadata) -> None:
         """A shard opens only when it has the home shard's bars: it may have missed Recalls while it was idle."""
         queue = ended.queue
-        write = partial(self._write, queue, after, self._missing_records(queue))
+        leader, records = self._ownership.leader(queue.home), self._missing_records(queue)
+
+        def write() -> None:
+            if self._ownership.leader(queue.home) is leader:  # the home shard may be lost while the bars are copied
+                self._write(queue, after, records)
+
         opening = [shard for shard in after.shards_in("open") if shard not in queue.shards_in("open")]
         if opening and ended.summaries[queue.home].has_bars:
             copy_bars(self._router, queue.home, opening, write)
