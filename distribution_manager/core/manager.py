@@ -504,7 +504,10 @@ class ManagerCore:
             self.env.log(event)
             self.repair.lost(event.shard)
             known = self.directory.shards.get(event.shard)
-            if known is not None and self.directory.epoch_and_owner(event.shard)[0] > known[0].epoch:
+            epoch, winner = self.directory.epoch_and_owner(event.shard)
+            if known is not None and epoch > known[0].epoch and winner is not None:
+                if winner != self.env.me:
+                    self.env.links.won_ms[winner.manager] = self.env.now.monotonic_ms
                 self.router.send(event.shard, None, lambda *_: None)  # finds out whether that claim was given up
         self._in_question.add(event.shard)
 

@@ -131,6 +131,8 @@ class FailureDetector:
         """When this process had its first link to a node."""
         self._unwell: dict[str, tuple[int, int]] = {}
         """By manager: a process that a majority of the nodes has suspected, and when that was last seen."""
+        self.won_ms: dict[str, int] = {}
+        """When each manager was last found to have claimed a shard that we had, or were taking."""
 
     def node_up(self, node: str, welcome: Welcome, now_ms: int) -> None:
         if self._first_up_ms is None:

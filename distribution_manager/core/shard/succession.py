@@ -8,10 +8,12 @@ Invariant: a wrong guess here costs time, never safety. docs/design/takeovers.md
 
 from __future__ import annotations
 
+from math import inf
+
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import CLAIM_REPLICAS_MIN
+from distribution_manager.core.limits import CLAIM_REPLICAS_MIN, SUCCESSOR_STAGGER_MS
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Stale
 
@@ -36,7 +38,8 @@ def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: Ma
     """Whether the owner is to be replaced.
 
     Suspicion is enough where a needless takeover does no harm: not for an asynchronous queue, which may lose messages
-    by it. A manager that is suspected itself would serve no better.
+    by it. A manager that is suspected itself would serve no better. Nor is it enough against one that has just won a
+    shard from us: two that suspect each other would take it in turns, as fast as they can.
     """
     links, now_ms = env.links, env.now.monotonic_ms
     if not can_be_claimed(env, record):
@@ -45,6 +48,8 @@ def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: Ma
         return False
     if links.owner_gone(record, owner, now_ms):
         return True
+    if now_ms - links.won_ms.get(owner.manager, -inf) < SUCCESSOR_STAGGER_MS:
+        return False
     return may_be_taken_in_doubt(env, shard, record) and not links.suspected(record, env.me, now_ms)
 
 
