@@ -53,6 +53,7 @@ from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.callers import Gate
 from distribution_manager.frontends.grpc.load_reports import LoadMeter
 from distribution_manager.frontends.grpc.server import GrpcServer
+from distribution_manager.frontends.http.listener import Listener
 from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
@@ -186,7 +187,7 @@ class Manager:
         """No load balancer can keep clients away from one of the managers that share a port."""
         while self.health.not_ready():  # noqa: ASYNC110 - it follows from many things
             await asyncio.sleep(RELEASE_POLL_SECONDS)
-        await self._client_listener.start_serving()
+        self._client_listener.start(BACKLOG)
 
     async def stop(self) -> None:
         """Hands its shards to other managers, ends the clients' requests, and leaves the registry."""
@@ -319,17 +320,11 @@ class Manager:
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
         self.metrics.add_gauge("shadowq_client_connections_max", "More are refused", lambda: bounds.connections_max)
+        self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds)
         with _named(config.listen):
-            self._client_listener = await asyncio.get_running_loop().create_server(
-                self.clients,
-                config.listen.host,
-                config.listen.port,
-                ssl=tls,
-                backlog=BACKLOG,
-                reuse_port=config.share_port,
-                start_serving=not config.share_port,
-                ssl_handshake_timeout=None if tls is None else bounds.first_head_seconds,
-            )
+            await self._client_listener.bind(config.listen, shared=config.share_port)
+            if not config.share_port:
+                self._client_listener.start(BACKLOG)
         gate = Gate(
             self.queues,
             Principal(config.account_id) if keys is None else keys,

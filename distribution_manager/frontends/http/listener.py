@@ -1,0 +1,84 @@
+"""Accepts clients' connections, all that wait at once.
+
+uvloop's own server accepts one in each round of the event loop. A busy manager's round can take 100 ms, and that is
+when clients open many: after a failover, or because their other connections are all waiting for answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+import ssl
+from collections.abc import Callable
+
+from shadowq.protocol.addresses import Address
+
+log = logging.getLogger(__name__)
+
+ACCEPTS_PER_ROUND_MAX = 256
+PAUSE_AFTER_ERROR_S = 0.1
+
+
+class Listener:
+    """``bind``, ``start``, ``close``. The first two raise OSError. Before ``start``, connections are refused."""
+
+    def __init__(self, accept: Callable[[], asyncio.Protocol], tls: ssl.SSLContext | None, handshake_s: float) -> None:
+        self.sockets: list[socket.socket] = []
+        self._loop = asyncio.get_running_loop()
+        self._accept = accept
+        self._tls = tls
+        self._handshake_s = None if tls is None else handshake_s
+        self._opening: set[asyncio.Task[None]] = set()
+        self._failing = False
+
+    async def bind(self, address: Address, *, shared: bool) -> None:
+        """A name may have several addresses."""
+        bound = await self._loop.create_server(
+            self._accept, address.host, address.port, reuse_port=shared, start_serving=False
+        )
+        self.sockets = [one.dup() for one in bound.sockets]
+        bound.close()
+
+    def start(self, backlog: int) -> None:
+        for listening in self.sockets:
+            listening.setblocking(False)
+            listening.listen(backlog)
+            self._watch(listening)
+
+    def close(self) -> None:
+        """Connections that are open stay."""
+        sockets, self.sockets = self.sockets, []
+        for listening in sockets:
+            self._loop.remove_reader(listening.fileno())
+            listening.close()
+
+    def _watch(self, listening: socket.socket) -> None:
+        if listening in self.sockets:
+            self._loop.add_reader(listening.fileno(), self._accept_all, listening)
+
+    def _accept_all(self, listening: socket.socket) -> None:
+        for _ in range(ACCEPTS_PER_ROUND_MAX):
+            try:
+                connection, _address = listening.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as error:  # mostly for want of file descriptors. The socket stays readable
+                if not self._failing:
+                    log.warning("cannot accept clients: %s", error)
+                self._failing = True
+                self._loop.remove_reader(listening.fileno())
+                self._loop.call_later(PAUSE_AFTER_ERROR_S, self._watch, listening)
+                return
+            self._failing = False
+            task = self._loop.create_task(self._open(connection))
+            self._opening.add(task)
+            task.add_done_callback(self._opening.discard)
+
+    async def _open(self, connection: socket.socket) -> None:
+        connection.setblocking(False)
+        with contextlib.suppress(OSError):  # the client has gone, or its handshake has failed
+            await self._loop.connect_accepted_socket(
+                self._accept, connection, ssl=self._tls, ssl_handshake_timeout=self._handshake_s
+            )
