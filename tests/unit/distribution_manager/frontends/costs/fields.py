@@ -83,6 +83,7 @@ USUAL: dict[str, Any] = {
     "cron": "* * * * *",
     "queue": "q",
     "queues": {"q": 1},
+    "recalls": [{"stream": "a", "queues": {"q": {"first": 1}}, "asked": 1}],
     "task": "a",
     "done": {},
 }
@@ -118,6 +119,7 @@ def _schema_of_field(field: Any) -> Any:
         FieldDescriptor.TYPE_INT32: Number(2**31 - 1),
         FieldDescriptor.TYPE_UINT32: Number(2**32 - 1),
         FieldDescriptor.TYPE_INT64: Number(2**63 - 1),
+        FieldDescriptor.TYPE_UINT64: Number(2**64 - 1),
     }
     one = scalars[field.type] if inner is None else schema_of_message(inner)
     return [one] if field.is_repeated else one
