@@ -40,7 +40,7 @@ from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyV
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
 from distribution_manager.core.limits import TAKEOVER_RETRY_MS
-from distribution_manager.core.shard.log_fetch import LogFetch
+from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetch  # noqa: F401 - 0.2 had it here
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.shard_time import ShardTime
 from distribution_manager.core.shard.succession import has_failed, holder_of
