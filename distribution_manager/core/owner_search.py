@@ -2,7 +2,7 @@
 
 Model: a request may wait for a shard whose record this manager lacks, or for a lock that etcd does not answer. At each
 tick, all linked managers are asked about such shards. They answer from their copies of etcd, or with their claims.
-After a restart, each is asked once about the shards that etcd still gives to the former process.
+When a link opens, that manager is asked about the shards that etcd still gives to our process from before a restart.
 Invariant: an answer is only a hint where to send requests. No lock is taken or given up because of it.
 """
 
