@@ -110,6 +110,8 @@ class ManagerDriver:
         self._answers: list[tuple[Later[Answer], Answer, Request]] = []
         """They are given out while the core does not run: whoever gets one may call the core."""
         self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_s = 0.0
+        """As it was asked for: the loop rounds a timer's own time."""
         self._tasks = BackgroundTasks(log, "a task of the driver failed")
         self.stopping = False
         """Long polls then end with what their current slice brings. A client that was cut off instead would leave a
@@ -273,10 +275,10 @@ class ManagerDriver:
             return
         due_s = self._clock.timer_s(due_ms)
         if self._alarm is not None:
-            if not self._alarm.cancelled() and self._alarm.when() <= due_s:
+            if not self._alarm.cancelled() and self._alarm_s <= due_s:
                 return
             self._alarm.cancel()
-        self._alarm = self._loop.call_at(due_s, self._on_alarm)
+        self._alarm, self._alarm_s = self._loop.call_at(due_s, self._on_alarm), due_s
 
     def _on_alarm(self) -> None:
         self._alarm = None

@@ -1,7 +1,8 @@
 """Timers: they wake a shard's owner, or carry out an action, at a given time.
 
 Model: a heap of (time, number, target). The number keeps timers of the same time in the order in which they were set.
-Invariant: a shard has at most one valid alarm, the earliest one that was set. Later ones in the heap are ignored.
+Invariant: a shard has at most one valid alarm, the earliest one that was set. The others in the heap are stale:
+they wake nobody, and are dropped before they outnumber the valid timers by more than STALE_SLACK.
 """
 
 from __future__ import annotations
@@ -13,6 +14,9 @@ from distribution_manager.core.limits import TIMERS_PER_TURN_MAX
 from shadowq.protocol.commands import ShardKey
 
 Timer = ShardKey | Callable[[], None]
+_Item = tuple[int, int, Timer]
+
+STALE_SLACK = 1_000
 
 
 class Timers:
@@ -20,35 +24,48 @@ class Timers:
 
     def __init__(self) -> None:
         self.changed: dict[ShardKey, None] = {}
-        self._heap: list[tuple[int, int, Timer]] = []
-        self._alarms: dict[ShardKey, int] = {}
+        self._heap: list[_Item] = []
+        self._alarms: dict[ShardKey, tuple[int, int]] = {}
+        """The time and number of each valid alarm."""
+        self._stale = 0
         self._number = 0
 
     def wake(self, shard: ShardKey, at_ms: int) -> None:
         """Sets the shard's alarm, unless it has an earlier one. An owner that is woken early sets its alarm again."""
         known = self._alarms.get(shard)
-        if known is None or at_ms < known:
-            self._alarms[shard] = at_ms
+        if known is None or at_ms < known[0]:
+            self.forget(shard)
             self.at(at_ms, shard)
+            self._alarms[shard] = at_ms, self._number
 
     def at(self, at_ms: int, target: Timer) -> None:
         self._number += 1
         heapq.heappush(self._heap, (at_ms, self._number, target))
 
     def forget(self, shard: ShardKey) -> None:
-        self._alarms.pop(shard, None)
+        if self._alarms.pop(shard, None) is not None:
+            self._stale += 1
+            if 2 * self._stale > len(self._heap) + STALE_SLACK:
+                self._heap, self._stale = list(filter(self._is_valid, self._heap)), 0
+                heapq.heapify(self._heap)
 
     def next_ms(self) -> int | None:
-        return self._heap[0][0] if self._heap else None
+        heap = self._heap
+        while self._stale and not self._is_valid(heap[0]):
+            heapq.heappop(heap)
+            self._stale -= 1
+        return heap[0][0] if heap else None
 
     def take_due(self, now_ms: int) -> list[Timer]:
         """Removes and returns the first due targets, in order. Timers that these set are left for the next call."""
         due: list[Timer] = []
-        while self._heap and self._heap[0][0] <= now_ms and len(due) < TIMERS_PER_TURN_MAX:
-            due_ms, _, target = heapq.heappop(self._heap)
+        while len(due) < TIMERS_PER_TURN_MAX and (next_ms := self.next_ms()) is not None and next_ms <= now_ms:
+            target = heapq.heappop(self._heap)[2]
             if isinstance(target, str):
-                if self._alarms.get(target) != due_ms:
-                    continue
                 del self._alarms[target]
             due.append(target)
         return due
+
+    def _is_valid(self, item: _Item) -> bool:
+        at_ms, number, target = item
+        return not isinstance(target, str) or self._alarms.get(target) == (at_ms, number)
