@@ -56,6 +56,11 @@ class DedupWindow(Generic[R]):
         self._checkpoint_first = 0
         self._may_have_rows = True
 
+    @property
+    def count(self) -> int:
+        """The records in memory, ended or not."""
+        return len(self._records)
+
     def get(self, name: str, now_ms: int) -> R | None:
         record = self._by_name.get(name)
         if record is None or record.began_ms + self.length_ms <= now_ms:
