@@ -1,6 +1,6 @@
 """What a cluster with 100,000 queues can do, and what its clients notice meanwhile.
 
-    python -m benchmarks.many_queues [--queues 100000] [--data DIR] [STEP ...]
+    python -m benchmarks.many_queues [--queues 100000] [--etcd-members 3] [--data DIR] [STEP ...]
 
 Starts a local cluster, and takes the steps in the given order. Beside each step, a bystander sends to a queue of its
 own 20 times a second. All steps together take half an hour and 8 GiB. With ``--data``, a later run can leave out
@@ -25,7 +25,7 @@ from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, python_bu
 from benchmarks.queues import BODY, each, print_rate, use_once
 from benchmarks.scrapes import compare
 from shadowq.open_files import allow_open_files
-from shadowq.protocol.limits import MIB, SESSION_IDLE_MS
+from shadowq.protocol.limits import MIB
 from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import LocalCluster
 
@@ -34,6 +34,8 @@ SAMPLE = 500
 """After a fault, so many queues are chosen by chance, and used."""
 BYSTANDER_PAUSE_S = 0.05
 WATCH_S = 10.0
+IDLE_MINUTES = 7
+"""Beyond the end of sessions and of the window for retries, and a round of each periodic check of five minutes."""
 START_S = 600.0
 
 
@@ -45,14 +47,12 @@ class Steps:
         self._names = [f"idle-{number}" for number in range(queues)]
         self._clients = [SqsClient(endpoint) for endpoint in cluster.endpoints.values()]
         self._client = self._clients[0]
-        self._quiet_from_s = 0.0
 
     async def create(self) -> None:
         await self._for_each("create", self._clients, self._names, SqsClient.create_queue)
 
     async def use(self) -> None:
         await self._for_each("first use", self._clients, self._names, use_once)
-        self._quiet_from_s = time.monotonic() + SESSION_IDLE_MS / 1000
 
     async def listing(self) -> None:
         async with self._watched("list all"):
@@ -68,9 +68,8 @@ class Steps:
             print(*status.render(report).splitlines()[-3:])
 
     async def idle(self) -> None:
-        """Waits first until the sessions of ``use`` have ended, each by an entry."""
-        await asyncio.sleep(self._quiet_from_s - time.monotonic())
-        await self._print_cost("idle")
+        for minute in range(1, IDLE_MINUTES + 1):
+            await self._print_cost(f"idle, minute {minute}", 60)
 
     async def scrape(self) -> None:
         await compare(self._cluster, self._client, rounds=8, seconds=15.0, intervals=[15.0])
@@ -163,16 +162,17 @@ class Steps:
         waits = f"bystander ms p50 {timings.quantile_ms(0.5):.0f} max {timings.quantile_ms(1):.0f}"
         print(f"{what}: {seconds:.1f} s, {waits}, {len(errors)} calls failed", *errors[:1], flush=True)
 
-    async def _print_cost(self, what: str) -> None:
+    async def _print_cost(self, what: str, seconds: float = WATCH_S) -> None:
         before = by_kind(self._cluster, cpu_seconds)
-        await asyncio.sleep(WATCH_S)
+        await asyncio.sleep(seconds)
         after, memory = by_kind(self._cluster, cpu_seconds), by_kind(self._cluster, resident_bytes)
-        costs = (f"{kind} {(after[kind] - before[kind]) / WATCH_S:.1%} {memory[kind] / MIB:.0f} MiB" for kind in KINDS)
-        print(f"{what}, of a core: {', '.join(costs)}", flush=True)
+        costs = (f"{kind} {(after[kind] - before[kind]) / seconds:.1%} {memory[kind] / MIB:.0f} MiB" for kind in KINDS)
+        total = (sum(after.values()) - sum(before.values())) / seconds
+        print(f"{what}: {total:.1%} of a core; {', '.join(costs)}", flush=True)
 
 
-async def run(data: Path, queues: int, names: list[str]) -> None:
-    cluster = LocalCluster(data, port=None if (data / "cluster.json").exists() else 0)
+async def run(data: Path, queues: int, names: list[str], etcd_members: int | None) -> None:
+    cluster = LocalCluster(data, port=None if (data / "cluster.json").exists() else 0, etcd_members=etcd_members)
     cluster.start(START_S)
     try:
         steps = Steps(cluster, queues)
@@ -185,6 +185,7 @@ async def run(data: Path, queues: int, names: list[str]) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--queues", type=int, default=100_000)
+    parser.add_argument("--etcd-members", type=int, choices=(1, 3), help="default: 1")
     parser.add_argument("--data", type=Path, help="the cluster's data and logs (default: a temporary directory)")
     parser.add_argument("steps", nargs="*", default=STEPS, metavar="STEP", help=f"default: {' '.join(STEPS)}")
     options = parser.parse_args()
@@ -192,7 +193,7 @@ def main() -> None:
         parser.error(f"the steps are: {' '.join(STEPS)}")
     allow_open_files()
     with tempfile.TemporaryDirectory(prefix="shadowq-many-") as folder:
-        uvloop.run(run(options.data or Path(folder), options.queues, options.steps))
+        uvloop.run(run(options.data or Path(folder), options.queues, options.steps, options.etcd_members))
 
 
 if __name__ == "__main__":

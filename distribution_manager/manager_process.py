@@ -118,7 +118,7 @@ class Manager:
         link_settings = self._link_settings(secret)
         resolver = Resolver(tuple(map(str, config.dns_server)))
         self.links = WebSocketLinks(link_settings, resolver)
-        self.coordination = EtcdCoordination(_etcd_settings(config))
+        self.coordination = EtcdCoordination(_etcd_settings(config), lambda: self.driver.core.env.idleness.is_idle)
         self._watch_etcd_credentials()
         self._tracing = _tracing(config)
         self._request_log = RequestLog(config.log_requests)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 
 from distribution_manager.coordination.etcd3_protobuf import etcdrpc
@@ -21,6 +22,8 @@ log = logging.getLogger(__name__)
 
 PROBE_INTERVAL_S = 0.4
 """Between an answer and the next probe."""
+IDLE_INTERVALS_MAX = 5
+"""An idle manager waits for so many intervals: probes would be a quarter of an idle cluster's CPU time."""
 LATE_S = 0.4
 """A probe takes a round trip to the member, and one from there to a quorum. If it is late, it may still be first."""
 SEARCH_INTERVAL_S = 0.2
@@ -28,7 +31,8 @@ SEARCH_INTERVAL_S = 0.2
 
 
 class EtcdProbe:
-    def __init__(self, connections: EtcdConnections) -> None:
+    def __init__(self, connections: EtcdConnections, is_idle: Callable[[], bool]) -> None:
+        self._is_idle = is_idle
         self._connections = connections
         self._probes: dict[EtcdConnection, asyncio.Task[None]] = {}
         self._task: asyncio.Task[None] | None = None
@@ -54,7 +58,10 @@ class EtcdProbe:
                 for connection in connections.all:
                     self._probe(connection)
                 await _wait(connections.trusted, SEARCH_INTERVAL_S)
-            await _wait(connections.doubted, PROBE_INTERVAL_S)
+            for _ in range(IDLE_INTERVALS_MAX):
+                await _wait(connections.doubted, PROBE_INTERVAL_S)
+                if not self._is_idle():
+                    break
 
     def _probe(self, connection: EtcdConnection) -> asyncio.Task[None]:
         self._probes = {one: task for one, task in self._probes.items() if not task.done()}

@@ -18,6 +18,7 @@ from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.events import Event, OwnerEvent
+from distribution_manager.core.idleness import Idleness
 from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
 from distribution_manager.core.news import News
 from distribution_manager.core.timers import Timers
@@ -68,6 +69,7 @@ class Environment:
         """The version at which the cluster works, as far as this manager knows: see upgrade.py."""
         self.links = FailureDetector()
         self.news = News()
+        self.idleness = Idleness(directory, self.links)
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
         self.away_windows_bytes = 0

@@ -80,6 +80,8 @@ ADOPTIONS_MAX = 10
 """Takeovers under way that no request has asked for. Each takes milliseconds of processor time from clients."""
 ADOPTION_SLOT_MS = 10_000
 """Such a takeover that has not ended after this long may be stuck. It goes on, but others do not wait for it."""
+IDLE_AFTER_MS = 30_000
+"""A manager is not idle for at least this long after a change in the cluster (idleness.py)."""
 HANDOFFS_AT_STOP_MAX = 300
 """A manager that stops hands over so many shards: about a second's work. The others are taken as after its death."""
 
@@ -229,6 +231,7 @@ assert 2 * SHARD_LISTS_INTERVAL_MS < TOMBSTONE_KEPT_MS_MIN, "nodes must have lis
 assert RESULT_BOUND_MS < SILENCE_BOUND_MS < OPERATION_HOLD_MS
 assert LONG_POLL_SLICE_MS < OPERATION_HOLD_MS
 assert FIRST_LINKS_MS < UNREACHED_MS < OPERATION_HOLD_MS
+assert 2 * ADOPTION_STAGGER_MS < IDLE_AFTER_MS, "the third successor must have its turn at the full pace"
 assert UNSEEN_GRACE_MS > HEARTBEAT_INTERVAL_MS
 assert OPERATION_HOLD_MS + LONG_POLL_SLICE_MS + DEADLINE_SLACK_MS + CLOCK_SKEW_MAX_MS < SESSION_IDLE_MS
 assert COMMIT_NOTICE_MS < SHARD_LEAD_MAX_MS, "an owner may learn so late how old its first message is"

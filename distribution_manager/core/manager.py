@@ -185,6 +185,8 @@ class ManagerCore:
             changed, self.directory.changed = self.directory.changed, []
             for kind, name in changed:
                 self._changes[kind](name)
+                if kind != "ages":  # a store grows older with any write
+                    env.idleness.note_change()
             events, env.reported = env.reported, []
             for event in events:
                 self._handle(event)
@@ -237,6 +239,7 @@ class ManagerCore:
             self.env.send_to_manager(manager, ManagerPing(now_ms))
         self.reach.tick()
         self._pulses.tick()
+        self.env.idleness.tick(has_requests=self._pulses.are_quick)
         self._report_latencies()
         self.ownership.record_claims()
         self.ownership.tell_a_few()
@@ -300,6 +303,7 @@ class ManagerCore:
             self._spread_news()
 
     def _spread_news(self) -> None:
+        self.env.idleness.note_change()
         self.ownership.tell_a_few()
         self.ownership.tell(self.router.busy_shards())
 
@@ -568,6 +572,7 @@ class ManagerCore:
             self._spread_news()
 
     def _manager_changed(self, manager: str) -> None:
+        self.env.idleness.note_change()
         self._managers_in_question.add(manager)
 
     def _readability_changed(self, key: str) -> None:

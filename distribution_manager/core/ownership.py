@@ -241,7 +241,7 @@ class Ownership:
             if shard in self.owners and self.leader(shard) is None
         }
         under_way = sum(now_ms - began_ms < ADOPTION_SLOT_MS for began_ms in self._adopting.values())
-        scan = self._scan.take(shards)
+        scan = self._scan.take(shards, self._env.idleness.shards_per_tick)
         while under_way < ADOPTIONS_MAX and (shard := next(scan, None)) is not None:
             known = shards.get(shard)
             if known is None or shard in self.owners or self._leaves_alone(known[0]):

@@ -42,6 +42,11 @@ class Pulses:
         self._delayed_ms = 0.0
         """For how long most nodes' answers have been late at once, lately."""
 
+    @property
+    def are_quick(self) -> bool:
+        """Whether there have been requests lately."""
+        return self._env.now.monotonic_ms < self._quick_until_ms
+
     def tick(self) -> None:
         if self._env.version > 2 and not self._quick:
             self._send(HEARTBEAT_INTERVAL_MS)
@@ -53,7 +58,7 @@ class Pulses:
             self._beat()
 
     def _beat(self) -> None:
-        self._quick = self._env.now.monotonic_ms < self._quick_until_ms
+        self._quick = self.are_quick
         self._send(PULSE_INTERVAL_MS if self._quick else HEARTBEAT_INTERVAL_MS)
         if self._quick:
             self._env.later(PULSE_INTERVAL_MS, self._beat)

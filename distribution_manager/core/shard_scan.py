@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from shadowq.protocol.commands import ShardKey
 
 SHARDS_PER_TICK = 50
+IDLE_SHARDS_PER_TICK = 8
+"""While the manager is idle: see idleness.py."""
 
 
 class ShardScan:
@@ -18,11 +20,11 @@ class ShardScan:
         """Whether the next call of ``take`` begins a new round."""
         return not self._left
 
-    def take(self, shards: Iterable[ShardKey]) -> Iterator[ShardKey]:
+    def take(self, shards: Iterable[ShardKey], count: int = SHARDS_PER_TICK) -> Iterator[ShardKey]:
         """The next shards of this round. A new round goes through ``shards`` as they are now, the last one first.
 
         Those that the caller does not read are left for the next call.
         """
         if self.at_start:
             self._left = list(shards)
-        return (self._left.pop() for _ in range(min(len(self._left), SHARDS_PER_TICK)))
+        return (self._left.pop() for _ in range(min(len(self._left), count)))

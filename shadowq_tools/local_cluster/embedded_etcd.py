@@ -30,7 +30,7 @@ ERROR_LEVELS = ("error", "panic", "fatal")
 LINE_MAX = 300
 PORT_ATTEMPTS_MAX = 3
 ADDRESS_IN_USE = "address already in use"
-HEARTBEAT_MS = 20
+HEARTBEAT_MS = 40
 ELECTION_MS = 200
 """Short, because a single member becomes leader only after this time."""
 

@@ -73,7 +73,8 @@ class Growth:
         """Looks at a few shards of this manager, and raises the factor of those that may grow."""
         if self._raising:
             return
-        leaders = filter(None, map(self._ownership.leader, self._scan.take(self._ownership.owners)))
+        shards = self._scan.take(self._ownership.owners, self._env.idleness.shards_per_tick)
+        leaders = filter(None, map(self._ownership.leader, shards))
         due = [
             queue_id_of(leader.shard)
             for leader in leaders

@@ -136,7 +136,7 @@ class Promoter:
         owners = self._ownership.owners
         if self._scan.at_start:
             self._watched = {shard: watched for shard, watched in self._watched.items() if shard in owners}
-        for shard in self._scan.take(owners):
+        for shard in self._scan.take(owners, self._env.idleness.shards_per_tick):
             leader = self._ownership.leader(shard)
             metadata = self._env.directory.metadata(shard)
             if leader is not None and metadata is not None and not leader.sealed:

@@ -100,7 +100,7 @@ class Repair:
         set. To be called at every tick."""
         env = self._env
         self._note_links()
-        for shard in self._scan.take(self._ownership.owners):
+        for shard in self._scan.take(self._ownership.owners, env.idleness.shards_per_tick):
             leader = self._ownership.leader(shard)
             if leader is not None and (self._has_work(leader) or leader.unix_time_was_set):
                 env.wake(shard, env.now.monotonic_ms)

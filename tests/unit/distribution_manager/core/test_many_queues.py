@@ -22,13 +22,14 @@ from distribution_manager.core.cluster.transactions import Put, Remove, Transact
 from distribution_manager.core.limits import (
     ADOPTIONS_MAX,
     CLAIMS_RECORDED_MAX,
+    IDLE_AFTER_MS,
     IDLE_OWNERS_TOLD_MAX,
     SHARD_LISTS_INTERVAL_MS,
     TIMERS_PER_TURN_MAX,
 )
 from distribution_manager.core.restored.shard_lists import ShardLists
 from distribution_manager.core.shard import replication
-from distribution_manager.core.timers import Timers
+from distribution_manager.core.timers import STALE_SLACK, Timers
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Appended, Fence, Shards
@@ -294,3 +295,47 @@ def test_orphans_are_left_to_the_first_successor_for_a_while() -> None:
     world.crash("m1")
     world.run(5_000)
     assert [world.managers[name].core.ownership.takeovers for name in ("m2", "m3")] == [QUEUES, 0]
+
+
+def test_replaced_alarms_wake_nobody_and_do_not_pile_up() -> None:
+    timers, far_ms = Timers(), 10**9
+    timers.wake("idle", far_ms - 1)
+    for now_ms in range(5 * STALE_SLACK):
+        timers.wake("used", far_ms)
+        timers.wake("used", now_ms)
+        assert timers.take_due(now_ms) == ["used"]
+    assert len(timers._heap) <= STALE_SLACK + 2
+    assert timers.take_due(far_ms - 1) == ["idle"]
+    assert timers.next_ms() is None
+
+
+def idle_world(managers: int = 1) -> World:
+    world = crowded(managers)
+    world.run(IDLE_AFTER_MS + 2_000)
+    assert all(manager.core.env.idleness.is_idle for manager in world.managers.values())
+    return world
+
+
+def test_queues_that_were_used_together_write_no_wave_of_entries_when_idle() -> None:
+    world = crowded()
+    before = {leader: leader.replication.last.seq for leader in world.managers["m1"].core.ownership.leaders()}
+    world.run(200_000)
+    assert sum(leader.replication.last.seq - seq for leader, seq in before.items()) < QUEUES // 20
+
+
+def test_an_idle_manager_does_less_until_the_next_request() -> None:
+    world = idle_world()
+    core = world.managers["m1"].core
+    idle = lines_run(core.tick)
+    world.ask(SEND)
+    assert lines_run(core.tick) + lines_run(core.tick) > 2 * 2 * idle
+
+
+@pytest.mark.parametrize("process", ["m1", "c"])
+def test_a_failure_ends_idleness(process: str) -> None:
+    world = idle_world(managers=2)
+    world.crash(process)
+    world.run(2 * HEARTBEAT_INTERVAL_MS)
+    assert not world.managers["m2"].core.env.idleness.is_idle
+    world.run(IDLE_AFTER_MS + 15_000)
+    assert world.managers["m2"].core.env.idleness.is_idle == (process == "m1"), "a missing node may need a repair"
