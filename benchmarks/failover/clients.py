@@ -30,9 +30,10 @@ VISITS_PER_S = 150
 """A visit is a send, or else a receive with its delete."""
 EMPTYING_PAUSE_S = 0.2
 EMPTYING_AT_ONCE = 64
+LARGE_BODY_BYTES = 256 * 1024
 
 
-async def sqs(record: Recorder, site: str, *queues: str) -> None:
+async def sqs(record: Recorder, site: str, *queues: str, body_bytes: int = 0) -> None:
     """Calls its own region's manager, and never retries.
 
     The first queue is used all the time. The others share VISITS_PER_S in turn, each with one visit at a time.
@@ -43,7 +44,7 @@ async def sqs(record: Recorder, site: str, *queues: str) -> None:
     async def send(queue: str) -> None:
         with record.send(queue) as body:
             async with asyncio.timeout(PATIENCE_S):
-                await client.send(f"{endpoint}/000000000000/{queue}", body)
+                await client.send(f"{endpoint}/000000000000/{queue}", body.ljust(body_bytes))
 
     async def take(queue: str) -> int:
         url, messages = f"{endpoint}/000000000000/{queue}", []
@@ -51,7 +52,7 @@ async def sqs(record: Recorder, site: str, *queues: str) -> None:
             async with asyncio.timeout(PATIENCE_S):
                 messages = await client.receive(url, BATCH)
         for message in messages:
-            record.received(message["Body"])
+            record.received(message["Body"].rstrip())
         if messages:
             with record.call("delete"):
                 async with asyncio.timeout(PATIENCE_S):
@@ -87,6 +88,10 @@ async def sqs(record: Recorder, site: str, *queues: str) -> None:
     record.done()
     while True:
         await asyncio.gather(*map(empty, queues), asyncio.sleep(EMPTYING_PAUSE_S))
+
+
+async def sqs_large(record: Recorder, site: str, *queues: str) -> None:
+    await sqs(record, site, *queues, body_bytes=LARGE_BODY_BYTES)
 
 
 async def boto3(record: Recorder, endpoint: str, queue: str) -> None:
@@ -172,7 +177,8 @@ def main(kind: str, place: str, file: str, *queues: str) -> None:
     if kind == "celery-worker":
         celery_worker(record, place, *queues)
     else:
-        kinds = {one.__name__: one for one in (sqs, boto3, worker, celery, peer_clients.nats, peer_clients.rabbit)}
+        clients = sqs, sqs_large, boto3, worker, celery, peer_clients.nats, peer_clients.rabbit
+        kinds = {one.__name__: one for one in clients}
         uvloop.run(kinds[kind](record, place, *queues))
 
 

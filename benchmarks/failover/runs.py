@@ -80,7 +80,8 @@ def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: ra
     else:
         queues = tuple(f"q{number}" for number in range(scenario.queues))
         _start(processes, cluster, dict.fromkeys(queues, FAILING))
-        lines = [_start_clients(processes, cluster, scenario.text, dict.fromkeys(scenario.sites, queues))]
+        client = scenario.client or cluster.client
+        lines = [_start_clients(processes, client, scenario.text, dict.fromkeys(scenario.sites, queues))]
     wait_until(processes, lambda: _require_working(lines, 0.0))
     for number in runs:
         wait_until(processes, require_in_place)
@@ -110,7 +111,7 @@ def measure_price(processes: Processes, minutes: float) -> tuple[Line, int]:
     cluster = ShadowQ(processes)
     _start(processes, cluster, {f"q{region}": region for region in REGIONS})
     callers = {site: [f"q{region}"] for site, region in zip(REGIONS, (*REGIONS[1:], REGIONS[0]), strict=True)}
-    line = _start_clients(processes, cluster, f"no fault for {minutes:g} minutes", callers)
+    line = _start_clients(processes, cluster.client, f"no fault for {minutes:g} minutes", callers)
     wait_until(processes, lambda: _require_working([line], 0.0))
     wait_until(processes, cluster.require_leaders)
     before, began_s = takeovers(), time.monotonic()
@@ -139,13 +140,13 @@ def _start(processes: Processes, cluster: Cluster, queues: Mapping[str, str]) ->
     wait_until(processes, lambda: cluster.create(queues))
 
 
-def _start_clients(processes: Processes, cluster: Cluster, text: str, callers: Mapping[str, Sequence[str]]) -> Line:
+def _start_clients(processes: Processes, client: str, text: str, callers: Mapping[str, Sequence[str]]) -> Line:
     """``callers``: site -> the queues that its client uses."""
     paths = [processes.folder / f"client-{site}.jsonl" for site in callers]
     for path, (site, queues) in zip(paths, callers.items(), strict=True):
         path.touch()
-        processes.start(site, "client", [*outside.CLIENTS, cluster.client, site, path, *queues])
-    return Line(text, next(iter(callers.values()))[0], History(paths, pushed=cluster.client != "sqs"))
+        processes.start(site, "client", [*outside.CLIENTS, client, site, path, *queues])
+    return Line(text, next(iter(callers.values()))[0], History(paths, pushed=not client.startswith("sqs")))
 
 
 def _start_outside(processes: Processes, text: str) -> list[Line]:

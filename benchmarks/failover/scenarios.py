@@ -15,7 +15,8 @@ DARK = {way: 1.0 for way in WAYS if FAILING in way}
 class Scenario:
     """``loss``: the share of packets that each way loses during the fault. ``flaps``: only for 2 s of every 3.
 
-    ``sites``: where the clients are. Those in a region call its own server.
+    ``sites``: where the clients are. Those in a region call its own server. ``client``: of clients.py, if it is not
+    the system's usual one.
     """
 
     text: str
@@ -24,6 +25,7 @@ class Scenario:
     kills: bool = False
     queues: int = 1
     sites: tuple[str, ...] = ("b", "c")
+    client: str = ""
 
     @property
     def is_simple(self) -> bool:
@@ -31,7 +33,7 @@ class Scenario:
 
         Many queues are made more quickly than moved back. Clients avoid an endpoint that has failed again and again.
         """
-        return self.queues == 1 and OUTSIDE not in self.sites
+        return self.queues == 1 and OUTSIDE not in self.sites and not self.client
 
 
 SCENARIOS = {
@@ -40,6 +42,7 @@ SCENARIOS = {
     "dark-500": Scenario("dark, 500 busy queues", DARK, queues=500),
     "killed-500": Scenario("killed, 500 busy queues", kills=True, queues=500),
     "dark-1000": Scenario("dark, 1,000 busy queues", DARK, queues=1_000),
+    "dark-large": Scenario("dark, bodies of 256 KiB", DARK, client="sqs_large"),
     "link": Scenario("the link a-b is cut", {("a", "b"): 1.0, ("b", "a"): 1.0}, sites=("a", "b", "c")),
     "deaf": Scenario("it sends, but hears nothing", {way: 1.0 for way in WAYS if way[1] == FAILING}),
     "flapping": Scenario("it flaps", DARK, flaps=True),
