@@ -1,7 +1,9 @@
 """On uvloop, as in production."""
 
 import asyncio
+import datetime
 import errno
+import gc
 import socket
 from contextlib import ExitStack
 
@@ -9,6 +11,8 @@ import pytest
 import uvloop
 
 from distribution_manager.frontends.http.listener import Address, Listener
+from shadowq.net.certificates import client_tls, server_tls
+from tests.unit.shadowq.net.test_certificates import certify
 
 
 class Kept(asyncio.Protocol):
@@ -16,10 +20,10 @@ class Kept(asyncio.Protocol):
         self.connection_made = transports.append
 
 
-def with_listener(test):
+def with_listener(test, tls=None, handshake_s=30.0):
     async def run():
         transports = []
-        listener = Listener(lambda: Kept(transports), None, 1.0)
+        listener = Listener(lambda: Kept(transports), tls, handshake_s)
         await listener.bind(Address("127.0.0.1", 0), shared=False)
         address = listener.sockets[0].getsockname()
         with ExitStack() as stack:
@@ -70,3 +74,50 @@ def test_it_goes_on_after_a_want_of_file_descriptors(monkeypatch, caplog):
         assert "cannot accept clients" in caplog.text
 
     with_listener(test)
+
+
+@pytest.fixture
+def tls(tmp_path):
+    certify(tmp_path, datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=1))
+    return server_tls(str(tmp_path / "node.pem"), str(tmp_path / "node.key"))
+
+
+async def wait_closed(client):
+    client.setblocking(False)
+    async with asyncio.timeout(10):
+        while await asyncio.get_running_loop().sock_recv(client, 1024):
+            pass
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+@pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01", b"GET / HTTP/1.1\r\n\r\n"])
+def test_a_handshake_that_fails_or_stalls_ends_its_connection_quietly(tls, caplog, sent, hangs_up):
+    async def test(listener, connect, transports):
+        listener.start(128)
+        client = connect()
+        client.sendall(sent)
+        if hangs_up:
+            client.shutdown(socket.SHUT_WR)
+        await wait_closed(client)
+        assert not transports
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    with_listener(test, tls, handshake_s=0.05)
+    gc.collect()  # a socket that was left open warns now
+    assert not caplog.text
+
+
+def test_a_stalled_handshake_delays_neither_other_clients_nor_the_end(tls, tmp_path):
+    async def test(listener, connect, transports):
+        listener.start(128)
+        connect()
+        trust = client_tls(str(tmp_path / "node.pem"))
+        reader, writer = await asyncio.open_connection(sock=connect(), ssl=trust, server_hostname="localhost")
+        while not transports:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        listener.close()
+        transports[0].write(b"still open\n")
+        assert await reader.readline() == b"still open\n"
+        writer.transport.abort()
+
+    with_listener(test, tls)
