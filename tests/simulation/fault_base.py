@@ -27,10 +27,11 @@ class FaultBase:
         """How to undo each fault that has begun, by the fault's number."""
         self._noted: dict[int, Disturbance] = {}
 
-    def _note(self, hidden: Iterable[str], numbers: Iterable[int]) -> None:
+    def _note(self, hidden: Iterable[str], numbers: Iterable[int], *, harmless: bool = False) -> None:
         """Enters a fault into the history. It lasts until its parts with these numbers are undone."""
         world = self.world
-        disturbance = Disturbance(world.loop.now_us, world.loop.now_us, frozenset(world.managers.keys() & hidden))
+        managers = frozenset(world.managers.keys() & hidden)
+        disturbance = Disturbance(world.loop.now_us, world.loop.now_us, managers, harmless)
         world.history.faults.append(disturbance)
         self._noted |= dict.fromkeys(numbers, disturbance)
 

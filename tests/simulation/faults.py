@@ -63,8 +63,9 @@ class Faults(OutageFaults, ShardFaults):
             self._lasting(fault.lasts_us, undo)
         hit = self.victims[victims:] + self.cut_from_etcd[cut_off:]
         hidden = hit if self.world.plan.promises_success else self.world.managers
-        harmless = fault.kind in HARMLESS_KINDS or (fault.kind.endswith("_pause") and fault.lasts_us < SHORT_PAUSE_US)
-        self._note(() if harmless else hidden, self._undo_by_number.keys() - earlier)
+        harmless = fault.kind in HARMLESS_KINDS
+        brief = fault.kind.endswith("_pause") and fault.lasts_us < SHORT_PAUSE_US
+        self._note(() if harmless or brief else hidden, self._undo_by_number.keys() - earlier, harmless=harmless)
 
     def end_all(self) -> None:
         if not self.world.plan.promises_success:  # processes start, and clocks are set right

@@ -99,6 +99,8 @@ class Disturbance(msgspec.Struct):
     began_us: int
     ended_us: int
     managers: frozenset[str] = frozenset()
+    harmless: bool = False
+    """It delays no message between a manager and a node."""
 
 
 class Lapse(msgspec.Struct, frozen=True):

@@ -41,6 +41,12 @@ def test_late_messages_are_a_reason_if_two_nodes_have_just_missed_the_owner() ->
     assert "without a reason" in found([taken(11_000)], lapses=[first, second])
 
 
+def test_one_late_message_is_a_reason_with_a_fault_but_not_with_a_planned_move() -> None:
+    lapses = [Lapse(4 * SECOND, 5 * SECOND, "a", "1")]
+    assert not found([taken(5_000)], Disturbance(0, SECOND), lapses=lapses)
+    assert "without a reason" in found([taken(5_000)], Disturbance(0, SECOND, harmless=True), lapses=lapses)
+
+
 def test_a_handoff_needs_an_offer_and_the_offer_a_reason() -> None:
     drain = Disturbance(10 * SECOND, 11 * SECOND)
     assert not found([taken(10_100, offered=True)], drain)

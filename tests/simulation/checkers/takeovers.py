@@ -45,7 +45,7 @@ def _hides(disturbance: Disturbance, takeover: Takeover) -> bool:
 def _was_late(history: History, takeover: Takeover) -> bool:
     """Whether two nodes may have missed the former owner: one for a late message, the other for that or a fault."""
     nodes = {lapse.node for lapse in history.lapses if lapse.manager == takeover.former and _is_recent(lapse, takeover)}
-    return len(nodes) + any(_is_recent(cause, takeover) for cause in history.faults) >= 2
+    return len(nodes) + any(_is_recent(cause, takeover) for cause in history.faults if not cause.harmless) >= 2
 
 
 def _without_reason(history: History, takeovers: list[Takeover]) -> str:
