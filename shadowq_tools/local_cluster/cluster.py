@@ -58,6 +58,7 @@ from shadowq_tools.local_cluster.state import (
 READY_TIMEOUT_S: Final = 60.0
 LOADING_BYTES_MIN: Final = 32 * MIB
 """A node that has read this much during a timeout is still loading its replicas. Python alone reads less to start."""
+REGISTRATION_TIMEOUT_S: Final = 10.0
 STOP_TIMEOUT_S: Final = 10.0
 KILL_TIMEOUT_S: Final = 10.0
 PROCESSES_PATH: Final = "/admin/status?queue=."
@@ -221,6 +222,7 @@ class LocalCluster:
             self.wait_ready([name for name in self.names if self.member(name).kind in {"relay", "etcd"}], timeout_s)
             self._spawn(name for name in self.names if self.member(name).kind == "manager")
             self.wait_ready(timeout_s=timeout_s)
+            self._wait_nodes_known()
         except BaseException:
             self.stop()
             raise
@@ -363,6 +365,20 @@ class LocalCluster:
                 )
             if waiting:
                 time.sleep(POLL_S)
+
+    def _wait_nodes_known(self) -> None:
+        """A ready manager may not know all nodes yet, and would refuse a new queue for want of regions.
+
+        The timeout is no error: a node that managers refuse must not keep the others from serving.
+        """
+        deadline = time.monotonic() + REGISTRATION_TIMEOUT_S
+        for manager in (name for name in self.names if self.member(name).kind == "manager"):
+            while self._may_lack_nodes(manager) and time.monotonic() < deadline:
+                time.sleep(POLL_S)
+
+    def _may_lack_nodes(self, manager: str) -> bool:
+        report = self.ask(manager, PROCESSES_PATH)
+        return report is None or ("nodes" in report and len(report["nodes"]) < len(self.regions))
 
     @staticmethod
     def _is_loading(member: Member, bytes_read: dict[str, int]) -> bool:

@@ -52,3 +52,14 @@ def test_what_a_process_reads_is_counted(tmp_path: Path) -> None:
     path.read_bytes()
     assert read_bytes(identify(os.getpid())) - before >= LOADING_BYTES_MIN
     assert read_bytes(None) == 0
+
+
+def test_the_start_ends_when_each_manager_knows_all_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    one, both = {"nodes": [{"name": "node-a"}]}, {"nodes": [{"name": "node-a"}, {"name": "node-b"}]}
+    reports = {"manager-a": [one, None, both], "manager-b": [one, both]}
+    cluster = LocalCluster(tmp_path, regions=["a", "b"], port=0)
+    monkeypatch.setattr(cluster, "_spawn", lambda _: None)
+    monkeypatch.setattr(cluster, "wait_ready", lambda *_, **__: None)
+    monkeypatch.setattr(cluster, "ask", lambda name, _: reports[name].pop(0))
+    with cluster:
+        assert not any(reports.values())
