@@ -273,6 +273,8 @@ class Bars(Value, frozen=True, tag=63):
     """(fingerprint, attempt) of recent Recalls. As a command, it bars the same attempts here. Since version 3."""
 
     bars: list[tuple[bytes, int]]
+    """Those of sends."""
+    of_receives: list[tuple[bytes, int]] = []
 
 
 class Delete(Value, frozen=True, tag=5):

@@ -62,7 +62,8 @@ RETRY_WINDOW_MS = 300_000
 CALL_LOG_BYTES_MAX = 32 * MIB
 """Per shard, on disk: the records of those calls. Beyond it the oldest are forgotten early."""
 BARS_BYTES_MAX = 2 * MIB
-"""Per shard, in memory: the recent retries, each of BAR_BYTES. Beyond it the oldest are forgotten early."""
+"""Per shard, in memory: the recently retried sends, each of BAR_BYTES, and as much again for receives. Beyond it
+the oldest are forgotten early."""
 BAR_BYTES = 256
 VISIBILITY_TIMEOUT_MAX_MS = 43_200_000
 """12 hours, counted from the receive, as in SQS."""

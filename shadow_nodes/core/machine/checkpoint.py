@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from shadow_nodes.core.machine import kept_results, retries
+from shadow_nodes.core.machine import kept_results
 from shadow_nodes.core.machine.call_log import CallLog
 from shadow_nodes.core.machine.dedup_window import Attempt, Bar, Duplicate
 from shadow_nodes.core.machine.outbox import Outbox
@@ -59,7 +59,8 @@ def changed_rows(state: State) -> int:
         + state.duplicates.changed_rows()
         + state.attempts.changed_rows()
         + state.call_log.changed_rows()
-        + state.bars.changed_rows()
+        + state.send_bars.changed_rows()
+        + state.receive_bars.changed_rows()
         + len(state.accepted.changed)
         + len(state.accepted.deleted)
         + state.turns.changed_rows()
@@ -167,11 +168,12 @@ def _take_dedup_windows(state: State, changes: RowChanges) -> None:
 
 def _take_retries(state: State, changes: RowChanges) -> None:
     state.call_log.take_changes(changes)
-    if state.next_bar > 1:
-        bars, first_bar = state.bars.checkpoint(state.next_bar)
-        changes.puts.extend([(Kind.BAR, bar.number, encode(bar)) for bar in bars])
-        if first_bar:
-            changes.drop.append((Kind.BAR, first_bar))
+    for kind, table in (Kind.SEND_BAR, state.send_bars), (Kind.RECEIVE_BAR, state.receive_bars):
+        if table.next_number > 1:
+            bars, first_bar = table.checkpoint(table.next_number)
+            changes.puts.extend([(kind, bar.number, encode(bar)) for bar in bars])
+            if first_bar:
+                changes.drop.append((kind, first_bar))
 
 
 def _take_sessions(state: State, changes: RowChanges) -> None:
@@ -220,8 +222,8 @@ def _load_row(state: State, kind: int, key: int, value: bytes) -> None:
             state.duplicates.load(_decode_duplicate(value), state.now_ms)
     elif kind == Kind.ATTEMPT:
         state.attempts.load(_decode_attempt(value), state.now_ms)
-    elif kind == Kind.BAR:
-        _load_bar(state, key, value)
+    elif kind in {Kind.SEND_BAR, Kind.RECEIVE_BAR}:
+        (state.send_bars if kind == Kind.SEND_BAR else state.receive_bars).load(_decode_bar(value), state.now_ms)
     elif kind == Kind.OUTBOX:
         _load_outbox(state, key, value)
     elif kind == Kind.SESSION:
@@ -262,7 +264,9 @@ def _load_header(state: State, row: HeaderRow, reader: RowReader) -> None:
         state.open_index(row.index)
     if row.retries is not None:
         state.call_log = CallLog(reader, row.retries.first_page, row.retries.began_ms)
-        state.next_bar, state.idle_since_ms = row.retries.next_bar, row.retries.idle_since_ms
+        state.send_bars.next_number = row.retries.next_send_bar
+        state.receive_bars.next_number = row.retries.next_receive_bar
+        state.idle_since_ms = row.retries.idle_since_ms
     state.outbox = Outbox(row.outbox_first, row.outbox_id, row.version, reader)
     state.outbox.next = state.outbox.checkpoint_next = row.outbox_next
 
@@ -272,11 +276,6 @@ def _load_outbox(state: State, number: int, value: bytes) -> None:
         state.outbox.next = number
         state.outbox.put(_decode_outbox_message(value), state.settings.fifo)
         state.outbox.loaded_last()
-
-
-def _load_bar(state: State, number: int, value: bytes) -> None:
-    if number >= retries.first_bar(state):
-        state.bars.load(_decode_bar(value), state.now_ms)
 
 
 def _load_turn(state: State, place: int, value: bytes) -> None:

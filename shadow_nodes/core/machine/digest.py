@@ -88,8 +88,8 @@ def digest(state: State, applied: Position) -> str:
     add(state.duplicates.current(now_ms))
     add(state.attempts.current(now_ms))
     if retries := state.retries_row():
-        calls = state.call_log
-        add((retries, state.bars.current(now_ms), calls.page(calls.last) if calls.began_ms else b""))
+        calls, bars = state.call_log, (state.send_bars.current(now_ms), state.receive_bars.current(now_ms))
+        add((retries, bars, calls.page(calls.last) if calls.began_ms else b""))
     for session in sorted(state.sessions.by_id.values(), key=lambda one: one.id):
         kept = session.kept()
         add_list((session.id, session.answered_below, session.last_ms), len(kept), partial(_with_contents, kept))

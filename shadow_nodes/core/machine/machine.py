@@ -342,7 +342,7 @@ class Machine:
         if state.queue.layout:
             queue, head = state.queue, head_ms(state, summary)
             summary = replace(summary, layout=queue.layout, closed=queue.closed, states=queue.states, head_ms=head)
-            if state.bars.end_ms():
+            if state.has_bars:
                 summary = replace(summary, has_bars=True)
         if settings.acknowledges_first and state.version > 1:
             has_size = settings.messages_max or settings.bytes_max

@@ -10,7 +10,7 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import lanes
 from shadowq.protocol.commands import Configure, Settle, Upgrade
 from shadowq.protocol.errors import UnreadableError
-from shadowq.protocol.limits import BAR_BYTES, BARS_BYTES_MAX, EXPIRE_PER_ENTRY_MAX
+from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.versions import NEWEST
 
 
@@ -138,7 +138,8 @@ def tick(state: State) -> None:
     state.budget -= expire(state, state.budget)
     state.duplicates.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
     state.attempts.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
-    state.bars.sweep(now_ms, BARS_BYTES_MAX // BAR_BYTES)
+    for bars in state.send_bars, state.receive_bars:
+        bars.sweep(now_ms, bars.count)
     state.call_log.forget(now_ms)
     state.sessions.end_idle(now_ms)
     state.ticked_ms = now_ms

@@ -9,7 +9,6 @@ found will not happen later.
 from __future__ import annotations
 
 from shadow_nodes.core.machine.call_log import split
-from shadow_nodes.core.machine.dedup_window import Bar
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
@@ -20,15 +19,14 @@ from shadowq.protocol.commands import (
     QueueRecord,
     Recall,
     Recalled,
+    Receive,
     Refusal,
     Refused,
     Send,
     Sent,
 )
-from shadowq.protocol.limits import BAR_BYTES, BARS_BYTES_MAX, RETRY_WINDOW_MS
+from shadowq.protocol.limits import RETRY_WINDOW_MS
 
-SWEPT_PER_BAR_MAX = 2
-"""Ended bars that each new one deletes: more than it adds."""
 _RETRIED = Refused(Refusal.RETRIED)
 
 
@@ -38,22 +36,24 @@ def execute(state: State, command: Recall | ListBars | Bars) -> Recalled | Sent 
     if isinstance(command, Recall):
         return _recall(state, command)
     if isinstance(command, ListBars):
-        return Bars([(bytes.fromhex(bar.name), bar.attempt) for bar in state.bars.current(state.now_ms)])
-    for call, attempt in command.bars:
-        _raise_bar(state, call, attempt)
+        return Bars(state.send_bars.listed(state.now_ms), state.receive_bars.listed(state.now_ms))
+    for table, bars in (state.send_bars, command.bars), (state.receive_bars, command.of_receives):
+        for call, attempt in bars:
+            table.raise_to(call, attempt, state.now_ms)
     return None
 
 
 def _recall(state: State, command: Recall) -> Recalled | Sent | Refused:
-    attempt = command.attempt or FIRST_ATTEMPT + state.next_bar
-    if _bar_of(state, command.call) > attempt:
+    bars = state.send_bars if command.messages else state.receive_bars
+    attempt = command.attempt or FIRST_ATTEMPT + bars.next_number
+    if bars.attempt_of(command.call, state.now_ms) > attempt:
         return _RETRIED
     record, place = state.call_log.find(command.call, state.now_ms) or (None, 0)
     if record is not None and not record.handles:
         if record.sent is None:
             return Sent([(0, (record.session, record.counter, place + index)) for index in range(command.messages)])
         return Sent(record.sent.messages[place : place + command.messages])
-    _raise_bar(state, command.call, attempt)
+    bars.raise_to(command.call, attempt, state.now_ms)
     handles = [
         (key, number)
         for key, number in (() if record is None else record.handles)
@@ -65,29 +65,12 @@ def _recall(state: State, command: Recall) -> Recalled | Sent | Refused:
 # --- bars ----------------------------------------------------------------------------------------------------------
 
 
-def _bar_of(state: State, call: bytes) -> int:
-    bar = state.bars.get(call.hex(), state.now_ms)
-    return 0 if bar is None else bar.attempt
-
-
-def _raise_bar(state: State, call: bytes, attempt: int) -> None:
-    if attempt > _bar_of(state, call):
-        state.bars.sweep(state.now_ms, SWEPT_PER_BAR_MAX)
-        state.bars.put(Bar(state.next_bar, call.hex(), state.now_ms, attempt))
-        state.next_bar += 1
-        state.bars.forget_below(first_bar(state))
-
-
-def first_bar(state: State) -> int:
-    """Bars with smaller numbers are forgotten, even if they have not ended."""
-    return state.next_bar - BARS_BYTES_MAX // BAR_BYTES
-
-
 def barred(state: State, command: Attempted) -> list[bool]:
     """For each of its calls, whether a later attempt has been here. Empty if there is no such call."""
-    if not state.bars.end_ms():
+    bars = state.receive_bars if type(command) is Receive else state.send_bars
+    if not bars.end_ms():
         return []
-    found = [_bar_of(state, call) > command.attempt for call in split(command.calls)]
+    found = [bars.attempt_of(call, state.now_ms) > command.attempt for call in split(command.calls)]
     return found if any(found) else []
 
 

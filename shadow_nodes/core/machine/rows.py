@@ -65,8 +65,9 @@ class Kind(enum.IntEnum):
     """A page of any other tree of that index."""
     CALL_PAGE = 13
     """See call_log.py. Since version 3."""
-    BAR = 14
-    """The key is its number: see retries.py. Since version 3."""
+    SEND_BAR = 14
+    RECEIVE_BAR = 15
+    """The key is its number: see bars.py. Since version 3."""
 
 
 READ_ON_DEMAND = frozenset({Kind.CONTENT, Kind.PAGE, Kind.PASSED_PAGE, Kind.TASK_PAGE, Kind.INDEX_PAGE, Kind.CALL_PAGE})
@@ -110,8 +111,9 @@ class RetriesRow(Value, frozen=True):
 
     first_page: int = 1
     began_ms: tuple[int, ...] = ()
-    next_bar: int = 1
+    next_send_bar: int = 1
     idle_since_ms: dict[int, int] = {}
+    next_receive_bar: int = 1
 
 
 class HeaderRow(Value, frozen=True):

@@ -13,9 +13,10 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine.bars import BarTable
 from shadow_nodes.core.machine.call_log import CallLog
 from shadow_nodes.core.machine.consumer_load import ConsumerLoad
-from shadow_nodes.core.machine.dedup_window import Attempt, Bar, DedupWindow, Duplicate
+from shadow_nodes.core.machine.dedup_window import Attempt, DedupWindow, Duplicate
 from shadow_nodes.core.machine.fifo import FifoOrder
 from shadow_nodes.core.machine.late_deletes import LateDeletes
 from shadow_nodes.core.machine.message import Message, Past
@@ -37,7 +38,6 @@ from shadowq.protocol.limits import (
     KIB,
     MOVED_PER_ENTRY_BYTES_MAX,
     RECEIVE_ATTEMPT_WINDOW_MS,
-    RETRY_WINDOW_MS,
 )
 from shadowq.protocol.versions import OLDEST
 
@@ -61,7 +61,6 @@ class State:
         "_rows",
         "accepted",
         "attempts",
-        "bars",
         "budget",
         "call_log",
         "dead_lettered",
@@ -73,15 +72,16 @@ class State:
         "looks",
         "moved_bytes",
         "next_attempt",
-        "next_bar",
         "now_ms",
         "order",
         "outbox",
         "queue",
+        "receive_bars",
         "replica_set",
         "schedules",
         "scopes_mixed_until_ms",
         "sealed",
+        "send_bars",
         "sessions",
         "settings",
         "skipped_runs",
@@ -132,8 +132,8 @@ class State:
         self.attempts: DedupWindow[Attempt] = DedupWindow(RECEIVE_ATTEMPT_WINDOW_MS)
         self.next_attempt = 1
         self.call_log = CallLog(rows)
-        self.bars: DedupWindow[Bar] = DedupWindow(RETRY_WINDOW_MS)
-        self.next_bar = 1
+        self.send_bars = BarTable()
+        self.receive_bars = BarTable()
         self.idle_since_ms: dict[int, int] = {}
         """In a home shard: when each other shard, by its number, last became idle."""
         self.turns = Turns(self.table)
@@ -162,9 +162,16 @@ class State:
         """
         return self.now_ms * NUMBERS_PER_MS
 
+    @property
+    def has_bars(self) -> bool:
+        return bool(self.send_bars.count or self.receive_bars.count)
+
     def retries_row(self) -> RetriesRow | None:
         """None if the shard has never known a call."""
-        row = RetriesRow(self.call_log.first, tuple(self.call_log.began_ms), self.next_bar, self.idle_since_ms)
+        calls, sends, receives = self.call_log, self.send_bars, self.receive_bars
+        row = RetriesRow(
+            calls.first, tuple(calls.began_ms), sends.next_number, self.idle_since_ms, receives.next_number
+        )
         return None if row == RetriesRow() else row
 
     # --- tasks
@@ -308,7 +315,7 @@ class State:
         retention_ms = 0 if oldest_ms is None else oldest_ms + self.settings.retention_ms
         ends = [end for end in (self.duplicates.end_ms(), self.attempts.end_ms(), self.sessions.due_ms()) if end]
         if not ends:  # while there is a session, ticks come anyway
-            ends = [end for end in (self.call_log.end_ms(), self.bars.end_ms()) if end]
+            ends = [end for end in (self.call_log.end_ms(), self.send_bars.end_ms(), self.receive_bars.end_ms()) if end]
         if not ends:
             return retention_ms
         window_ms = max(min(ends), self.ticked_ms + TICK_INTERVAL_MS)
@@ -319,8 +326,8 @@ class State:
         return min(retention_ms, window_ms) if retention_ms else window_ms
 
     def _has_few_leftovers(self) -> bool:
-        """Bars never count as few, since they slow every send. Nor do large results, which hold checkpoints back."""
-        if self.sessions.has_large_results or self.bars.count:
+        """Bars never count as few, since they slow every call. Nor do large results, which hold checkpoints back."""
+        if self.sessions.has_large_results or self.has_bars:
             return False
         records = self.duplicates.count + self.attempts.count + len(self.call_log.began_ms)
         room_bytes = LEFTOVER_BYTES_MAX - records * LEFTOVER_RECORD_BYTES

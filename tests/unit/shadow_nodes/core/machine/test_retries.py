@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shadow_nodes.core.machine import Kind, call_log, retries
+from shadow_nodes.core.machine import Kind, bars, call_log
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
     ChangeVisibility,
@@ -54,7 +54,7 @@ def is_known(shard: Shard, number: int) -> bool:
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(call_log, "PAGE_BYTES", 100)
     monkeypatch.setattr(call_log, "CALL_LOG_BYTES_MAX", 500)
-    monkeypatch.setattr(retries, "BARS_BYTES_MAX", 5 * BAR_BYTES)
+    monkeypatch.setattr(bars, "BARS_BYTES_MAX", 5 * BAR_BYTES)
 
 
 def test_each_call_of_a_bundle_and_each_batch_is_found_with_its_ids_after_a_restart() -> None:
@@ -88,7 +88,7 @@ def test_version_2_knows_no_calls() -> None:
     shard.do(Upgrade(2))
     shard.do(bundle(1))
     assert shard.do(Recall(call(1), 0, 1)) == Refused(Refusal.NOT_UPGRADED)
-    assert not any(kind in (Kind.CALL_PAGE, Kind.BAR) for kind, _, _ in shard.checkpoint().puts)
+    assert not any(kind in (Kind.CALL_PAGE, Kind.SEND_BAR, Kind.RECEIVE_BAR) for kind, _, _ in shard.checkpoint().puts)
 
 
 def test_a_call_is_known_for_the_whole_window_and_ticks_then_free_everything() -> None:
@@ -176,3 +176,18 @@ def test_restarts_and_scarce_memory_change_no_result(seed: int) -> None:
         if chance.random() < 0.3:
             restless.machine.release_contents(0)
     assert steady.machine.digest() == restless.machine.digest()
+
+
+@pytest.mark.usefixtures("small_bounds")
+def test_retried_receives_displace_no_bar_of_a_send_here_or_in_a_shard_that_opens() -> None:
+    home, opening = upgraded(), upgraded()
+    assert not is_known(home, 1)
+    for number in range(100, 120):
+        home.do(Recall(call(number), 2))
+    home.restart()
+    opening.do(home.do(ListBars()))
+    for shard in home, opening:
+        shard.do(bundle(1))
+        assert shard.machine.messages() == 0
+        assert shard.do(Receive(1, calls=call(119))) == Refused(Refusal.RETRIED)
+        assert len(shard.do(ListBars()).of_receives) == 5
