@@ -1,6 +1,6 @@
 """CPU time per operation and throughput, beside an earlier commit: has the path of a message become more expensive?
 
-    python -m benchmarks.releases [COMMIT] [--work lives] [--rounds 40] [--calls 256] [--trace-percent N]
+    python -m benchmarks.releases [COMMIT] [--work lives] [--rounds 40] [--calls 256] [--in-flight 64]
 
 ``COMMIT`` is the last release by default. Its cluster and this checkout's run side by side. In each round, one after
 the other does the work: first with one call in flight, then with 64. So other load on the machine affects both alike.
@@ -13,7 +13,7 @@ from __future__ import annotations
 import argparse
 import statistics
 import tempfile
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
@@ -59,7 +59,9 @@ async def send(client: SqsClient, url: str) -> None:
 WORKS: dict[str, Callable[[SqsClient, str], Awaitable[None]]] = {"lives": life, "sends": send}
 
 
-async def run(commit: str, work: str, rounds: int, calls: int, folder: Path, *, now: Commands) -> str:
+async def run(
+    commit: str, work: str, rounds: int, calls: int, folder: Path, *, now: Commands, in_flight: Sequence[int]
+) -> str:
     """Returns the table of results."""
     unpack(commit, folder / "tree")
     commands = {"before": TreeCommands(folder / "tree"), "now": now}
@@ -69,13 +71,13 @@ async def run(commit: str, work: str, rounds: int, calls: int, folder: Path, *, 
         for name, command in commands.items():
             cluster = stack.enter_context(LocalCluster(folder / name, port=0, commands=command))
             endpoint = next(iter(cluster.endpoints.values()))
-            client = await stack.enter_async_context(SqsClient(endpoint, max(IN_FLIGHT)))
+            client = await stack.enter_async_context(SqsClient(endpoint, max(in_flight)))
             url = await client.create_queue(
                 "compared", VisibilityTimeout="3600", PreferredPrimaryRegion=cluster.regions[0]
             )
             measured[name] = cluster, partial(WORKS[work], client, url)
         for number in range(rounds + 1):
-            for callers in IN_FLIGHT:
+            for callers in in_flight:
                 for name, (cluster, call) in sorted(measured.items(), reverse=bool(number % 2)):
                     count = calls if callers > 1 else calls // SINGLE_SHARE
                     before = by_kind(cluster, cpu_seconds)
@@ -90,7 +92,7 @@ async def run(commit: str, work: str, rounds: int, calls: int, folder: Path, *, 
                             spent.setdefault((kind, callers, name), []).append(each)
     rows = []
     for kind in ("manager", "node", "server", "rate"):
-        for callers in IN_FLIGHT:
+        for callers in in_flight:
             before_us, now_us = spent[kind, callers, "before"], spent[kind, callers, "now"]
             total = sum(now_us) / sum(before_us)
             ratios = [now / before for before, now in zip(before_us, now_us, strict=True) if before]
@@ -121,13 +123,15 @@ def main() -> None:
     parser.add_argument("--work", choices=WORKS, default="lives")
     parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--calls", type=int, default=256, help="per round, with 64 in flight")
+    parser.add_argument("--in-flight", type=int, nargs="+", default=IN_FLIGHT, metavar="CALLS", help="default: 1 64")
     parser.add_argument("--trace-percent", type=float, help="default: tracing is off")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="shadowq-releases-") as folder, receiving() as receiver:
         now = Commands()
         if options.trace_percent is not None:
             now = Commands([f"--trace-percent={options.trace_percent}", "--traces-per-second=0"], receiver.url)
-        print(uvloop.run(run(options.commit, options.work, options.rounds, options.calls, Path(folder), now=now)))
+        what = options.commit, options.work, options.rounds, options.calls
+        print(uvloop.run(run(*what, Path(folder), now=now, in_flight=options.in_flight)))
 
 
 if __name__ == "__main__":

@@ -43,7 +43,7 @@ TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long. A pause that has begun
 may take it RETURN_MS_MAX beyond that time."""
-RETURN_SHARE = 0.8
+RETURN_SHARE = 1.0
 RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
 pauses until RETURN_SHARE of the recent calls have come. The pause ends RETURN_MS_MAX after the answers, or after half
@@ -317,7 +317,8 @@ class ManagerDriver:
         """
         later: Later[Answer] = Later()
         self.count_call()
-        self.enter()
+        if wait_ms or not self._in_turn:  # by the turn's time, a wait could end early
+            self.enter()
         answered, wanted = partial(self._answered, later), lambda: later.waits and not self.stopping and goes_on()
         poll = self.core.receive(shard, command, wait_ms, answered, wanted, key=key, origin=ORIGIN.get())
         later.on_cancel = partial(self._hang_up, poll)

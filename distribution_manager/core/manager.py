@@ -453,9 +453,7 @@ class ManagerCore:
 
         It is addressed to the home shard, and gets messages of any shard.
         """
-        poll = QueuePoll(
-            self._dispatchers, shard, command, wait_ms=wait_ms, answered=answered, wanted=wanted, key=key, origin=origin
-        )
+        poll = QueuePoll(self._dispatchers, shard, command, wait_ms, answered, wanted, key, origin)
         poll.begin()
         return poll
 
@@ -507,11 +505,7 @@ class ManagerCore:
         if owner is not None:
             self.env.log(event)
             self.repair.lost(event.shard)
-            known = self.directory.shards.get(event.shard)
-            epoch, winner = self.directory.epoch_and_owner(event.shard)
-            if known is not None and epoch > known[0].epoch and winner is not None:
-                if winner != self.env.me:
-                    self.env.links.won_ms[winner.manager] = self.env.now.monotonic_ms
+            if self.ownership.claimant(event.shard) is not None:
                 self.router.send(event.shard, None, lambda *_: None)  # finds out whether that claim was given up
         self._in_question.add(event.shard)
 

@@ -313,7 +313,14 @@ class Ownership:
         self._env.timers.forget(shard)
         self._env.sealed.discard(shard)
         self.losses += 1
+        if (winner := self.claimant(shard)) is not None and winner != self._env.me:
+            self._env.links.won_ms[winner.manager] = self._env.now.monotonic_ms
         return owner
+
+    def claimant(self, shard: ShardKey) -> ManagerProcess | None:
+        """The owner that only a hint names, not yet etcd."""
+        known, (epoch, holder) = self._env.directory.shards.get(shard), self._env.directory.epoch_and_owner(shard)
+        return holder if known is not None and epoch > known[0].epoch else None
 
     def forget(self, shard: ShardKey) -> None:
         """The queue is deleted."""

@@ -11,10 +11,15 @@ find_invalid_character = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-
 
 
 _CONTROLS_TO_SPACES = bytes(byte if byte in b"\t\n\r" else max(byte, 0x20) for byte in range(256))
+_CONTROLS = [chr(byte) for byte in range(0x20) if byte not in b"\t\n\r"]
+_SEARCHED_CHARACTERS_MIN = 4_096
+"""From this length on, a search for each control character is quicker than one translation."""
 
 
 def is_xml_text(text: str) -> bool:
     """Whether ``find_invalid_character`` finds nothing, for long texts: it takes up to 7 times as long."""
+    if len(text) >= _SEARCHED_CHARACTERS_MIN and text.isascii():
+        return not any(map(text.__contains__, _CONTROLS))
     try:
         encoded = text.encode()
     except UnicodeEncodeError:  # half of a surrogate pair

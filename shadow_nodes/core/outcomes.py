@@ -64,7 +64,7 @@ class Outcomes:
         found = {index: _compact(result) for index, result in enumerate(results) if result is not None}
         for command, outcome in extra_outcomes:
             found[next(i for i, one in enumerate(entry.operations) if one.command is command)] = outcome
-        _encoder.encode_into((entry.seq, sorted(found.items(), key=lambda item: item[0])), self._open, -1)
+        _encoder.encode_into((entry.seq, sorted(found.items())), self._open, -1)
         self._open_entries += 1
         self._open_seq = entry.seq
         if len(self._open) >= OUTCOME_CHUNK_BYTES:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from shadow_nodes.core.machine.kept_results import contents_bytes
+from shadow_nodes.core.machine.stored_content import size_of
 from shadowq.protocol.commands import Batch, Exported, OutboxMessage, Result, Statuses, weight_bytes
 from shadowq.protocol.limits import ENTRY_BYTES_MAX, MESSAGE_WEIGHT_BYTES
 from shadowq.protocol.tasks import Status
@@ -13,9 +13,11 @@ from shadowq.protocol.tasks import Status
 def result_bytes(result: Result | None) -> int:
     """What a result counts against the bound: mostly the texts of clients."""
     if isinstance(result, Batch):
-        messages = result.messages
-        size_bytes = max(contents_bytes(result), MESSAGE_WEIGHT_BYTES * len(messages))
-        return size_bytes + sum(len(one.progress) for one in messages)
+        contents_bytes = progress_bytes = 0
+        for one in result.messages:
+            contents_bytes += size_of(one.content)
+            progress_bytes += len(one.progress)
+        return max(contents_bytes, MESSAGE_WEIGHT_BYTES * len(result.messages)) + progress_bytes
     if isinstance(result, Statuses):
         return sum(_status_bytes(one) for one in result.found if one is not None)
     if isinstance(result, Exported):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
-from itertools import groupby
+from itertools import accumulate, groupby
 
 from zlib_ng.zlib_ng import crc32
 
@@ -87,6 +87,15 @@ def split_parts(joined: bytes) -> list[LogPart]:
 
 def as_parts(values: list[bytes], data: bytes, data_place: Place) -> list[bytes]:
     """The values, with LogParts in the place of those that an entry has, in this order."""
+    places = _places_of(values, data, data_place)
+    parts: list[bytes] = list(map(LogPart, map(_PART.pack, places, map(len, values), map(crc32, values))))
+    return parts + values[len(parts) :]
+
+
+def _places_of(values: list[bytes], data: bytes, data_place: Place) -> Iterable[Place]:
+    """Of the first values, as far as the entry has them. Those of one operation follow each other."""
+    if len(values) > 1 and (start := _find(values[0], data, 0)) >= 0 and data.startswith(b"".join(values), start):
+        return accumulate(map(len, values[:-1]), initial=data_place + start)
     places, end, has = [], 0, data.startswith
     for value in values:
         start = end if has(value, end) else _find(value, data, end)
@@ -94,8 +103,7 @@ def as_parts(values: list[bytes], data: bytes, data_place: Place) -> list[bytes]
             break
         end = start + len(value)
         places.append(data_place + start)
-    parts: list[bytes] = list(map(LogPart, map(_PART.pack, places, map(len, values), map(crc32, values))))
-    return parts + values[len(parts) :]
+    return places
 
 
 def _find(value: bytes, data: bytes, start: int) -> int:

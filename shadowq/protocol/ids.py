@@ -5,7 +5,6 @@ A message id encodes (session, counter, index) of the send. A receipt handle enc
 
 from __future__ import annotations
 
-import base64
 import binascii
 import hashlib
 import struct
@@ -24,6 +23,8 @@ NOTICE_COUNTER = 1 << (COUNTER_BITS - 1)
 _BYTES = [f"{byte:02x}" for byte in range(256)]
 _HANDLE = struct.Struct(">QHQI")
 _CHECKSUM = struct.Struct(">I")
+SHARDS_CACHED_MAX = 2_048
+"""Each takes some 250 bytes."""
 HANDLE_LENGTH = 36
 """Characters of a receipt handle."""
 _TO_PLAIN_BASE64 = bytes.maketrans(b"-_ ", b"+/+")
@@ -56,15 +57,24 @@ def _session_part(session: int) -> str:
     return f"{high[:8]}-{high[8:12]}-{high[12:]}"
 
 
+@lru_cache(SHARDS_CACHED_MAX)
+def _numbers_of(shard: ShardKey) -> tuple[int, int]:
+    queue_id, _, number = shard.partition("/")
+    return int(queue_id, 16), int(number)
+
+
+_shard_key = lru_cache(SHARDS_CACHED_MAX)(shard_key)
+
+
 def encode_handle(shard: ShardKey, key: int, delivery: int) -> str:
     """A receipt handle identifies one delivery of one message of one shard.
 
     It is plain base64, like those of SQS: AWS's extended client cuts a handle at its last hyphen. Every release reads
     both alphabets, so this needs no cluster version.
     """
-    queue_id, _, number = shard.partition("/")
-    packed = _HANDLE.pack(int(queue_id, 16), int(number), key, delivery)
-    return base64.b64encode(packed + _CHECKSUM.pack(crc32(packed)) + b"\0").decode()
+    queue_id, number = _numbers_of(shard)
+    packed = _HANDLE.pack(queue_id, number, key, delivery)
+    return binascii.b2a_base64(packed + _CHECKSUM.pack(crc32(packed)) + b"\0", newline=False).decode()
 
 
 def decode_handle(handle: str) -> tuple[ShardKey, int, int] | None:
@@ -72,11 +82,11 @@ def decode_handle(handle: str) -> tuple[ShardKey, int, int] | None:
     if len(handle) != HANDLE_LENGTH:
         return None
     try:
-        raw = base64.b64decode(handle.encode("ascii").translate(_TO_PLAIN_BASE64), validate=True)
+        raw = binascii.a2b_base64(handle.encode("ascii").translate(_TO_PLAIN_BASE64), strict_mode=True)
     except (binascii.Error, ValueError):
         return None
     packed, checksum = raw[: _HANDLE.size], raw[_HANDLE.size : _HANDLE.size + 4]
     if _CHECKSUM.pack(crc32(packed)) != checksum or raw[-1] != 0:
         return None
     queue_id, number, key, delivery = _HANDLE.unpack(packed)
-    return shard_key(queue_id, number), key, delivery
+    return _shard_key(queue_id, number), key, delivery

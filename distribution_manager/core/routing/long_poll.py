@@ -48,13 +48,12 @@ class LongPoll:
         "_wanted",
     )
 
-    def __init__(
+    def __init__(  # noqa: PLR0917 - a call with keywords is slow, and each receive makes one
         self,
         router: Router,
         env: Environment,
         shard: ShardKey,
         command: Receive,
-        *,
         wait_ms: int,
         answered: OnAnswer,
         wanted: Callable[[], bool],
@@ -83,8 +82,9 @@ class LongPoll:
         if self._hung_up:
             return
         command, wait_ms = self._command, 0
-        if not (command.again or (command.attempt_id and self._first)):
-            wait_ms = min(max(0, self._until_ms - self._env.now.monotonic_ms), LONG_POLL_SLICE_MS)
+        left_ms = self._until_ms - self._env.now.monotonic_ms
+        if left_ms > 0 and not (command.again or (command.attempt_id and self._first)):
+            wait_ms = min(left_ms, LONG_POLL_SLICE_MS)
         self._first = False
         request = self._router.send(
             self._shard, command, self._slice_ended, wait_ms=wait_ms, key=self._key, origin=self._origin

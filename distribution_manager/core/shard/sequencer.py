@@ -102,15 +102,15 @@ class Sequencer:
 
     def offer(self, request: Request) -> None:
         command = request.command
-        if isinstance(command, Send):
+        if isinstance(command, Receive):
+            self.expected_messages += command.max_messages
+        elif isinstance(command, Send):
             request.size_bytes = weight_bytes(command.messages)
             if type(command) is Submit:
                 dependencies = sum(len(item.task.after) for item in command.messages if item.task)
                 request.size_bytes += DEPENDENCY_WEIGHT_BYTES * dependencies
         elif isinstance(command, Accept):
             request.size_bytes = weight_bytes([item.content for item in command.messages])
-        elif isinstance(command, Receive):
-            self.expected_messages += command.max_messages
         elif isinstance(command, Delete):
             request.size_bytes = MESSAGE_WEIGHT_BYTES * len(command.handles) + sum(map(len, command.results))
         elif isinstance(command, ChangeVisibility):

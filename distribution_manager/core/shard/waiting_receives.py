@@ -44,10 +44,10 @@ class WaitingReceives:
         """An entry is under way, which will change the number of ready messages by about this much."""
         change = 0
         for command in commands:
-            if isinstance(command, Send):
-                change += len(command.messages)
-            elif isinstance(command, Receive):
+            if isinstance(command, Receive):
                 change -= command.max_messages
+            elif isinstance(command, Send):
+                change += len(command.messages)
         if change:
             self._under_way.append((seq, change))
             self.estimate += change
@@ -89,6 +89,8 @@ class WaitingReceives:
     def give_up(self, monotonic_ms: int, now_ms: int) -> list[Request]:
         """Returns the receives that have waited long enough, if the latest summary shows an empty queue since then."""
         summary = self.summary
+        if not self._parked:
+            self._ends.clear()
         while self._ends and (self._ends[0][0] <= monotonic_ms or self._ends[0][1] not in self._parked):
             self._overdue.append(heappop(self._ends)[1])
         self._overdue = [number for number in self._overdue if number in self._parked]

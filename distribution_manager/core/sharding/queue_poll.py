@@ -25,12 +25,11 @@ from shadowq.protocol.commands import FIRST_ATTEMPT, Batch, Recall, Recalled, Re
 class QueuePoll(Consumer):
     """``answered`` gets the request that has found the messages: it names their shard."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0917 - a call with keywords is slow, and each receive makes one
         self,
         dispatchers: Dispatchers,
         home: ShardKey,
         command: Receive,
-        *,
         wait_ms: int,
         answered: OnAnswer,
         wanted: Callable[[], bool],
@@ -84,9 +83,7 @@ class QueuePoll(Consumer):
         self, shard: ShardKey, command: Receive, back: OnAnswer, wanted: Callable[[], bool], wait_ms: int = 0
     ) -> LongPoll:
         router, (key, origin) = self._dispatchers.router, self._caller
-        return LongPoll(
-            router, self._env, shard, command, wait_ms=wait_ms, answered=back, wanted=wanted, key=key, origin=origin
-        )
+        return LongPoll(router, self._env, shard, command, wait_ms, back, wanted, key, origin)
 
     def _spread_queue(self) -> QueueMetadata | None:
         directory = self._env.directory

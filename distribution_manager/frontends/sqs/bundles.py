@@ -69,7 +69,9 @@ class Bundles:
 
     def add(self, bundling: Bundling, call: Call) -> None:
         self._driver.count_call()
-        key = call.action, call.asked.queue_url, call.principal, call.request.remote, *call.conditions.items()
+        key: tuple[object, ...] = call.action, call.asked.queue_url, call.principal, call.request.remote
+        if call.conditions:
+            key += tuple(call.conditions.items())
         if (found := self._waiting.get(key)) is not None:
             found[1].append(call)
         else:

@@ -182,7 +182,7 @@ class SqsEndpoint:
     def answer_bundle(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
         """The calls that have succeeded are logged and counted together."""
         each = [outcomes] * len(calls) if isinstance(outcomes, BaseException) else outcomes
-        now_s, unix_s, succeeded = time.perf_counter(), time.time(), list[Call]()
+        now_s, unix_s, succeeded = time.perf_counter(), time.time(), []
         for call, outcome in zip(calls, each, strict=True):
             record = call.record
             if record.status == HUNG_UP:

@@ -39,7 +39,9 @@ def is_json(request: HttpRequest) -> bool:
     """
     if request.method != "POST":
         return False
-    content_type, target = request.headers.get("content-type", "").lower(), request.headers.get("x-amz-target")
+    if (content_type := request.headers.get("content-type", "")) == CONTENT_TYPE:
+        return True
+    content_type, target = content_type.lower(), request.headers.get("x-amz-target")
     if content_type.startswith("application/x-amz-json"):
         return True
     if content_type.startswith("application/x-www-form-urlencoded"):

@@ -97,7 +97,7 @@ def _send_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]
     # a queue with a size may have room for one message, but not for all
     if has_size(queue) or may_ask(contents) or any(errors_of(queue, contents)):
         return None
-    key, fingerprints = calls[0].principal.access_key_id, list[bytes]()
+    key, fingerprints = calls[0].principal.access_key_id, []
     for call, one in zip(calls, prepared, strict=True):
         fingerprint, attempt = invocation_of(call.request.headers, key, _essence(one))
         if attempt > FIRST_ATTEMPT:

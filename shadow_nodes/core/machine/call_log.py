@@ -37,8 +37,15 @@ class Record(Value, frozen=True):
     handles: list[tuple[int, int]] = []
 
 
+class _Calls(Value, frozen=True):
+    """A Record whose other fields are skipped."""
+
+    calls: bytes
+
+
 _encode_into = msgspec.msgpack.Encoder().encode_into
 _decode = msgspec.msgpack.Decoder(list[Record]).decode
+_decode_calls = msgspec.msgpack.Decoder(list[_Calls]).decode
 _CALLS = attrgetter("calls")
 
 
@@ -170,5 +177,5 @@ def split(calls: bytes) -> list[bytes]:
 
 
 def _marks_of(page: bytes) -> array[int]:
-    words = array("I", b"".join(map(_CALLS, _decode(page))))
+    words = array("I", b"".join(map(_CALLS, _decode_calls(page))))
     return array("I", sorted(words[:: FINGERPRINT_BYTES // 4]))

@@ -230,6 +230,8 @@ class Machine:
         state = self._state
         if state.sealed and isinstance(command, Send | Receive | Delete | ChangeVisibility | Purge | Redrive | Cancel):
             return _SEALED
+        if isinstance(command, Receive):  # the most frequent, as receives are not bundled; patterns are slow
+            return receiving.receive(state, command)
         match command:
             case Send():
                 if state.version == 1 and type(command) is Submit:
@@ -239,8 +241,6 @@ class Machine:
                 if state.settings.messages_max or state.settings.bytes_max:
                     return size.send(state, command, session, counter)
                 return sending.send(state, command, session, counter)
-            case Receive():
-                return receiving.receive(state, command)
             case Delete():
                 return receipt_handles.delete(state, command)
             case ChangeVisibility():

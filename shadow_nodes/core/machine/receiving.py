@@ -60,7 +60,9 @@ def _receive(state: State, command: Receive) -> Batch | Refused:
     timeout_ms = command.visibility_timeout_ms
     if timeout_ms is None:
         timeout_ms = settings.visibility_timeout_ms
-    until_ms = now_ms + min(max(timeout_ms, 0), VISIBILITY_TIMEOUT_MAX_MS)
+    if not 0 <= timeout_ms <= VISIBILITY_TIMEOUT_MAX_MS:
+        timeout_ms = 0 if timeout_ms < 0 else VISIBILITY_TIMEOUT_MAX_MS
+    until_ms = now_ms + timeout_ms
     take = _take_tasks if state.task_mode else _take
     if not settings.fifo:
         room = IN_FLIGHT_MAX_STANDARD - state.in_flight

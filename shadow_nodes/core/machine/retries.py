@@ -68,7 +68,7 @@ def _recall(state: State, command: Recall) -> Recalled | Sent | Refused:
 def barred(state: State, command: Attempted) -> list[bool]:
     """For each of its calls, whether a later attempt has been here. Empty if there is no such call."""
     bars = state.receive_bars if type(command) is Receive else state.send_bars
-    if not bars.end_ms():
+    if not bars.count:
         return []
     found = [bars.attempt_of(call, state.now_ms) > command.attempt for call in split(command.calls)]
     return found if any(found) else []

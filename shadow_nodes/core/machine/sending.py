@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from operator import attrgetter
 
 from shadow_nodes.core.machine import passing_on, retries, window
 from shadow_nodes.core.machine.dedup_window import Duplicate
@@ -19,8 +18,6 @@ SWEPT_PER_SEND_MAX = 20
 UNIX_APART_MS_MAX = 60_000
 """Two queues differ by more in what they take for Unix time only while clocks are being set. So an Accept that seems to
 come from further away does, too: no message is on its way for so long."""
-
-_SPECIAL = attrgetter("group_id", "task", "delay_ms")
 
 
 def send(state: State, command: Send, session: int, counter: int) -> Sent | None:
@@ -75,7 +72,7 @@ def _need_no_attention(state: State, contents: list[Content]) -> bool:
     settings = state.settings
     if state.task_mode or settings.delay_ms or settings.subscribers:
         return False
-    return not any(map(any, map(_SPECIAL, contents)))
+    return not [one for one in contents if one.group_id or one.task or one.delay_ms]
 
 
 def send_one(state: State, content: Content, message_id: tuple[int, int, int]) -> None:

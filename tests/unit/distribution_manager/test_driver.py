@@ -159,9 +159,9 @@ async def test_a_call_waits_for_nobody(turns: Turns, calls: int, took_ms: int) -
     assert await turns.call(1)
 
 
-async def test_calls_wait_until_most_answered_clients_are_back(turns: Turns) -> None:
+async def test_calls_wait_until_the_answered_clients_are_back(turns: Turns) -> None:
     await turns.answer(10)
-    assert [await turns.call(count) for count in (1, 6, 1)] == [False, False, True]
+    assert [await turns.call(count) for count in (1, 8, 1)] == [False, False, True]
     assert await turns.call(1), "nobody else is expected"
 
 

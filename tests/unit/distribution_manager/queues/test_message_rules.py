@@ -51,6 +51,7 @@ def test_both_ways_to_check_a_text_agree_on_every_character() -> None:
     refused = [code for code in range(0x110000) if not is_xml_text(chr(code))]
     assert refused == [code for code in range(0x110000) if find_invalid_character(chr(code))]
     assert len(refused) == 32 - 3 + 0x800 + 2
+    assert [code for code in range(0x100) if not is_xml_text("x" * 5_000 + chr(code))] == refused[: 32 - 3]
 
 
 @given(st.one_of(anything, st.text("ab-_ é.", max_size=85)))
