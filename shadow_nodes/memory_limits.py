@@ -15,6 +15,8 @@ from typing import NamedTuple
 from shadowq.protocol.limits import KIB, MIB
 
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_UNLIMITED_BYTES = 1 << 62
+"""Version 1 of cgroups has a number above this in the place of "max"."""
 
 
 class MemoryLimit(NamedTuple):
@@ -82,7 +84,7 @@ def _read_group(files: _Files, group: str, directory: Path) -> Iterator[MemoryLi
     for name in files.limits:
         try:
             text = (directory / name).read_text().strip()
-            if text != "max":
+            if text != "max" and int(text) < _UNLIMITED_BYTES:
                 counts = _counts(directory / "memory.stat")
                 used = int((directory / files.usage).read_text()) - sum(counts.get(key, 0) for key in files.reclaimable)
                 yield MemoryLimit(f"{name} of cgroup {group}", int(text), int(text) - used)

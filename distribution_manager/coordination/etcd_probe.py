@@ -2,7 +2,7 @@
 
 Model: a probe is a linearizable read, so only a member that has a leader and a quorum answers it. The member in use is
 probed all the time: a watch cannot tell silence from a quiet cluster. If it fails or is late, all members are probed,
-and the first that answers is used.
+and the first that answers is used. An idle manager leaves the noticing to the renewals of its lease.
 Invariant: a member has one probe under way at most, however many calls wait.
 """
 
@@ -22,8 +22,6 @@ log = logging.getLogger(__name__)
 
 PROBE_INTERVAL_S = 0.4
 """Between an answer and the next probe."""
-IDLE_INTERVALS_MAX = 5
-"""An idle manager waits for so many intervals: probes would be a quarter of an idle cluster's CPU time."""
 LATE_S = 0.4
 """A probe takes a round trip to the member, and one from there to a quorum. If it is late, it may still be first."""
 SEARCH_INTERVAL_S = 0.2
@@ -49,7 +47,7 @@ class EtcdProbe:
     async def _run(self) -> None:
         connections = self._connections
         while True:
-            if connections.all:
+            if connections.all and not self._is_idle():
                 used = connections.current()
                 _, late = await asyncio.wait([self._probe(used)], timeout=LATE_S)
                 if late:
@@ -58,10 +56,7 @@ class EtcdProbe:
                 for connection in connections.all:
                     self._probe(connection)
                 await _wait(connections.trusted, SEARCH_INTERVAL_S)
-            for _ in range(IDLE_INTERVALS_MAX):
-                await _wait(connections.doubted, PROBE_INTERVAL_S)
-                if not self._is_idle():
-                    break
+            await _wait(connections.doubted, PROBE_INTERVAL_S)
 
     def _probe(self, connection: EtcdConnection) -> asyncio.Task[None]:
         self._probes = {one: task for one, task in self._probes.items() if not task.done()}

@@ -1,7 +1,8 @@
 """Whether a manager has nothing to do. Its background work then slows down, so that idle queues cost little CPU time.
 
 Model: a manager is idle if it has no requests, has links to all nodes, and nothing is being drained.
-Invariant: after a change of a shard, a queue, a node or a manager, scans look at every shard at their full pace.
+Invariant: after a change of a shard, a queue, a node, a manager or the clocks, scans look at every shard at their
+full pace.
 """
 
 from __future__ import annotations

@@ -85,6 +85,7 @@ from shadowq.protocol.node_messages import (
     Confirmed,
     FromReplica,
     Inspected,
+    LinkState,
     Ping,
     Pong,
     Shards,
@@ -368,6 +369,8 @@ class ManagerCore:
         for sighting in message.sightings:
             self.env.links.sighted(link, sighting, self.env.now.monotonic_ms)
             self._manager_changed(sighting.manager)
+            if sighting.state in {LinkState.SILENT, LinkState.CLOSED}:
+                self.env.idleness.note_change()
 
     # --- managers --------------------------------------------------------------------------------------------------
 
@@ -566,7 +569,6 @@ class ManagerCore:
             self._spread_news()
 
     def _manager_changed(self, manager: str) -> None:
-        self.env.idleness.note_change()
         self._managers_in_question.add(manager)
 
     def _readability_changed(self, key: str) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from shadowq.protocol.commands import ShardKey
 
 SHARDS_PER_TICK = 50
-IDLE_SHARDS_PER_TICK = 8
+IDLE_SHARDS_PER_TICK = 4
 """While the manager is idle: see idleness.py."""
 
 

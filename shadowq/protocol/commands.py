@@ -272,8 +272,7 @@ class ListBars(Value, frozen=True, tag=62):
 class Bars(Value, frozen=True, tag=63):
     """(fingerprint, attempt) of recent Recalls. As a command, it bars the same attempts here. Since version 3."""
 
-    bars: list[tuple[bytes, int]]
-    """Those of sends."""
+    of_sends: list[tuple[bytes, int]]
     of_receives: list[tuple[bytes, int]] = []
 
 

@@ -20,6 +20,8 @@ from shadowq.protocol.tasks import PRIORITY_NORMAL
 
 RATE_MIN = 1.0
 """Messages per second."""
+MESSAGES_MIN = 10
+"""In its owner's first second, a single message would reach that rate."""
 OUTLOOKS_MAX = 1_000
 """Beyond these, only shards with a threshold get one."""
 IDLE_MS = DAY_MS + DAY_MS // 24
@@ -73,7 +75,8 @@ class QueueOutlooks:
     def offer(self, leader: Leader, now_ms: int, *, has_threshold: bool) -> None:
         """Gives the shard an outlook if it should have one."""
         has_room = has_threshold or len(self.by_shard) < OUTLOOKS_MAX
-        if has_room and leader.shard not in self.by_shard and leader.traffic.messages_total:
+        is_used = leader.traffic.messages_total >= (1 if has_threshold else MESSAGES_MIN)
+        if has_room and is_used and leader.shard not in self.by_shard:
             rate = message_rate(leader, self._timing, now_ms)
             if rate >= RATE_MIN or (rate and has_threshold):
                 self.by_shard[leader.shard] = QueueOutlook(leader, self._timing, now_ms, self._network)

@@ -103,6 +103,7 @@ class Repair:
         for shard in self._scan.take(self._ownership.owners, env.idleness.shards_per_tick):
             leader = self._ownership.leader(shard)
             if leader is not None and (self._has_work(leader) or leader.unix_time_was_set):
+                env.idleness.note_change()  # other shards are likely to need the same
                 env.wake(shard, env.now.monotonic_ms)
 
     def _has_work(self, leader: Leader) -> bool:

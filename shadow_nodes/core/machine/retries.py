@@ -37,7 +37,7 @@ def execute(state: State, command: Recall | ListBars | Bars) -> Recalled | Sent 
         return _recall(state, command)
     if isinstance(command, ListBars):
         return Bars(state.send_bars.listed(state.now_ms), state.receive_bars.listed(state.now_ms))
-    for table, bars in (state.send_bars, command.bars), (state.receive_bars, command.of_receives):
+    for table, bars in (state.send_bars, command.of_sends), (state.receive_bars, command.of_receives):
         for call, attempt in bars:
             table.raise_to(call, attempt, state.now_ms)
     return None

@@ -31,7 +31,17 @@ from shadow_nodes.core.machine.stored_content import LARGE_BYTES, StoredContent,
 from shadow_nodes.core.machine.tail import Tail
 from shadow_nodes.core.machine.task_index import TaskIndex
 from shadow_nodes.core.machine.turns import Turns
-from shadowq.protocol.commands import NO_QUEUE_RECORD, NO_REPLICA_SET, Batch, Content, OutboxMessage, Settings
+from shadowq.protocol.commands import (
+    NO_QUEUE_RECORD,
+    NO_REPLICA_SET,
+    Bars,
+    Batch,
+    Content,
+    Exported,
+    OutboxMessage,
+    Settings,
+    Statuses,
+)
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import (
     DEDUPLICATION_WINDOW_MS,
@@ -46,9 +56,11 @@ TICK_INTERVAL_MS = 60_000
 LEFTOVER_BYTES_MAX = 16 * KIB
 LEFTOVER_RECORD_BYTES = 512
 """About what a session, a result, a deduplication record or a page of the call log takes, without contents."""
-LEFTOVER_KEPT_MS_MAX = 6 * 3_600_000
+LEFTOVER_KEPT_MS_MAX = 24 * 3_600_000
 """A Tick that would free less than LEFTOVER_BYTES_MAX comes up to this much later, by another time for each shard. It
 costs as much as a send: thousands of queues that were used together would repeat that load when they are idle."""
+
+_MAY_BE_LARGE = frozenset({Bars, Exported, Statuses})
 
 NUMBERS_PER_MS = 1 << 10
 """More keys or outbox numbers than a queue can use in a millisecond, on average."""
@@ -322,12 +334,12 @@ class State:
         if 0 < self.duplicates.end_ms() <= self.ticked_ms:
             window_ms = self.ticked_ms  # the last Tick could not delete all that had ended
         elif self._has_few_leftovers():
-            window_ms += self.outbox.id % LEFTOVER_KEPT_MS_MAX  # the id is random
+            window_ms += self.outbox.id % LEFTOVER_KEPT_MS_MAX  # random, except from store format 1
         return min(retention_ms, window_ms) if retention_ms else window_ms
 
     def _has_few_leftovers(self) -> bool:
-        """Bars never count as few, since they slow every call. Nor do large results, which hold checkpoints back."""
-        if self.sessions.has_large_results or self.has_bars:
+        """Bars never count as few, since they slow every call."""
+        if self.has_bars:
             return False
         records = self.duplicates.count + self.attempts.count + len(self.call_log.began_ms)
         room_bytes = LEFTOVER_BYTES_MAX - records * LEFTOVER_RECORD_BYTES
@@ -337,7 +349,9 @@ class State:
                 return False
             for result in session.results.values():
                 if type(result) is Batch:
-                    room_bytes -= sum(size_of(one.content) for one in result.messages)
+                    room_bytes -= sum(size_of(one.content) + len(one.progress) for one in result.messages)
+                elif type(result) in _MAY_BE_LARGE:
+                    return False
         return room_bytes >= 0
 
 

@@ -65,11 +65,14 @@ async def test_the_member_in_use_freezes(bench: Bench) -> None:
     used.thaw()
 
 
-async def test_a_watch_leaves_a_frozen_leader_although_nobody_calls(bench: Bench) -> None:
+@pytest.mark.parametrize("is_idle", [False, True])
+async def test_a_watch_leaves_a_frozen_leader_although_nobody_calls(bench: Bench, is_idle: bool) -> None:
+    """Probes notice it; in an idle manager, the renewal of its lease does."""
     members = await bench.three_members()
     leader = next(member for member in members if is_leader(member))
     others = [member.endpoint for member in members if member is not leader]
-    coordination = await bench.connect(leader.endpoint, *others, session_ttl_s=600)
+    coordination = await bench.connect(leader.endpoint, *others, session_ttl_s=3 if is_idle else 600)
+    coordination._probe._is_idle = lambda: is_idle
     writer = await bench.connect(*others)
     await bench.put(coordination, "before")
     follower = await bench.follow(coordination)

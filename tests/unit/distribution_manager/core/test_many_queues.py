@@ -339,3 +339,11 @@ def test_a_failure_ends_idleness(process: str) -> None:
     assert not world.managers["m2"].core.env.idleness.is_idle
     world.run(IDLE_AFTER_MS + 15_000)
     assert world.managers["m2"].core.env.idleness.is_idle == (process == "m1"), "a missing node may need a repair"
+
+
+def test_an_idle_manager_logs_a_step_of_the_clocks_at_its_full_pace() -> None:
+    world = idle_world()
+    for process in (*world.nodes.values(), *world.managers.values()):
+        process.clock.offset_ms += 3_600_000
+    world.run(4_000)
+    assert all(leader.unix_offset_ms > 3_500_000 for leader in world.managers["m1"].core.ownership.leaders())

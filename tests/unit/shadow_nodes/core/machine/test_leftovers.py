@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shadow_nodes.core.machine.state import LEFTOVER_BYTES_MAX, LEFTOVER_KEPT_MS_MAX
-from shadowq.protocol.commands import Recall, Receive, Tick, Upgrade
+from shadowq.protocol.commands import Export, Recall, Receive, Tick, Upgrade
 from shadowq.protocol.limits import SESSION_IDLE_MS
 from tests.unit.shadow_nodes.core.machine.machine_driver import START_MS, Shard
 
@@ -16,7 +16,7 @@ def used_once(**settings):
     shard = Shard(**settings)
     shard.machine._state.outbox.id = 5 * LEFTOVER_KEPT_MS_MAX + DELAY_MS
     shard.do(Upgrade(3))
-    shard.send("a")
+    shard.send("a" * 5_000)
     shard.do(Receive(1))
     return shard
 
@@ -37,6 +37,7 @@ def test_messages_expire_on_time():
 MORE = {
     "results": lambda shard: [shard.send("b") for _ in range(40)],
     "contents": lambda shard: (shard.send(*["b" * (LEFTOVER_BYTES_MAX // 10)] * 10), shard.do(Receive(10))),
+    "an export": lambda shard: (shard.send("b" * 3_000), shard.do(Export(0, 10))),
     "a bar": lambda shard: shard.do(Recall(b"x" * 12, 2)),
 }
 

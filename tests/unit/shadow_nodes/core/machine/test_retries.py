@@ -120,7 +120,7 @@ def test_beyond_the_bounds_the_oldest_calls_and_bars_are_forgotten() -> None:
     assert 20 <= len(known) <= 30
     shard.restart()
     shard.store.sweep()
-    assert sum(kind == Kind.CALL_PAGE for kind, _ in shard.store.rows) == len(shard.do(ListBars()).bars) == 5
+    assert sum(kind == Kind.CALL_PAGE for kind, _ in shard.store.rows) == len(shard.do(ListBars()).of_sends) == 5
 
 
 @pytest.mark.usefixtures("small_bounds")
