@@ -1,7 +1,7 @@
 """Deliberate faults in the code for clients' retries. See mutations.py.
 
-Seeds that find them, in this order, each of its profile: 10, 4, 4, 3, 3, none yet, 4, 2. A change of the plan or of the
-clients makes other runs of them. The sixth is found by tests/unit/distribution_manager/core/sharding/test_recalling.py.
+The first seeds of their profiles find them, except the sixth. That is found by
+tests/unit/distribution_manager/core/sharding/test_recalling.py.
 """
 
 from __future__ import annotations
