@@ -83,7 +83,7 @@ from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.core.upgrade import Upgrade
 from distribution_manager.core.views import Views
 from shadowq.now import Now
-from shadowq.protocol.commands import Command, Receive, Send, ShardKey
+from shadowq.protocol.commands import Command, Receive, Send, ShardKey, Submit
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
     Confirmed,
@@ -461,11 +461,13 @@ class ManagerCore:
         """Carries out a client's command, exactly once. None asks for the counts; receives have a method of their own.
 
         ``answered`` is called when the outcome is known or given up. ``key``: the client's access key id.
-        A plain Send for a standard queue is addressed to its home shard. A nearer shard may take it.
+        A send to a standard queue is addressed to its home shard. A nearer shard may take it.
         """
-        if isinstance(command, Send) and command.attempt > 1:
+        if type(command) is not Send and type(command) is not Submit:
+            self.router.send(shard, command, answered, key=key, origin=origin)
+        elif command.attempt > 1:
             self._near_shards.retry(shard, command, answered, key, origin)
-        elif type(command) is Send and (queue := self.directory.metadata(shard)) and may_refuse(queue):
+        elif (queue := self.directory.metadata(shard)) and may_refuse(queue):
             self._near_shards.send(queue, command, answered, key, origin)
         else:
             self.router.send(shard, command, answered, key=key, origin=origin)

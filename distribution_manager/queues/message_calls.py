@@ -17,6 +17,7 @@ from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import (
+    live_shards_with,
     places_by_shard,
     shard_of_group,
 )
@@ -412,7 +413,13 @@ class MessageCalls(QueueFinder):
             _, _, result = await self.execute(queue, shard, kind([references[place] for place in places]), principal)
             return places, result
 
-        return await together(ask(*part) for part in references_by_shard(queue, references).items())
+        answers = await together(ask(*part) for part in references_by_shard(queue, references).items())
+        if queue.fifo or not answers:
+            return answers
+        # the home shard's result has named the others, even if this manager's record lacks them
+        others = live_shards_with(queue, self._directory.hinted_shards(queue))[1:]
+        places = [place for place in _unknown_places(answers[0][1]) if not references[place][1]]
+        return answers + await together(ask(shard, places) for shard in others if places)
 
     async def purge(self, queue: QueueMetadata, principal: Principal) -> QueueMetadata:
         """Deletes all messages that were sent before. Returns the queue that was purged: it may be a successor."""
@@ -449,6 +456,14 @@ class MessageCalls(QueueFinder):
         content = await self.check_message(queue, content, (INTERNAL, NO_CONDITIONS))
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
+
+
+def _unknown_places(result: Result | None) -> list[int]:
+    """Of the messages that a Describe or a Cancel has not found."""
+    if isinstance(result, Statuses):
+        return [place for place, status in enumerate(result.found) if status is None]
+    outcomes = result.outcomes if isinstance(result, Items) else []
+    return [place for place, refusal in enumerate(outcomes) if refusal is Refusal.UNKNOWN_MESSAGE]
 
 
 def _first_sequence_number(shard: ShardKey) -> int:

@@ -234,6 +234,12 @@ class Offer(Send, frozen=True, tag=50):
     """No other shard has room."""
 
 
+class TaskOffer(Submit, frozen=True, tag=53):
+    """A Submit that may be refused like an Offer. Since version 3."""
+
+    may_evict: bool = False
+
+
 class Watch(Value, frozen=True, tag=51):
     """Waits at the owner until messages are ready. It is answered by Readiness, and never logged. Since version 2."""
 
@@ -481,6 +487,7 @@ Command = (
     | Send
     | Submit
     | Offer
+    | TaskOffer
     | Watch
     | Cancel
     | Describe

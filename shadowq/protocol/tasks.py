@@ -17,6 +17,10 @@ STRICT_ADVANTAGE_MS = 1 << 40
 """Longer than any message waits."""
 
 
+ANY_SHARD_KEY_PREFIX = "shadowq.any-shard:"
+"""A unique key that begins so holds only within the shard that takes its message."""
+
+
 class TaskOptions(Value, frozen=True):
     """What one message asks for. 0 and "" ask for nothing.
 
@@ -33,6 +37,13 @@ class TaskOptions(Value, frozen=True):
     reply_to: str = ""
     estimate_ms: int = 0
     first_progress: str = ""
+
+    @property
+    def needs_fixed_shard(self) -> bool:
+        """Whether it must be in the same shard as other messages."""
+        return bool(
+            self.name or self.after or (self.unique_key and not self.unique_key.startswith(ANY_SHARD_KEY_PREFIX))
+        )
 
     def lasting(self) -> TaskOptions:
         """What still counts once the message has arrived, and when it is redriven."""

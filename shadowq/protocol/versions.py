@@ -24,7 +24,7 @@ an upgrade is finished, the former release can read everything.
        Schedules may have cron expressions that cronsim does not read, such as @daily.
        A delivery that a worker has not begun is no attempt (WorkReport.unstarted).
        Tasks keep the failures of their attempts, and their dead letters say why they have ended (tasks/failures.py).
-       Tasks in flight can be cancelled (Cancel.running).
+       Tasks in flight can be cancelled (Cancel.running). Any shard takes tasks (TaskOffer).
        Retries of sends and receives are recognised (Attempted, Recall, Bars).
        Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled).
        Managers tell each other which nodes they reach (ManagerPong.nodes).

@@ -11,7 +11,7 @@ from hashlib import blake2b
 
 from distribution_manager.core.cluster.records import QueueMetadata, encode_record, number_of
 from distribution_manager.core.cluster.task_attributes import RATE_MAX, STATUS_RETENTION, tags_of
-from shadowq.protocol.commands import QueueRecord, ShardKey, Summary
+from shadowq.protocol.commands import Content, QueueRecord, ShardKey, Summary
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MIB
 
 SHARDS = "Shards"
@@ -99,6 +99,11 @@ def live_shards_with(queue: QueueMetadata, further: Iterable[int]) -> list[Shard
 
 def fixed_shards(queue: QueueMetadata) -> list[ShardKey]:
     return queue.shard_keys if queue.fifo else [queue.home]
+
+
+def need_home_shard(messages: list[Content]) -> bool:
+    """Of a send to a standard queue. It depends on the messages alone, so it is the same for every retry."""
+    return any(one.group_id or (one.task and one.task.needs_fixed_shard) for one in messages)
 
 
 def shard_of_group(queue: QueueMetadata, group_id: str) -> ShardKey:

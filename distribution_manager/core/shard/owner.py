@@ -97,7 +97,7 @@ class ShardOwner:
             request.finish(Verdict.EXPIRED)
             return True
         sent = len(command.messages) if isinstance(command, Send) else 0
-        if type(command) is Submit:
+        if isinstance(command, Submit):
             self.traffic.count_tasks(command.messages)
         elif type(command) is Accept and command.after is not None:  # a bridge sends
             sent = len(command.messages)

@@ -14,12 +14,23 @@ from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.shard_layout import evicts, has_size, is_closed, most_shards
+from distribution_manager.core.cluster.shard_layout import evicts, has_size, is_closed, most_shards, need_home_shard
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.sharding.recalling import recall_send
-from shadowq.protocol.commands import FIRST_ATTEMPT, Offer, Refusal, Refused, Result, Send, ShardKey, Summary
+from shadowq.protocol.commands import (
+    FIRST_ATTEMPT,
+    Offer,
+    Refusal,
+    Refused,
+    Result,
+    Send,
+    ShardKey,
+    Submit,
+    Summary,
+    TaskOffer,
+)
 
 _TRY_ANOTHER = frozenset({Refusal.CLOSED, Refusal.NO_ROOM, Refusal.FULL})
 _THIS_PROCESS, _THIS_REGION = -2.0, -1.0
@@ -50,8 +61,9 @@ def _unknown_open_shards(queue: QueueMetadata, home: Summary) -> list[ShardKey]:
     return [shard for shard in named if is_closed(queue, shard)]
 
 
-def _as_offer(command: Send, *, may_evict: bool) -> Offer:
-    return Offer(command.messages, may_evict, calls=command.calls, attempt=command.attempt)
+def _as_offer(command: Send, *, may_evict: bool) -> Offer | TaskOffer:
+    kind = TaskOffer if type(command) is Submit else Offer
+    return kind(command.messages, may_evict, calls=command.calls, attempt=command.attempt)
 
 
 class NearShards:
@@ -66,7 +78,11 @@ class NearShards:
         self._orders.clear()
 
     def send(self, queue: QueueMetadata, command: Send, answered: OnAnswer, key: str, origin: Origin) -> None:
-        if any(content.group_id for content in command.messages):
+        stays_home = need_home_shard(command.messages)
+        if type(command) is Submit and (stays_home or self._env.version < 3):
+            self._router.send(queue.home, command, answered, key=key, origin=origin)
+            return
+        if stays_home:
             self._offer(queue, [queue.home], command, answered, (key, origin))
             return
         shards = self._in_order(queue)
@@ -79,10 +95,10 @@ class NearShards:
 
         def missing(attempt: int) -> None:
             numbered, queue = replace(command, attempt=attempt), self._env.directory.metadata(home)
-            if type(command) is not Send:
-                self._router.send(home, numbered, answered, key=key, origin=origin)
-            elif queue is not None and may_refuse(queue):
+            if queue is not None and may_refuse(queue):
                 self.send(queue, numbered, answered, key, origin)
+            elif type(command) is Submit:
+                self._router.send(home, numbered, answered, key=key, origin=origin)
             else:
                 self._router.send(home, _as_offer(numbered, may_evict=True), answered, key=key, origin=origin)
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import queue_id_of
+from distribution_manager.core.cluster.shard_layout import need_home_shard
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
 from shadowq.protocol.commands import Bars, ListBars, Recall, Recalled, Result, Send, ShardKey, Summary, shard_key
@@ -27,7 +28,7 @@ def recall_send(
 ) -> None:
     """Calls ``answered`` with the first attempt's result, or a failure; or else ``missing`` with the attempt number."""
     awaited = {home}
-    is_for_home = any(content.group_id or content.task for content in command.messages)
+    is_for_home = need_home_shard(command.messages)
 
     def ask(shard: ShardKey, attempt: int) -> None:
         router.send(shard, Recall(command.calls, attempt, len(command.messages)), back, key=caller[0], origin=caller[1])

@@ -78,6 +78,7 @@ from shadowq.protocol.commands import (
     Settle,
     Submit,
     Summary,
+    TaskOffer,
     Tick,
     Upgrade,
 )
@@ -239,9 +240,9 @@ class Machine:
             return receiving.receive(state, command)
         match command:
             case Send():
-                if state.version == 1 and type(command) is Submit:
+                if state.version == 1 and isinstance(command, Submit):
                     return Refused(Refusal.NOT_UPGRADED)
-                if state.queue.closed and type(command) is Offer:
+                if state.queue.closed and isinstance(command, Offer | TaskOffer):
                     return Refused(Refusal.CLOSED)
                 if state.settings.messages_max or state.settings.bytes_max:
                     return size.send(state, command, session, counter)

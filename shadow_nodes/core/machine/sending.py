@@ -50,7 +50,7 @@ def _send_unbarred(state: State, command: Send, barred: list[bool], operation: t
 
 def _send_standard(state: State, command: Send, session: int, counter: int) -> Sent | None:
     batch: dependencies.Batch = []
-    if type(command) is not Submit:
+    if not isinstance(command, Submit):
         if len(command.messages) > 1 and _need_no_attention(state, command.messages):
             window.add_visible(state, state.table.make_visible(command.messages, session, counter, state.now_ms))
             return None

@@ -16,7 +16,7 @@ from shadow_nodes.core.machine.message import Message, counted_bytes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import ending
-from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Send, Sent
+from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Send, Sent, TaskOffer
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import Action, Phase
 
@@ -53,7 +53,8 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | Refu
     held = _held_with(state, [content for content in command.messages if not sending.is_duplicate(state, content)])
     if limit.allows(*held):
         return sending.send(state, command, session, counter)
-    may_evict = settings.evicts and settings.dead_letter_queue and (type(command) is not Offer or command.may_evict)
+    is_last_choice = not isinstance(command, Offer | TaskOffer) or command.may_evict
+    may_evict = settings.evicts and settings.dead_letter_queue and is_last_choice
     victims = _victims(state, limit, *held) if may_evict else []
     if not victims:
         return Refused(Refusal.FULL)

@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
+from shadowq.protocol.commands import Content
+from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX
 from tests.simulation.clients import Client
 from tests.simulation.drain import Drainer
 from tests.simulation.history import SentMessage
@@ -55,6 +57,15 @@ class ShardsClient(Client):
 
 class ShardsTaskClient(TaskClient, ShardsClient):
     sizes = TASK_SIZES
+
+    def _options(self, content: Content) -> dict[str, object]:
+        """Every other call to a standard queue asks for nothing that needs the home shard."""
+        asked = super()._options(content)
+        if self._fifo or not self.world.plan.shards or self.world.loop.now_us % 2:
+            return asked
+        if "unique-key" in asked:
+            asked["unique-key"] = f"{ANY_SHARD_KEY_PREFIX}{asked['unique-key']}"
+        return {option: value for option, value in asked.items() if option != "name"}
 
 
 class ShardsDrainer(ShardsClient, Drainer):

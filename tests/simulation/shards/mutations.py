@@ -97,7 +97,7 @@ SHARD_MUTATIONS = (
     _size_fault("rows lack the sizes", "rows", "        message.size_bytes,\n", ""),
     _size_fault("a restart forgets the sum", "checkpoint", "= row.held_bytes,", "= 0,"),
     _size_fault("a task has none", "tasks/arriving", "    task.size_bytes = message.size_bytes\n", "", "tasks"),
-    _size_fault("the first shard evicts", "size", "not Offer or command.may_evict", "not Offer or True"),
+    _size_fault("the first shard evicts", "size", ") or command.may_evict", ") or True"),
     _size_fault(
         "an evicted message is lost", "size", "        state.outbox.put(dead_letter, state.settings.fifo)\n", ""
     ),

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import whole
-from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Result, Send, Submit
+from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Result, Send, Submit, TaskOffer
 from tests.simulation.history import MessageId
 
 if TYPE_CHECKING:
@@ -63,7 +63,7 @@ def check_send(
         and after.messages + len(evicted) != before.messages + len(command.messages)
     ):
         watch.violation("size", f"a send of {len(command.messages)} messages has led from {before} to {after}")
-    has_no_other_shard = type(command) is Submit or (type(command) is Offer and command.may_evict)
+    has_no_other_shard = type(command) is Submit or (isinstance(command, Offer | TaskOffer) and command.may_evict)
     if evicted and not (settings.evicts and has_no_other_shard):
         watch.violation("size", "a send has evicted messages, though it was not allowed to")
     if evicted and not exceeds(after.messages + 1, after.size_bytes + _bytes_of([evicted[-1].content])):

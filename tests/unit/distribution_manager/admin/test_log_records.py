@@ -47,6 +47,7 @@ from shadowq.protocol.commands import (
     Settings,
     Settle,
     Submit,
+    TaskOffer,
     Tick,
     Upgrade,
     Watch,
@@ -107,12 +108,13 @@ def test_a_record_has_key_region_time_epoch_and_result() -> None:
 
 
 def test_every_command_has_a_name() -> None:
+    assert record_of(TaskOffer([Content("a")]))["operation"] == "send"
     assert record_of(Offer([Content("a")]))["operation"] == "send"  # and no Watch is logged
     assert record_of(Forget([("send/1", 5)]))["sources"] == ["send/1"]
     assert record_of(Recall(b"call", 0, 1), Sent([(0, (1, 2, 0))]))["result"] == "repeated"
     assert record_of(Recall(b"call", 2), Items([]))["result"] == "ok"
     assert {record_of(one)["operation"] for one in (ListBars(), Bars([]))} == {"copy-retries"}
-    assert {Bars, Forget, ListBars, Offer, Recall, Watch, *map(type, COMMANDS)} == set(Command.__args__)  # type: ignore[attr-defined]
+    assert {Bars, Forget, ListBars, Offer, Recall, TaskOffer, Watch, *map(type, COMMANDS)} == set(Command.__args__)  # type: ignore[attr-defined]
     words = [record["operation"] for record in records(logged(*COMMANDS), fifo=False, bodies=False)]
     assert words == [
         "takeover",

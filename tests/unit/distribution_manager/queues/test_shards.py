@@ -24,8 +24,9 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.queues.results import Counts, RefusalReason, SentMessage
-from shadowq.protocol.commands import Batch, Command, Content, Receive, Seal, Send, ShardKey
-from shadowq.protocol.ids import encode_handle
+from shadowq.protocol.commands import Batch, Command, Content, Receive, Seal, Send, ShardKey, Submit, Upgrade
+from shadowq.protocol.ids import encode_handle, message_id
+from shadowq.protocol.tasks import TaskOptions
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 
@@ -71,6 +72,18 @@ async def test_a_receipt_handle_names_its_shard(manager: MemoryManager, queue: Q
     assert await queues.counts(queue) == Counts(waiting=5, in_flight=1, delayed=0)
     assert await queues.delete(queue, ["", first, second], INTERNAL) == [RefusalReason.RECEIPT_INVALID, None, None]
     assert (await queues.counts(queue)).in_flight == 0
+
+
+async def test_status_and_cancel_find_a_task_in_any_shard(manager, queue):
+    references = [("nobody", "")]
+    for shard in reversed(queue.shard_keys):
+        await manager.queues.execute(queue, shard, Upgrade(2), INTERNAL)
+        *operation, _ = await manager.queues.execute(queue, shard, Submit([Content("x", task=TaskOptions())]), INTERNAL)
+        references.append((message_id(*operation, 0), ""))
+    statuses = await manager.queues.describe(queue, references, INTERNAL)
+    assert [status is not None for status in statuses] == [False, True, True]
+    assert await manager.queues.cancel(queue, references, INTERNAL) == [RefusalReason.UNKNOWN_MESSAGE, None, None]
+    assert (await manager.queues.counts(queue)).waiting == 6
 
 
 async def test_purging_and_deleting_reach_every_shard(manager: MemoryManager, queue: QueueMetadata) -> None:

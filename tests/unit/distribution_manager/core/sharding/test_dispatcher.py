@@ -56,7 +56,7 @@ def test_the_near_shard_leads_only_by_a_bound(older_ms: int, first: str) -> None
 def test_priorities_hold_across_shards(priority: int, consumer: str, first: str) -> None:
     world = ShardedWorld()
     world.give("m3", "plain")
-    world.ask(Submit([Content("task", task=TaskOptions(priority))]), manager="m3")
+    world.ask(Submit([Content("task", task=TaskOptions(priority))]), manager="m1")
     assert world.take(consumer) == [first]
 
 
