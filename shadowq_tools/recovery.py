@@ -77,7 +77,9 @@ def _ask(admin: AdminClient) -> Planned | ClusterError | str:
 
 
 def _rank(plan: Plan) -> tuple[int, ...]:
+    """A manager that has just started with an empty etcd comes last: no node has told it yet that this is outdated."""
     return (
+        bool(plan.survivors or plan.outdated_etcd or plan.last_ms),
         not plan.outdated_etcd,
         plan.last_since,
         plan.last_ms,
