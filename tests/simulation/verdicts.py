@@ -2,7 +2,7 @@
 
 Model: each manager judges each queue twice a second. A verdict follows heartbeats, so it may be wrong for LAG_US.
 Invariants checked here: while a queue is "available", its requests are not left unanswered for longer. A shard that has
-committed a request does not stay "unavailable" for longer.
+committed a request does not stay "unavailable" for longer, unless the cause is a new one.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ class Verdicts:
         self._unavailable_us: dict[tuple[Process, str], int] = {}
         self._served_us: dict[tuple[Process, str], int] = {}
         """By shard: since when it is "unavailable", and when it first committed all the same."""
+        self._causes: dict[tuple[Process, str], str] = {}
 
     def asked(self, me: Process, shard: str, command: Command | None) -> Callable[..., None]:
         """Returns what is to be called with the answer. Receives may wait, or be hung up: they prove nothing."""
@@ -82,6 +83,9 @@ class Verdicts:
             self._unavailable_us.pop(key, None)
             self._served_us.pop(key, None)
             return
+        if self._causes.get(key) != verdict.cause:  # an earlier commit says nothing of the next outage
+            self._causes[key] = verdict.cause
+            self._served_us.pop(key, None)
         self._unavailable_us.setdefault(key, now_us)
         if now_us - self._served_us.get(key, now_us) > LAG_US:
             del self._served_us[key]

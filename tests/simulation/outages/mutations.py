@@ -76,7 +76,7 @@ CLAIM_MUTATIONS = (
 )
 
 VERDICT_MUTATIONS = tuple(
-    Mutation(f"verdicts: {name}", f"{MANAGER}/availability.py", before, after, "outages")
+    Mutation(f"verdicts: {name}", f"{MANAGER}/availability.py", before, after, "outages", test="test_verdicts.py")
     for name, before, after in (
         ("no quorum is needed", "return self._without_quorum(shard, record)", "return AVAILABLE"),
         ("all replicas are needed", "needed = quorum(len(record.replicas))", "needed = len(record.replicas)"),
