@@ -49,7 +49,7 @@ def _outcome(function: Callable[[], object]) -> Outcome:
     except Exception as error:
         return None, error
     except BaseException as error:  # sys.exit() in a handler ends no worker
-        return None, RuntimeError(f"the handler raised {error!r}")
+        return None, RuntimeError(f"the handler raised {error!r}").with_traceback(error.__traceback__)
 
 
 class Threads:
@@ -92,7 +92,7 @@ class Threads:
         if frame := sys._current_frames().get(self._serving.get(ended, 0)):
             stack = reversed(traceback.extract_stack(frame))
             log.warning(
-                "task %s of %s should have ended, but its thread hangs and keeps one of the worker's places. "
+                "task %s of %s should have ended, but its thread hangs and keeps one of the worker's slots. "
                 "With process=True it would be killed. It is at %s",
                 task.id,
                 task.queue,

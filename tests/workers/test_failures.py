@@ -23,11 +23,11 @@ def render(task: Task) -> None:
     raise LookupError(f"template {task.attempt} is missing")
 
 
-@pytest.mark.parametrize("size", [1, pytest.param(2**20 - 80, marks=pytest.mark.long)])
+@pytest.mark.parametrize("size", [1, pytest.param(2**20 - 2_000, marks=pytest.mark.long)])
 async def test_status_and_dead_letter_have_each_attempt(client: Client, shadowq: ShadowQ, size: int) -> None:
     app, sqs = Worker(), boto3.client("sqs")
     app.task("q", backoff=AT_ONCE)(render)
-    metadata = dict.fromkeys("abcdefghiz", "x")
+    metadata = dict.fromkeys("abcdefghz", "x")
     task = await client.submit("q", "x" * size, metadata=metadata)
     sqs.receive_message(QueueUrl="q", VisibilityTimeout=0)
     await app.drain(client)
@@ -41,6 +41,32 @@ async def test_status_and_dead_letter_have_each_attempt(client: Client, shadowq:
     sqs.start_message_move_task(SourceArn="arn:aws:sqs:us-east-1:000000000000:dead")
     (redriven,) = wait_for(lambda: shadowq.messages("q"), 30)
     assert redriven["MessageAttributes"].keys() == metadata.keys()
+
+
+@pytest.mark.parametrize(
+    ("entries", "free", "errors"), [(10, 2**20 - 2, None), (1, 400, 3), (1, 200, 1), (1, 80, 0), (1, 8, None)]
+)
+async def test_a_dead_letter_can_be_sent_again(
+    client: Client, shadowq: ShadowQ, entries: int, free: int, errors: int | None
+) -> None:
+    app = Worker()
+    app.task("q", backoff=AT_ONCE)(render)
+    task = await client.submit("q", "é" * ((2**20 - free) // 2), metadata=dict.fromkeys("abcdefghij"[:entries], "x"))
+    await app.drain(client)
+    (letter,) = wait_for(lambda: shadowq.messages("dead"), 30)
+    attributes = letter["MessageAttributes"]
+    boto3.client("sqs").send_message(QueueUrl="q", MessageBody=letter["Body"], MessageAttributes=attributes)
+    story = attributes.get("shadowq.failure")
+    assert (story and len(json.loads(story["StringValue"])["failures"])) == errors
+    assert len((await client.status("q", task)).failures) == 3
+
+
+async def test_an_exit_tells_its_traceback(client: Client) -> None:
+    app = Worker()
+    app.task("q", backoff=AT_ONCE)(lambda _: sys.exit(3))
+    task = await client.submit("q", "x")
+    await app.drain(client)
+    assert "sys.exit(3)" in (await client.status("q", task)).failures[0].traceback
 
 
 async def test_many_long_failures_keep_the_first_and_the_latest(client: Client) -> None:

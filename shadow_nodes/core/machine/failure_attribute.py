@@ -1,7 +1,11 @@
-"""The attribute in which a dead letter says why its task has failed."""
+"""The attribute in which a dead letter says why its task has failed.
+
+Invariant: it takes no message over SQS's limits, so a dead letter can be sent again as it is.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from operator import itemgetter
 from typing import Any
 
@@ -9,7 +13,12 @@ import msgspec
 from msgspec.structs import replace
 
 from shadowq.protocol.commands import Content, encode
+from shadowq.protocol.limits import MIB
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
+
+SQS_ATTRIBUTES_MAX = 10
+SQS_MESSAGE_BYTES_MAX = MIB
+"""Both are rules of version 3: they must not follow a change of the managers' limits."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[str, str, Any]]).decode
 _PACKED_NAME = FAILURE_ATTRIBUTE.encode()
@@ -22,6 +31,17 @@ def with_failure(content: Content, text: str) -> Content:
     attributes = (
         [one for one in _decode(content.attributes) if one[0] != FAILURE_ATTRIBUTE] if content.attributes else []
     )
-    if text:
-        attributes = sorted([*attributes, (FAILURE_ATTRIBUTE, "String", text)], key=itemgetter(0))
+    if text and len(attributes) < SQS_ATTRIBUTES_MAX:
+        parts = [content.body, FAILURE_ATTRIBUTE, "String", *(part for one in attributes for part in one)]
+        free = SQS_MESSAGE_BYTES_MAX - sum(len(part.encode() if isinstance(part, str) else part) for part in parts)
+        if fitting := next((one for one in _ever_shorter(text) if len(one) <= free), None):
+            attributes = sorted([*attributes, (FAILURE_ATTRIBUTE, "String", fitting.decode())], key=itemgetter(0))
     return replace(content, attributes=encode(attributes) if attributes else b"")
+
+
+def _ever_shorter(text: str) -> Iterator[bytes]:
+    yield text.encode()
+    story = msgspec.json.decode(text)
+    errors = [failure | {"traceback": ""} for failure in story["failures"]]
+    for failures in (errors, errors[-1:], []):
+        yield msgspec.json.encode(story | {"failures": failures})
