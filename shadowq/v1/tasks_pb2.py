@@ -119,4 +119,4 @@ if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['_TASKS']._serialized_start=3721
   _globals['_TASKS']._serialized_end=4331
 # @@protoc_insertion_point(module_scope)
-# made from 38c662c155ad38cd110d2c7115db09a99f4a33bb5b736f94e3bf7340541e90df  shadowq/v1/tasks.proto
+# made from 0a2bac914c1d308cf885dfe7c03114aa5114905a75c9f4ffac946aee4e416796  shadowq/v1/tasks.proto

@@ -54,6 +54,8 @@ class Task(Message):
     """How many of its deliveries were no attempts."""
     accounted: int = 0
     """See Received."""
+    tracked: bool = False
+    """False: all its deliveries began before version 3, which did not tell a retry from a crash."""
 
     @property
     def attempts(self) -> int:

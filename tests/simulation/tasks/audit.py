@@ -307,7 +307,7 @@ class Audit:
                 message.given_back[number] = not report.unstarted
                 if report.unstarted:
                     message.unstarted += 1
-                    message.backoff_ms, message.retry_ms = (0, 0), 0
+                    message.backoff_ms, message.retry_ms = (0, 0), report.ms if flying else 0
                     continue
             if flying and not keeps and not ledger.is_exhausted(message):
                 message.retry_ms = report.ms

@@ -109,6 +109,8 @@ class Ledger:
         rules, ends = self.settings.rules, set()
         if message.retained_from_ms + self.settings.retention_ms <= self.now_ms:
             ends.add("expired")
+            if message.dependencies and self.version > 2 and rules.on_failed_dependency is not Action.DROP:
+                ends.add(self._failure(Action.DEAD_LETTER, "expired"))
         if message.in_flight_until_ms <= self.now_ms:
             if message.deadline_ms[0] <= self.now_ms:
                 ends.add(self._failure(rules.on_deadline, "expired"))

@@ -16,6 +16,8 @@ from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.tasks import Action, Phase, Status
 
+NEVER_RELEASED = "its retention period ended while it waited for dependencies"
+
 
 def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
     index, key = state.index, task.key
@@ -43,7 +45,9 @@ def fail(state: State, task: Task, action: Action, phase_if_dropped: Phase, reas
     dead_letter = state.outbox_message(
         task, target, redriven=False, failure=failures.for_dead_letter(state, task, reason)
     )
-    if task.since_ms != task.sent_ms:  # its delay does not count against the dead-letter queue's retention period
+    if task.phase is Phase.BLOCKED and reason == NEVER_RELEASED:  # or it could expire as it arrives
+        dead_letter = replace(dead_letter, sent_ms=state.now_ms)
+    elif task.since_ms != task.sent_ms:  # its delay does not count against the dead-letter queue's retention period
         dead_letter = replace(dead_letter, sent_ms=min(task.since_ms, state.now_ms))
     state.outbox.put(dead_letter, state.settings.fifo)
     end(state, task, Phase.DEAD_LETTERED, reason)
@@ -54,7 +58,11 @@ def miss_deadline(state: State, task: Task) -> None:
 
 
 def expire(state: State, task: Task) -> None:
-    end(state, task, Phase.EXPIRED, "retention period")
+    if task.phase is Phase.BLOCKED and state.version > 2:
+        drops = state.settings.rules.on_failed_dependency is Action.DROP
+        fail(state, task, Action.DROP if drops else Action.DEAD_LETTER, Phase.EXPIRED, NEVER_RELEASED)
+    else:
+        end(state, task, Phase.EXPIRED, "retention period")
 
 
 def cancel(state: State, command: Cancel) -> Items | None:

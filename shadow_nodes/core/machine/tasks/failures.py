@@ -39,14 +39,14 @@ def of(state: State, task: Task, *, done: bool = False) -> tuple[Failure, ...]:
 
 def for_dead_letter(state: State, task: Task, reason: str) -> str:
     """Empty for a message that only SQS's features have touched: its attributes stay as they are."""
-    if state.version < 3 or not (task.id or task.accounted):
+    if state.version < 3 or not (task.id or task.reported):
         return ""
     return msgspec.json.encode({"reason": reason, "failures": [one.for_clients() for one in of(state, task)]}).decode()
 
 
 def _with_unreported(state: State, task: Task, *, but_latest: bool) -> list[Failure]:
     end = state.past(task).receives + 1
-    attempts = range(end - (task.delivery.number - task.accounted), end - but_latest)
+    attempts = range(end - (task.delivery.number - task.accounted), end - but_latest) if task.tracked else ()
     unreported = [Failure(attempt, NO_REPORT) for attempt in (*attempts[:1], *attempts[1:][-FAILURES_MAX:])]
     return [*(state.index.failures.get(task.key) or ()), *unreported]
 

@@ -36,6 +36,7 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
             return Refusal.OUTBOX_FULL
         task = arriving.as_task(state, message)
         if state.version > 2 and task.reported < number:
+            task.reported = number
             failures.note(state, task, report)
         ending.fail(state, task, Action.DEAD_LETTER, Phase.DROPPED, report.text)
         return None
@@ -55,7 +56,7 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
 
 
 def _account_for(state: State, task: Task, report: WorkReport) -> None:
-    """Once for each delivery. A task that was not begun is ready at once, without a backoff."""
+    """Once for each delivery. A task that was not begun waits only for its report's delay, without a backoff."""
     delivery = task.delivery
     if task.reported == delivery.number:
         return
@@ -64,5 +65,8 @@ def _account_for(state: State, task: Task, report: WorkReport) -> None:
         task.unstarted += 1
         task.accounted += 1
         lanes.move(state, task, Phase.READY, replace(delivery, until_ms=min(delivery.until_ms, state.now_ms)))
+        if report.ms and delivery.until_ms > state.now_ms:
+            task.due_ms = state.now_ms + report.ms
+            lanes.move(state, task, Phase.DELAYED)
     else:
         failures.note(state, task, report)

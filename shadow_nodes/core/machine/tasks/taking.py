@@ -35,6 +35,8 @@ def take(state: State, command: Receive, wanted: int, until_ms: int) -> list[Tas
         number = max(task.reported, task.delivery.number - ((task.key, task.delivery.number) in command.again))
         if _may_run(state, task, number - task.unstarted):
             task.consumer = command.consumer
+            if not task.tracked and state.version > 2:
+                task.tracked, task.accounted = True, number
             first_ms = task.delivery.first_ms if number else now_ms
             lanes.deliver(state, task, group, Delivery(number + 1, first_ms, now_ms, until_ms))
             taken.append(task)

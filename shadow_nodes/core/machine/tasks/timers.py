@@ -62,6 +62,8 @@ def before_entry(state: State, entry: Entry) -> None:
                 break
             ending.miss_deadline(state, index.tasks[key])
         for _, key in _due(index.ages, now_ms - state.settings.retention_ms, budget):
+            if state.has_moved_enough:
+                break
             ending.expire(state, index.tasks[key])
 
 

@@ -12,6 +12,7 @@ from shadowq.protocol.commands import (
     Configure,
     Content,
     Delete,
+    Describe,
     Receive,
     Refusal,
     Refused,
@@ -22,7 +23,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, EXPIRE_PER_ENTRY_MAX
-from shadowq.protocol.tasks import Limits, Subscriber, TaskOptions, TaskRules
+from shadowq.protocol.tasks import Limits, Phase, Subscriber, TaskOptions, TaskRules
 from tests.unit.shadow_nodes.core.machine.machine_driver import Shard, bodies, handles
 
 
@@ -110,3 +111,21 @@ def test_a_fifo_queue_cancels_nothing_before_it_knows_all_names() -> None:
     shard.send(*map(str, range(1_000)), group_id="g")
     shard.do(Submit([Content("x", group_id="g", task=TaskOptions(name="n"))]))
     assert [shard.do(Cancel([("n", "g")])) for _ in range(2)] == [Refused(Refusal.ADOPTING), None]
+
+
+def test_deliveries_before_version_3_are_not_taken_for_crashes() -> None:
+    shard = upgraded()
+    shard.do(Submit([named("a")]))
+    shard.do_all(Receive(1, 0), Receive(1, 0), Upgrade(3))
+    assert shard.do(Describe([("a", "g")])).found[0].failures == ()
+    received = [shard.do(Receive(1, 0)).messages[0] for _ in range(2)]
+    assert [one.delivery - 1 - one.accounted for one in received] == [0, 1]
+    assert [one.attempt for one in shard.do(Describe([("a", "g")])).found[0].failures] == [3, 4]
+
+
+def test_a_blocked_task_that_expires_is_a_dead_letter_since_version_3() -> None:
+    for version, phase in (2, Phase.EXPIRED), (3, Phase.DEAD_LETTERED):
+        shard = upgraded(retention_ms=1_000, dead_letter_queue="dead", rules=TaskRules(status_ms=9_000))
+        shard.do_all(Upgrade(version), Submit([named("a"), named("b", "a")]))
+        shard.now += 1_000
+        assert shard.do(Describe([("b", "g")])).found[0].phase is phase
