@@ -104,6 +104,15 @@ async def test_a_submit_is_retried_as_a_whole_or_from_where_it_stopped(client: C
     assert len(set(ids)) == len(bodies(shadowq)) == 25
 
 
+async def test_a_retry_gets_its_id_though_the_parent_has_failed_since(client: Client) -> None:
+    await client.set_attributes("q", MessageRetentionPeriod=3600)
+    method, parent = client.managers.choose().methods["Submit"], await client.submit("q", "x")
+    request = pb.SubmitRequest(queue="q", tasks=[pb.NewTask(body="x", after=[parent], needs_results=True)])
+    first = await method(request, metadata=[("shadowq-invocation-id", "1")])
+    await client.cancel("q", parent)
+    assert await method(request, metadata=[("shadowq-invocation-id", "1"), ("shadowq-retry", "1")]) == first
+
+
 async def test_a_recall_takes_no_new_task_and_bars_the_former_stream(client: Client) -> None:
     await client.submit_many("q", [NewTask("a"), NewTask("b")])
     former = client.managers.choose().methods["Work"]()

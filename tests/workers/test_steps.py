@@ -85,6 +85,23 @@ async def test_what_cannot_be_kept_is_refused(shadowq: ShadowQ) -> None:
         later.submit(first.output)
 
 
+async def test_a_step_does_not_expire_in_silence(shadowq: ShadowQ) -> None:
+    first = later.using(delay=4 * DAY_S).submit(DAY)
+    with pytest.raises(ClientError, match="this one would expire first"):
+        later.submit(first.output)
+    second = later.using(delay=4 * DAY_S).submit(first.output)
+    third = later.submit(second.output)
+    BlockingClient().set_attributes("steps-dead", MessageRetentionPeriod=DAY_S)
+    shadowq.advance(4 * DAY_S + 60)
+    await app.drain()
+    assert second.result() == DAY + timedelta(2)
+    with pytest.raises(TaskFailed, match=r"dead-lettered: .* while it waited for dependencies"):
+        third.result()
+    assert [one["MessageId"] for one in wait_for(lambda: shadowq.messages("steps-dead"), 30)] == [third.id]
+    with pytest.raises(ClientError, match="has ended already"):
+        third.cancel()
+
+
 async def test_a_running_task_is_cancelled(client: Client) -> None:
     worker, began = Worker(heartbeat_s=0.5), asyncio.Event()
 

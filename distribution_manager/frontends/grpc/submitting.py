@@ -16,7 +16,6 @@ from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
-from distribution_manager.frontends.grpc.dependencies import check_dependencies
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, invocation_of
 from distribution_manager.queues.message_rules import ATTRIBUTES_MAX, content_bytes
@@ -40,7 +39,7 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
         with caller.call("SendMessage") as call:
             queue = await call.queue(request.queue)
             with spans.submit(call.record, caller.parent) if spans else contextlib.nullcontext(caller.parent) as span:
-                batches = _batches(await _checked(caller, queue, request.tasks, span.x_ray if span else ""))
+                batches = _batches(await _checked(caller, queue, request.tasks, span.x_ray if span else "", metadata))
                 await send(call, queue, next(batches))
         for batch in batches:
             with caller.call("SendMessage") as call:
@@ -51,7 +50,9 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
     return pb.SubmitResponse(ids=ids)
 
 
-async def _checked(caller: Caller, queue: QueueMetadata, tasks: Sequence[pb.NewTask], trace: str) -> list[Content]:
+async def _checked(
+    caller: Caller, queue: QueueMetadata, tasks: Sequence[pb.NewTask], trace: str, metadata: Mapping[str, str]
+) -> list[Content]:
     check_range("tasks", len(tasks), 1, SUBMIT_MAX, "tasks")
     for place, task in enumerate(tasks):  # first: to go through a million entries would stall the manager
         check_range(f"tasks[{place}].after", len(task.after), 0, DEPENDENCIES_MAX, "ids or names")
@@ -59,16 +60,21 @@ async def _checked(caller: Caller, queue: QueueMetadata, tasks: Sequence[pb.NewT
         check_range(f"tasks[{place}].metadata", entries, 0, ATTRIBUTES_MAX, "entries")
     if problem := order_problem(tasks):
         raise invalid(*problem)
-    contents = []
+    queues, contents, with_options = caller.gate.queues, [], {}
     for place, task in enumerate(tasks):
         try:
             contents.append(content_of(task, caller.principal.sender_id, trace, fifo=queue.fifo))
             if len(tasks) > 1 or task.after:
-                await caller.gate.queues.check_message(queue, contents[-1], (caller.principal, caller.conditions))
+                with_options[place] = await queues.check_message(
+                    queue, contents[-1], (caller.principal, caller.conditions)
+                )
         except InvalidMessageError as error:
             raise invalid_task(place, error) from None
     if any(task.after for task in tasks):
-        await check_dependencies(caller, queue, tasks)
+        dependencies = queues.dependencies(queue, caller.principal, invocation_of(metadata, "", ""))
+        need_results = {place for place, task in enumerate(tasks) if task.needs_results}
+        if problems := await dependencies.problems(with_options, need_results):
+            raise invalid(f"tasks[{min(problems)}].after", problems[min(problems)])
     return contents
 
 
@@ -96,7 +102,9 @@ def _invocation(caller: Caller, metadata: Mapping[str, str], batch: list[Content
 async def _send(
     caller: Caller, call: Call, queue: QueueMetadata, batch: list[Content], ids: list[str], *, invocation: Invocation
 ) -> None:
-    outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions, invocation)
+    outcomes = await caller.gate.queues.send(
+        queue, batch, caller.principal, caller.conditions, invocation, dependencies_checked=True
+    )
     for content, outcome in zip(batch, outcomes, strict=True):
         if isinstance(outcome, InvalidMessageError):
             raise invalid_task(len(ids), outcome)

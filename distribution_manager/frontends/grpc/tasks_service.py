@@ -27,6 +27,7 @@ from distribution_manager.frontends.grpc.submitting import submit
 from distribution_manager.frontends.grpc.work_stream import WorkStream
 from distribution_manager.frontends.trace_parents import from_w3c
 from distribution_manager.queues.errors import drop_tracebacks
+from distribution_manager.queues.results import RefusalReason
 from shadowq.v1 import GRPC_AUDIENCE, SERVICE
 from shadowq.v1 import tasks_pb2 as pb
 
@@ -122,6 +123,8 @@ class TasksService:
             (reason,) = await self._gate.queues.cancel(
                 queue, [(request.task, request.group)], caller.principal, running=request.running
             )
+            if reason is RefusalReason.NOT_WAITING and request.running and self._gate.queues.knows_retries:
+                raise CallError(Code.FAILED_PRECONDITION, "The task has ended already.")
             if reason is not None:
                 raise refused(reason)
         return pb.CancelResponse()
