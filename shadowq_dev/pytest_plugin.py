@@ -5,9 +5,10 @@ Every pytest run imports this module, so it imports ShadowQ only when a test nee
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -41,7 +42,7 @@ def shadowq(monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config) -> Ite
             monkeypatch.setenv(name, value)
         if pytestconfig.getini(REDIRECT):
             _redirect(monkeypatch, running)
-            _redirect_botocore(monkeypatch, running.url)
+            _redirect_botocore(monkeypatch)
         yield running
 
 
@@ -56,17 +57,12 @@ def _redirect(monkeypatch: pytest.MonkeyPatch, running: ShadowQ) -> None:
     monkeypatch.delenv("SHADOWQ_CONTEXT", raising=False)
 
 
-def _redirect_botocore(monkeypatch: pytest.MonkeyPatch, url: str) -> None:
-    """Its clients read the environment only once, and not at all if they have an ``endpoint_url``."""
+def _redirect_botocore(monkeypatch: pytest.MonkeyPatch) -> None:
+    from shadowq_dev.children.sitecustomize import DIRECTORY, redirected  # noqa: PLC0415
+
+    monkeypatch.setenv("PYTHONPATH", DIRECTORY, prepend=os.pathsep)
     try:
         endpoint = import_module("botocore.endpoint").Endpoint
     except ImportError:
         return
-    original = endpoint.make_request
-
-    def make_request(self: object, operation_model: Any, request_dict: dict[str, Any]) -> Any:
-        if operation_model.service_model.service_name == "sqs":
-            request_dict["url"] = url + "/"
-        return original(self, operation_model, request_dict)
-
-    monkeypatch.setattr(endpoint, "make_request", make_request)
+    monkeypatch.setattr(endpoint, "make_request", redirected(endpoint.make_request))

@@ -16,7 +16,7 @@ import asyncio, os, boto3, celery, shadowq
 
 URL, GRPC = os.environ["PRODUCTION"].split()
 clients = [shadowq.Client(), shadowq.Client(GRPC)]
-sqs = boto3.client("sqs")
+sqs = boto3.client("sqs", endpoint_url=URL)
 tasks = celery.Celery(broker=URL.replace("http", "shadowq"))
 
 def send():
@@ -35,7 +35,7 @@ def test_here(shadowq, again):
     assert len(shadowq.messages("q")) == 5
 
 def test_in_a_child(shadowq):
-    subprocess.run([sys.executable, "-c", "import application; application.send()"], check=True)
+    subprocess.run([sys.executable, "-c", "import application, sys; application.send(); sys.customized"], check=True)
     assert len(shadowq.messages("q")) == 5
 """
 
@@ -43,6 +43,7 @@ def test_in_a_child(shadowq):
 def test_no_client_reaches_the_cluster_of_its_settings(shadowq: ShadowQ, tmp_path: Path) -> None:
     (tmp_path / "application.py").write_text(APPLICATION)
     (tmp_path / "test_application.py").write_text(TESTS)
-    environment = os.environ | {"PRODUCTION": f"{shadowq.url} {shadowq.grpc}"}
+    (tmp_path / "sitecustomize.py").write_text("import sys; sys.customized = True")
+    environment = os.environ | {"PYTHONPATH": str(tmp_path), "PRODUCTION": f"{shadowq.url} {shadowq.grpc}"}
     subprocess.run([sys.executable, "-m", "pytest", "-q", "--tb=short"], cwd=tmp_path, env=environment, check=True)
     assert "QueueUrls" not in boto3.client("sqs").list_queues()

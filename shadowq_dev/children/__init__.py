@@ -1,0 +1,1 @@
+"""The fixture puts this directory on the PYTHONPATH of child processes."""
