@@ -27,7 +27,7 @@ from distribution_manager.queues.texts import find_invalid_character, is_xml_tex
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
 from shadowq.quoting import excerpt
-from shadowq.v1 import TEXT_BYTES_MAX
+from shadowq.v1 import FUNCTION, FUNCTIONS, TEXT_BYTES_MAX
 
 ATTRIBUTES_MAX = 10
 ATTRIBUTE_NAME_CHARACTERS_MAX = 256
@@ -117,6 +117,8 @@ def check_message(queue: QueueMetadata, content: Content, size_bytes: int) -> No
             f"One or more parameters are invalid. Reason: Message must be shorter than {limit_bytes} bytes."
         )
     check_characters(content.body)
+    if content.attributes and FUNCTIONS in queue.attributes:
+        _check_function(queue, content)
     if content.trace_header:
         check_characters(content.trace_header)
     if content.group_id:
@@ -202,6 +204,16 @@ def _invalid(value: str, parameter: str, reason: str) -> InvalidMessageError:
 
 
 # --- attributes ----------------------------------------------------------------------------------------------------
+
+
+def _check_function(queue: QueueMetadata, content: Content) -> None:
+    known = queue.attributes[FUNCTIONS]
+    for name, _, value in unpack_attributes(content.attributes):
+        if name == FUNCTION and value not in known.split(","):
+            raise InvalidMessageError(
+                f"Queue {queue.name} has no function {excerpt(ascii(value))}. Start a worker that has it first. "
+                f"Its workers have declared: {excerpt(known)}"
+            )
 
 
 def check_attributes(attributes: list[Attribute]) -> None:

@@ -29,8 +29,10 @@ from distribution_manager.queues.option_validation import with_options
 from distribution_manager.queues.texts import is_name, is_queue_name, is_xml_text, utf8_length
 from shadowq.protocol.tasks import NO_OPTIONS
 from shadowq.quoting import QUOTED_CHARACTERS_MAX
+from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX
 
 TEXT_BYTES_MAX = 4_096
+assert FUNCTIONS_BYTES_MAX <= TEXT_BYTES_MAX
 SUBSCRIBERS_MAX = 20
 SCHEDULES_MAX = 20
 SCHEDULE_NAME_CHARACTERS_MAX = 80
@@ -57,6 +59,8 @@ def check_value(name: str, text: str) -> str:
         if text.lower() not in TASK_CHOICES[name]:
             raise invalid(name, text, f"Must be one of {', '.join(TASK_CHOICES[name])}.")
         return text.lower()
+    if name in (FUNCTIONS, DECLARATIONS):
+        return ",".join(text.replace(",", " ").split())
     if name == PAUSED_SCHEDULES:
         return ",".join(region_names(text))
     try:
@@ -154,7 +158,9 @@ def _check_schedule(name: str, schedule: Schedule, queue: Mapping[str, str], uni
 
 
 def check_for_version_2(name: str, text: str) -> None:
-    """A manager of release 0.2 would skip such a schedule's runs, and refuse changes of its queue."""
+    """Release 0.2 lacks some attributes. It would skip a newer schedule, and refuse changes of its queue."""
+    if name in (FUNCTIONS, DECLARATIONS):
+        raise invalid(name, text, "This needs release 0.3 in the whole cluster: shadowq upgrade --finish")
     if name.startswith(SCHEDULE_PREFIX) and not is_plain(decode_schedule(text).cron):
         reason = "Write five or six fields, with * for ? and with numbers for days, until an operator has run"
         raise invalid(name, text, f"{reason}: shadowq upgrade --finish")

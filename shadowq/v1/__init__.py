@@ -30,3 +30,11 @@ TOKEN_ALGORITHM: Final = "HS256"
 TOKEN_S_MAX: Final = 3600
 GRPC_AUDIENCE: Final = "shadowq"
 WATCH_AUDIENCE: Final = "shadowq-watch"
+
+FUNCTION = "function"
+"""The metadata entry that names a task's function."""
+FUNCTIONS = "Functions"
+"""The queue attribute that lists the values which FUNCTION may have."""
+DECLARATIONS = "Declarations"
+"""The queue attribute by which workers tell old code from new: shadowq/worker/declarations.py."""
+FUNCTIONS_BYTES_MAX = 4_096

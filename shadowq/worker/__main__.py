@@ -29,9 +29,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("app", metavar="MODULE:NAME", help="where the Worker is, such as jobs:app")
     parser.add_argument("--grpc", metavar="ADDRESSES", help="managers, the nearest first (default: $SHADOWQ_GRPC)")
-    parser.add_argument("--ca-file", metavar="FILE", help="authority of their certificates (default: $SHADOWQ_CA_FILE)")
+    parser.add_argument("--ca-file", metavar="FILE", help="CA of their certificates (default: $SHADOWQ_CA_FILE)")
     parser.add_argument("--queues", metavar="NAMES", help="only these of its queues, comma-separated")
     parser.add_argument("--concurrency", metavar="N", type=int, help="tasks at a time (default: the Worker's)")
+    parser.add_argument(
+        "--declare", action="store_true", help="set its queues to what this code declares, as for a rollback, and exit"
+    )
     options = parser.parse_args(arguments)
     try:
         worker = _load(options.app)
@@ -39,7 +42,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         logging.basicConfig(
             level=logging.INFO, handlers=[printable_handler("%(asctime)s %(levelname)s %(name)s: %(message)s")]
         )
-        uvloop.run(_run(worker, Client(options.grpc, ca_file=options.ca_file)))
+        uvloop.run((_declare if options.declare else _run)(worker, Client(options.grpc, ca_file=options.ca_file)))
     except (ConfigError, ClientError) as error:
         print(printable(f"shadowq: {error}"), file=sys.stderr)
         return 1
@@ -74,6 +77,14 @@ def _adjust(worker: Worker, queues: str | None, concurrency: int | None) -> None
         if not 1 <= concurrency <= TASKS_MAX:
             raise ConfigError(f"concurrency: must be 1 to {TASKS_MAX}, not {concurrency}")
         worker.concurrency = concurrency
+
+
+async def _declare(worker: Worker, client: Client) -> None:
+    async with client:
+        for name, queue in worker.queues.items():
+            if name in worker.handlers:
+                await queue.declare(client, force=True)
+                log.info("queue %s is as this code declares", name)
 
 
 async def _run(worker: Worker, client: Client) -> None:

@@ -1,4 +1,4 @@
-"""Submits, cancels and watches tasks. A call that fails for a passing reason is retried, at any manager."""
+"""Submits, cancels and watches tasks. A call that fails for a transient reason is retried, at any manager."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class NewTask:
         text = text_of(body)
         try:
             self.message = pb.NewTask(body=text, **fields)
-        except (TypeError, AttributeError):
+        except (TypeError, AttributeError, ValueError):
             for name, value in fields.items():
                 _check_option(name, value)
             raise
@@ -81,6 +81,8 @@ class NewTask:
 
 def _check_option(name: str, value: Any) -> None:
     """Protobuf's errors do not name the field."""
+    if name not in pb.NewTask.DESCRIPTOR.fields_by_name:
+        raise ValueError(f"there is no option {name}; there are {', '.join(Options.__annotations__)}") from None
     try:
         pb.NewTask(**{name: value})
     except (TypeError, AttributeError):

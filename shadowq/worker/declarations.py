@@ -1,6 +1,9 @@
 """Makes a queue what its application's code says.
 
-Invariant: only a starting worker changes a queue that exists, and only what code can declare.
+Model: a queue lists the hashes of its declarations, the current one last. Code whose hash comes earlier is *outdated*.
+Its restart during a deployment looks just like a rollback, so a rollback has to say what it is.
+Invariant: only a starting worker changes a queue that exists, and only what code can declare. An outdated one only
+adds the names of its functions.
 """
 
 from __future__ import annotations
@@ -8,12 +11,15 @@ from __future__ import annotations
 import json
 import logging
 from dataclasses import dataclass
+from hashlib import sha256
 
+from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX
 from shadowq.worker.client import Client, NewTask
 from shadowq.worker.managers import ClientError
 
 SCHEDULE_PREFIX = "Schedule.function-"
 DEAD_LETTER_RETENTION_S = 14 * 86_400
+DECLARATIONS_MAX = 10
 
 log = logging.getLogger("shadowq.worker")
 
@@ -25,6 +31,7 @@ class Declaration:
     queue: str
     dead_letter_queue: str
     attributes: dict[str, str]
+    functions: frozenset[str] = frozenset()
 
     async def submit(self, task: NewTask, client: Client) -> str:
         try:
@@ -35,24 +42,55 @@ class Declaration:
         await self._create(client)
         return (await client.submit_many(self.queue, [task]))[0]
 
-    async def apply(self, client: Client) -> None:
+    async def apply(self, client: Client, *, force: bool = False) -> None:
+        """``force``: also if it is outdated."""
+        present = await self._present(client)
+        own = sha256(json.dumps([self.attributes, sorted(self.functions)], sort_keys=True).encode()).hexdigest()[:12]
+        history, changes = names_in(present, DECLARATIONS), self._changes(present)
+        if own in history[:-1] and not force:
+            if changes:
+                text = "queue %s keeps the %s of newer code. To roll back, run: shadowq worker MODULE:NAME --declare"
+                log.warning(text, self.queue, ", ".join(changes))
+            known = names_in(present, FUNCTIONS)
+            changes, record = {}, {FUNCTIONS: _listed(self.functions.union(known)) if known else ""}
+        else:
+            history = [*(one for one in history if one != own), own][-DECLARATIONS_MAX:]
+            record = {FUNCTIONS: _listed(self.functions), DECLARATIONS: ",".join(history)}
+        record = {name: text for name, text in record.items() if text != present.get(name, "")}
+        if changes or record:
+            await self._change(client, changes, record, force=force)
+
+    async def _present(self, client: Client) -> dict[str, str]:
         try:
-            present = await client.attributes(self.queue)
+            return await client.attributes(self.queue)
         except ClientError as error:
             if error.code != "NOT_FOUND":
                 raise
-            await self._create(client)
-            present = await client.attributes(self.queue)
+        await self._create(client)
+        return await client.attributes(self.queue)
+
+    def _changes(self, present: dict[str, str]) -> dict[str, str]:
         wanted = {name: "" for name in present if name.startswith(SCHEDULE_PREFIX)} | self.attributes
         changes = {name: text for name, text in wanted.items() if _meaning(text) != _meaning(present.get(name, ""))}
-        if "RedrivePolicy" in changes:
-            await self._create_dead_letter_queue(client)
         if paused := present.get("PausedSchedules"):
             left = ",".join(name for name in paused.split(",") if changes.get(f"Schedule.{name}") != "")
             changes |= {} if left == paused else {"PausedSchedules": left}
+        return changes
+
+    async def _change(self, client: Client, changes: dict[str, str], record: dict[str, str], *, force: bool) -> None:
+        """A worker can do without the record, which a cluster refuses until its upgrade from 0.2 is finished."""
+        if "RedrivePolicy" in changes:
+            await self._create_dead_letter_queue(client)
         if changes:
             log.info("changing queue %s to what its code declares: %s", self.queue, changes)
-            await client.set_attributes(self.queue, **changes)
+        try:
+            await client.set_attributes(self.queue, **changes, **record)
+        except ClientError as error:
+            if error.code != "INVALID_ARGUMENT" and (force or error.code != "PERMISSION_DENIED"):
+                raise
+            if changes:
+                await client.set_attributes(self.queue, **changes)
+            log.warning("queue %s has not recorded this worker's functions: %s", self.queue, error)
 
     async def _create(self, client: Client) -> None:
         await self._create_dead_letter_queue(client)
@@ -60,6 +98,16 @@ class Declaration:
 
     async def _create_dead_letter_queue(self, client: Client) -> None:
         await _create_if_missing(client, self.dead_letter_queue, MessageRetentionPeriod=DEAD_LETTER_RETENTION_S)
+
+
+def names_in(attributes: dict[str, str], name: str) -> list[str]:
+    return attributes[name].split(",") if name in attributes else []
+
+
+def _listed(functions: frozenset[str]) -> str:
+    """Empty if they are too many. Then the queue accepts any."""
+    text = ",".join(sorted(functions))
+    return text if len(text) <= FUNCTIONS_BYTES_MAX else ""
 
 
 async def _create_if_missing(client: Client, queue: str, **attributes: object) -> None:

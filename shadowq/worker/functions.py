@@ -15,19 +15,19 @@ from functools import partial, update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from shadowq.quoting import excerpt
+from shadowq.v1 import FUNCTION, FUNCTIONS
 from shadowq.worker.background import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
-from shadowq.worker.declarations import SCHEDULE_PREFIX, Declaration
-from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, check_range
+from shadowq.worker.declarations import SCHEDULE_PREFIX, Declaration, names_in
+from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, NotHere, check_function, check_range
 from shadowq.worker.jobs import Job
 from shadowq.worker.signatures import Signature, json_text, read_body
 from shadowq.worker.task import Backoff, Fail, Task, text_of
 
-FUNCTION = "function"
-"""The name of the metadata entry."""
 ATTEMPTS_DEFAULT = 5
-ATTEMPTS_MAX = 1_000
+ATTEMPTS_MAX = 999
+"""The queue allows one more: see Handler.is_exhausted."""
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -112,9 +112,10 @@ class Queue:
 
     def __init__(self, declared: Declaration, weight: int, process: bool) -> None:
         self.name = declared.queue
-        self.fallback = Handler(self._unknown, weight, None, DEFAULT_BACKOFF, process)
+        self.fallback = Handler(self._unknown, weight, None, DEFAULT_BACKOFF, process, prepare=self._leave_to_others)
         self._declared = declared
         self._handlers: dict[str | bytes, Handler] = {}
+        self._signatures: dict[str, Signature] = {}
         self._schedules: dict[str, str] = {}
 
     def task(
@@ -150,6 +151,7 @@ class Queue:
                 attempts=attempts,
                 prepare=fetch_results,
             )
+            self._signatures[made.name] = made._signature
             return made
 
         return register
@@ -158,9 +160,16 @@ class Queue:
         return self._handlers.get(task.metadata.get(FUNCTION, "")) or replace(self.fallback, process=False)
 
     def declaration(self) -> Declaration:
-        attempts = max([ATTEMPTS_DEFAULT, *(handler.attempts for handler in self._handlers.values())])
+        attempts = max([ATTEMPTS_DEFAULT, *(handler.attempts + 1 for handler in self._handlers.values())])
         redrive = {"RedrivePolicy": redrive_policy(self._declared.dead_letter_queue, attempts)}
-        return replace(self._declared, attributes=self._declared.attributes | redrive | self._schedules)
+        attributes = self._declared.attributes | redrive | self._schedules
+        return replace(self._declared, attributes=attributes, functions=frozenset(self._signatures))
+
+    async def declare(self, client: Client, *, force: bool = False) -> None:
+        """``force``: also over what newer code has declared. Raises ClientError, and TypeError for bad annotations."""
+        for signature in self._signatures.values():
+            signature.types()
+        await self.declaration().apply(client, force=force)
 
     def _schedule(self, function: Submitter[..., Any], cron: str, time_zone: str) -> None:
         try:
@@ -171,8 +180,14 @@ class Queue:
         schedule = {"cron": cron, "body": body, **zone, "attributes": {FUNCTION: function.name}}
         self._schedules[SCHEDULE_PREFIX + function.name] = text_of(schedule)
 
+    async def _leave_to_others(self, task: Task, client: Client) -> None:
+        if (name := task.metadata.get(FUNCTION)) in names_in(await client.attributes(self.name), FUNCTIONS):
+            raise NotHere(f"this worker lacks the function {name!r} of queue {self.name}")
+
     async def _unknown(self, task: Task) -> None:
-        """It is tried again: during a deployment, a newer worker may know it."""
+        """It is retried: during a deployment, another worker may know it."""
+        if FUNCTION not in task.metadata:
+            raise LookupError(f"the task names no function: it lacks the message attribute {FUNCTION!r}")
         raise LookupError(
             f"this worker has no function {excerpt(repr(task.metadata.get(FUNCTION)))} on queue {self.name}"
         )

@@ -13,9 +13,13 @@ from shadowq.worker.task import Backoff, Task
 DEFAULT_BACKOFF = Backoff()
 
 
+class NotHere(Exception):
+    """From ``Handler.prepare``: the task is for another worker, and loses no attempt."""
+
+
 @dataclass(frozen=True)
 class Handler:
-    """``attempts`` 0: as many as its queue allows. ``prepare``: before each attempt; repeated in an outage."""
+    """``attempts`` 0: as many as its queue allows. ``prepare``: before each attempt; retried in an outage."""
 
     function: Callable[[Task], Any]
     weight: int
@@ -24,6 +28,10 @@ class Handler:
     process: bool
     attempts: int = 0
     prepare: Callable[[Task, Client], Awaitable[None]] | None = None
+
+    def is_exhausted(self, attempt: int, lost_attempts: int) -> bool:
+        """A last attempt that died beside other tasks is granted again: one of those may have caused the crash."""
+        return 0 < self.attempts < attempt - (lost_attempts == 1)
 
 
 def check_function(function: Callable[..., object], *, process: bool) -> None:

@@ -35,7 +35,7 @@ log = logging.getLogger("shadowq.worker")
 class Link:
     """``room``: for how many more tasks the worker has room. ``take``: gets each task.
 
-    ``refused``: gets an error that another attempt would not mend. It must call ``stop``.
+    ``refused``: gets an error that another attempt would not fix. It must call ``stop``.
     """
 
     def __init__(

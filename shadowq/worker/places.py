@@ -2,6 +2,8 @@
 
 Model: handlers in processes have a link of their own, so that their backlog does not take the places of the others.
 A task that finds no place goes back, and loses no attempt. A *suspect* may have crashed earlier workers.
+If the other tasks do not end in time, suspects are passed on until those have. The next one waits twice as long, so
+one runs in the end even if all tasks are long.
 Invariant: a suspect begins only when the queues know how all other tasks have ended, except those that hang.
 """
 
@@ -20,6 +22,8 @@ from shadowq.worker.task import Task
 
 WAIT_S_MAX = 1.0
 """For a place. Another worker may have one, and a crash would cost the task an attempt."""
+ALONE_WAIT_S = 10.0
+"""How long a suspect waits for the other tasks, at first."""
 LOOK_S = 0.5
 ALONE_LOOK_S = 0.02
 STALLED_S = 300.0
@@ -36,6 +40,7 @@ class Held:
     receipt: str
     process: bool
     began: bool = False
+    passed_on: bool = False
     since_s: float = field(default_factory=time.monotonic)
     running: asyncio.Task[pb.Report] = field(init=False)
 
@@ -51,6 +56,9 @@ class Places:
         self._slots = asyncio.Semaphore(concurrency)
         self._process_slots = asyncio.Semaphore(processes)
         self._suspect: Held | None = None
+        self._alone_wait_s = ALONE_WAIT_S
+        self._long: set[Held] = set()
+        """The tasks for which a suspect has waited in vain."""
         self._wary = False
         """The latest task was a suspect. More may follow, so tasks are taken one by one."""
         self._passed_over: bool | None = None
@@ -71,6 +79,8 @@ class Places:
         self._process_room -= held.process
         if self._suspect is not None or self.links[held.process].stopping:
             self._give_back(held)
+        elif suspect and any(not one.task.cancelled for one in self._long):
+            held.passed_on = self._give_back(held)
         elif suspect:
             self.give_back_waiting(but=held)
             self._suspect, self._wary = held, True
@@ -81,6 +91,7 @@ class Places:
 
     def remove(self, held: Held) -> None:
         self.held.remove(held)
+        self._long.discard(held)
         self._process_room += held.process
         if held.began:
             self._moved_s = time.monotonic()
@@ -94,6 +105,7 @@ class Places:
             log.warning("task %s of %s may have crashed a worker: it will run alone", held.task.id, held.task.queue)
             while not self._is_alone(held):  # noqa: ASYNC110 - it is rare, and has many causes
                 await asyncio.sleep(ALONE_LOOK_S)
+            self._alone_wait_s = ALONE_WAIT_S
         async with self._process_slots if held.process else contextlib.nullcontext(), self._slots:
             held.began, self._moved_s = True, time.monotonic()
             yield
@@ -110,6 +122,8 @@ class Places:
             if self._passed_over is not None and self.links[self._passed_over].expects_tasks and not is_full:
                 self._passed_over = None
                 self._wake()
+            if self._suspect is not None:
+                self._look_at(self._suspect, now_s)
             for held in self.held - {self._suspect}:
                 if now_s > held.since_s + WAIT_S_MAX and self._give_back(held) and self._process_room >= 0:
                     self._passed_over = held.process
@@ -117,6 +131,17 @@ class Places:
                 complained_s, oldest = now_s, min(self.held, key=lambda one: one.since_s).task
                 text = "this worker takes no tasks, and none has ended for %d s. The oldest is %s of %s"
                 log.warning(text, now_s - self._moved_s, oldest.id, oldest.queue)
+
+    def _look_at(self, suspect: Held, now_s: float) -> None:
+        if suspect.task.cancelled:  # it hangs
+            self._suspect = None
+            self._wake()
+        elif now_s > suspect.since_s + self._alone_wait_s and self._give_back(suspect):
+            text = "task %s of %s goes back to its queue: the other tasks have not ended within %g s"
+            log.warning(text, suspect.task.id, suspect.task.queue, self._alone_wait_s)
+            suspect.passed_on, self._wary = True, False
+            self._long = self.held - {suspect}
+            self._alone_wait_s *= 2
 
     def _give_back(self, held: Held) -> bool:
         """Only if that costs it no attempt."""

@@ -25,11 +25,11 @@ from shadowq.v1.texts import fitted
 from shadowq.worker.client import Client
 from shadowq.worker.current import TARGET, TASK
 from shadowq.worker.failures import failure_of
-from shadowq.worker.handler import Handler
+from shadowq.worker.handler import Handler, NotHere
 from shadowq.worker.leases import Lease
 from shadowq.worker.link import Link
 from shadowq.worker.managers import ClientError
-from shadowq.worker.places import Held, Places
+from shadowq.worker.places import STALLED_S, Held, Places
 from shadowq.worker.pools import Processes, Threads
 from shadowq.worker.task import Fail, Retry, Task, short_text_of, unstorable
 from shadowq.worker.tracing import span
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 GIVE_BACK_S = 4.0
 """How long a worker that stops waits for the answers to its last reports."""
 IDLE_LOOK_S = 0.01
+PASS_ON_S = 5
+"""The delay of a task that is left to other workers. Without one, it would come right back."""
 NO_ATTEMPT_LEFT = "no attempt is left"
 
 Next = Callable[[Task], Awaitable[object]]
@@ -58,6 +60,7 @@ class Run:
         self._loop = asyncio.get_running_loop()
         self._stopping = False
         self._taken = 0
+        self._quiet_until_s = 0.0
         self._refusal: ClientError | None = None
         self._over = asyncio.Event()
         self._threads = Threads()
@@ -100,7 +103,7 @@ class Run:
     async def _queues(self) -> list[str]:
         for name, declared in self._worker.queues.items():
             if name in self._worker.handlers:
-                await self._despite_outages(declared.declaration().apply)
+                await self._despite_outages(declared.declare)
         return [queue for queue in self._worker.handlers if self._failures is None or await self._exists(queue)]
 
     async def _despite_outages(self, call: Callable[[Client], Awaitable[None]]) -> None:
@@ -187,13 +190,13 @@ class Run:
         held, leases = Held(task, given.receipt, handler.process), self._places.links[handler.process].leases
         if given.queue in self._worker.queues:
             handler = self._worker.queues[given.queue].handler_of(task)
-        held.running = self._loop.create_task(self._outcome(handler, held, deadline_s))
+        exhausted = handler.is_exhausted(task.attempt, given.lost_attempts)
+        suspect = is_suspect(task.attempt, given.lost_attempts, handler.attempts or given.attempts_max)
+        held.running = self._loop.create_task(_give_up(held) if exhausted else self._outcome(handler, held, deadline_s))
         lease = Lease(given.queue, given.receipt, partial(_lost, held))
         task.on_save = lambda progress: self._loop.call_soon_threadsafe(leases.save, lease, progress)
         leases.add(lease)
-        self._places.add(
-            held, suspect=is_suspect(task.attempt, given.lost_attempts, handler.attempts or given.attempts_max)
-        )
+        self._places.add(held, suspect=suspect and not exhausted)
         self._taken += 1
         held.running.add_done_callback(lambda _: leases.finish(lease, self._finish(handler, held)))
         if self._over.is_set():
@@ -202,7 +205,7 @@ class Run:
     def _finish(self, handler: Handler, held: Held) -> pb.Report:
         self._places.remove(held)
         if not held.began:
-            return pb.Report(retry=pb.Retry(unstarted=True))
+            return _unstarted(PASS_ON_S if held.passed_on else 0)
         if held.running.cancelled() or held.running.exception() is not None:
             if self._over.is_set():
                 return _retry(0, pb.Failure(error="interrupted: its worker has stopped"))
@@ -213,6 +216,11 @@ class Run:
         try:
             async with self._places.place_for(held):
                 return _done(await self._attempt(handler, held.task, deadline_s))
+        except NotHere as reason:
+            if self._loop.time() >= self._quiet_until_s:
+                self._quiet_until_s = self._loop.time() + STALLED_S
+                log.warning("%s: its tasks wait for a worker that has it", reason)
+            return _unstarted(PASS_ON_S)
         except BaseException as error:
             if _is_interruption(error):
                 raise
@@ -221,8 +229,6 @@ class Run:
             return _failed(handler, held.task, error)
 
     async def _attempt(self, handler: Handler, task: Task, deadline_s: float | None) -> object:
-        if 0 < handler.attempts < task.attempt:
-            raise Fail(NO_ATTEMPT_LEFT)
         if handler.prepare is not None:
             await self._despite_outages(partial(handler.prepare, task))
         TASK.set(task)
@@ -277,6 +283,16 @@ def _failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:
     if 0 < handler.attempts <= task.attempt:
         return pb.Report(failed=pb.Failed(reason=NO_ATTEMPT_LEFT, failure=failure_of(error)))
     return _retry(delay_s, failure_of(error))
+
+
+async def _give_up(held: Held) -> pb.Report:
+    held.began = True
+    log.warning("task %s of %s is given up: %s", held.task.id, held.task.queue, NO_ATTEMPT_LEFT)
+    return pb.Report(failed=pb.Failed(reason=NO_ATTEMPT_LEFT))
+
+
+def _unstarted(delay_s: int) -> pb.Report:
+    return pb.Report(retry=pb.Retry(unstarted=True, delay={"seconds": delay_s}))
 
 
 def _retry(delay_s: float, failure: pb.Failure) -> pb.Report:

@@ -76,6 +76,78 @@ async def test_suspects_run_alone(client: Client, lost: int, attempts: int, toge
     assert seen == [(lost + 1, together)] * 4
 
 
+def lose_a_worker(times: int) -> None:
+    for _ in range(times):
+        assert boto3.client("sqs").receive_message(QueueUrl="q", MaxNumberOfMessages=10, VisibilityTimeout=0)[
+            "Messages"
+        ]
+
+
+@pytest.mark.parametrize(
+    ("attempts", "lost", "state"), [(1, 1, "done"), (1, 2, "dead-lettered"), (2, 2, "dead-lettered")]
+)
+async def test_only_a_crash_alone_uses_up_a_last_attempt(client: Client, attempts: int, lost: int, state: str) -> None:
+    app, seen = Worker(), []
+
+    @app.queue("q").task(attempts=attempts)
+    async def look() -> None:
+        seen.append((await client.counts("q")).in_flight)
+
+    jobs = [look.submit(), look.submit()]
+    lose_a_worker(lost)
+    await app.drain(client)
+    assert [(job.status().state, len(job.status().failures)) for job in jobs] == [(state, lost)] * 2
+    assert seen == ([1, 1] if state == "done" else [])
+
+
+async def test_a_long_task_holds_up_neither_a_suspect_nor_its_worker(
+    client: Client, shadowq: ShadowQ, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("shadowq.worker.places.ALONE_WAIT_S", 0.1)
+    busy, idle, may_end, began = Worker(heartbeat_s=60), Worker(), asyncio.Event(), []
+
+    @busy.task("q")
+    async def handle(task: Task) -> None:
+        began.append(task.body)
+        await may_end.wait()
+
+    suspect, sqs = await client.submit("q", "suspect"), boto3.client("sqs")
+    lose_a_worker(1)
+    sqs.receive_message(QueueUrl="q", VisibilityTimeout=60)
+    await client.submit("q", "long")
+    running = asyncio.create_task(busy.run(client))
+    await until(lambda: began)
+    shadowq.advance(60)
+    await until(lambda: "goes back to its queue" in caplog.text)
+    await client.submit("q", "next")
+    await until(lambda: began == ["long", "next"])
+    shadowq.advance(6)
+    await until(lambda: busy._run._taken > 3)
+    assert caplog.text.count("will run alone") == 1
+    busy.stop()
+    monkeypatch.setattr("shadowq.worker.places.ALONE_WAIT_S", 60)
+    idle.task("q")(lambda _: may_end.is_set())
+    other = asyncio.create_task(idle.run(client))
+    while not (status := await client.status("q", suspect)).ended:
+        shadowq.advance(5 * (status.state == "delayed"))
+    assert (status.result, status.attempts) == ("false", 3)
+    may_end.set()
+    idle.stop()
+    await asyncio.gather(running, other)
+
+
+async def test_a_suspect_that_hangs_does_not_stop_its_worker(client: Client) -> None:
+    app, began, may_end = Worker(), threading.Event(), threading.Event()
+    app.task("q", timeout_s=0.01)(lambda _: began.set() or may_end.wait())
+    app.task("dead")(lambda _: may_end.set())
+    await client.submit("q", "x")
+    lose_a_worker(2)
+    draining = asyncio.create_task(app.drain(client))
+    await until(began.is_set)
+    await client.submit("dead", "x")
+    assert list(map(type, await draining)) == [TimeoutError]
+
+
 async def test_retries_make_no_suspect(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     app = Worker()
 

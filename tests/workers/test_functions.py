@@ -75,6 +75,45 @@ def test_bad_arguments_store_nothing() -> None:
     assert BlockingClient().counts("shop") == (0, 0, 0)
 
 
+def test_no_part_of_a_value_is_dropped() -> None:
+    @dataclass
+    class Gift(Order):
+        card: str
+
+    @Worker().queue("q").task()
+    def pack(orders: dict[int, list[Order]], weight: float | None = None, extra: Any = None) -> None: ...
+
+    job = pack.submit({1: [ORDER]}, 1, {2: Gift(**vars(ORDER), card="")})
+    for arguments, text in [
+        (({1: [ORDER, Gift(**vars(ORDER), card="")]},), "orders: the field 'card' would be lost"),
+        (({}, float("inf")), "weight: JSON has no number inf"),
+        (({}, None, {1: {float("nan")}}), "extra: JSON has no number nan"),
+        (({}, None, [job]), "extra: .* use job.output"),
+    ]:
+        with pytest.raises(TypeError, match=text):
+            pack.submit(*arguments)
+    with pytest.raises(ValueError, match=r"no option priorty; .* priority"):
+        pack.using(priorty=1).submit({})
+    assert BlockingClient().counts("q") == (1, 0, 0)
+
+
+@dataclass
+class Parcel:
+    content: Missing  # noqa: F821
+
+
+@pytest.mark.parametrize("annotations", [{"value": "Missing"}, {"value": "list[Parcel]"}, {"return": "Parcel"}])
+async def test_an_unresolved_annotation_stops_callers_and_workers(annotations: dict[str, str]) -> None:
+    def weigh(value: object) -> None: ...
+
+    worker, weigh.__annotations__ = Worker(), annotations
+    text = r"weigh\(\): an annotation is needed at run time, but name 'Missing'"
+    with pytest.raises(TypeError, match=text):
+        worker.queue("q").task()(weigh).submit([])
+    with pytest.raises(TypeError, match=text):
+        await worker.drain()
+
+
 @pytest.mark.long
 async def test_what_fails_says_why_and_is_kept(shadowq: ShadowQ) -> None:
     def sent(function: str, body: object) -> Any:
@@ -86,7 +125,7 @@ async def test_what_fails_says_why_and_is_kept(shadowq: ShadowQ) -> None:
         (repeat.submit(3, 3), 1, "cannot be stored: Expected `str`, got `int`"),
         (sent("repeat", {"arguments": {"value": "x", "times": "2"}}), 1, "argument times: Expected `int`"),
         (sent("repeat", "text"), 1, "no call of a function"),
-        (sent("gone", {}), 5, "has no function 'gone' on queue shop"),
+        (sent("gone", {}), 6, "has no function 'gone' on queue shop"),
     ]
     while not (await cases[-1][0].astatus()).ended:
         await app.drain()
@@ -113,7 +152,8 @@ async def test_a_worker_makes_its_queue_what_the_code_says(shadowq: ShadowQ, cap
     new.queue("q", dead_letter_queue="other", max_in_flight=2).task(name="x", attempts=8)(lambda: None)
     await new.drain()
     found = client.attributes("q")
-    assert found.pop("RedrivePolicy").endswith(':other","maxReceiveCount":8}')
+    assert found.pop("RedrivePolicy").endswith(':other","maxReceiveCount":9}')
+    assert (found.pop("Functions"), found.pop("Declarations").count(",")) == ("x", 1)
     assert found == {"FairQueue": "false", "MaxInFlight": "2", "StatusRetentionSeconds": "604800"}
 
 

@@ -16,6 +16,7 @@ from distribution_manager.core.cluster.task_options import SECONDS_MAX
 from shadowq.protocol.commands import Settings
 from shadowq.protocol.limits import IN_FLIGHT_MAX_STANDARD
 from shadowq.protocol.tasks import NO_RULES, STRICT_ADVANTAGE_MS, Action, Limits, Subscriber, TaskRules
+from shadowq.v1 import DECLARATIONS, FUNCTIONS
 
 RATE_MAX = 1_000_000
 COPY_TO = "CopyTo"
@@ -42,7 +43,7 @@ TASK_CHOICES: Mapping[str, tuple[str, ...]] = {
     "OnDeadline": (Action.DEAD_LETTER.value, Action.DROP.value),
     "OnFailedDependency": (Action.DEAD_LETTER.value, Action.DROP.value, Action.RUN.value),
 }
-TASK_ATTRIBUTES = frozenset({*TASK_NUMBERS, *TASK_CHOICES, COPY_TO, PAUSED_SCHEDULES})
+TASK_ATTRIBUTES = frozenset({*TASK_NUMBERS, *TASK_CHOICES, COPY_TO, PAUSED_SCHEDULES, FUNCTIONS, DECLARATIONS})
 
 
 def tags_of(attributes: Iterable[str]) -> dict[str, str]:
