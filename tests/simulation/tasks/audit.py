@@ -259,6 +259,8 @@ class Audit:
         if 0 < ledger.settings.max_receive_count < number - message.unstarted:
             ledger.report("dead letters", f"{message} was received {number} times")
         message.receives, message.dependencies = number, []
+        if ledger.version < 3:
+            message.receives_before_version_3 = number
         message.passed_by.clear()
         ledger.recent.append((ledger.now_ms, message.group))
         if message.group:

@@ -40,6 +40,7 @@ class Message:
     dead_letter: bool = False
     key: int = 0
     receives: int = 0
+    receives_before_version_3: int = 0
     unstarted: int = 0
     """Those of its receives that were no attempts."""
     given_back: dict[int, bool] = field(default_factory=dict)

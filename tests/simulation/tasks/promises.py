@@ -64,8 +64,10 @@ def check_attempts(ledger: Ledger, message: Message, received: Received) -> None
     if not message.dead_letter and received.receive_count != received.delivery - message.unstarted:
         ledger.report("attempts", f"{message} came as attempt {received.receive_count}")
     last_failed = max((number for number, began in message.given_back.items() if began), default=0)
-    lost = sum(number not in message.given_back for number in range(last_failed + 1, received.delivery))
-    if received.delivery - 1 - received.accounted != lost and received.delivery not in message.given_back:
+    unreported = [number for number in range(last_failed + 1, received.delivery) if number not in message.given_back]
+    lost = sum(number > message.receives_before_version_3 for number in unreported)
+    right = {lost, len(unreported)}  # the latter if it was no task yet at the upgrade
+    if received.delivery - 1 - received.accounted not in right and received.delivery not in message.given_back:
         ledger.report("attempts", f"{message} does not tell that it has lost {lost} workers")
 
 
