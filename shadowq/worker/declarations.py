@@ -12,6 +12,7 @@ import json
 import logging
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import takewhile
 
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX
 from shadowq.worker.client import Client, NewTask
@@ -43,7 +44,7 @@ class Declaration:
         return (await client.submit_many(self.queue, [task]))[0]
 
     async def apply(self, client: Client, *, force: bool = False) -> None:
-        """``force``: also if it is outdated."""
+        """``force``: also if it is outdated. Later declarations are forgotten, so they can be deployed again."""
         present = await self._present(client)
         own = sha256(json.dumps([self.attributes, sorted(self.functions)], sort_keys=True).encode()).hexdigest()[:12]
         history, changes = names_in(present, DECLARATIONS), self._changes(present)
@@ -54,7 +55,7 @@ class Declaration:
             known = names_in(present, FUNCTIONS)
             changes, record = {}, {FUNCTIONS: _listed(self.functions.union(known)) if known else ""}
         else:
-            history = [*(one for one in history if one != own), own][-DECLARATIONS_MAX:]
+            history = [*takewhile(lambda one: one != own, history), own][-DECLARATIONS_MAX:]
             record = {FUNCTIONS: _listed(self.functions), DECLARATIONS: ",".join(history)}
         record = {name: text for name, text in record.items() if text != present.get(name, "")}
         if changes or record:

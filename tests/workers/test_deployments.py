@@ -37,9 +37,9 @@ async def test_a_rollback_is_declared() -> None:
     await asyncio.to_thread(
         subprocess.check_call, [sys.executable, "-m", "shadowq.worker", f"{__name__}:old", "--declare"]
     )
+    assert BlockingClient().attributes("q") == before
     await new.drain()
-    records = {"Functions": "", "Declarations": ""}
-    assert BlockingClient().attributes("q") | records == before | records
+    assert BlockingClient().attributes("q")["MaxRate"] == "900"
 
 
 async def test_an_unknown_function_is_refused_before_it_is_stored(shadowq: ShadowQ) -> None:
@@ -73,3 +73,14 @@ async def test_a_queue_with_too_many_functions_to_list_accepts_any() -> None:
         await queue.declare(client)
     await old.drain()
     assert functions[-1].submit().status().state == "waiting"
+
+
+async def test_a_worker_runs_before_the_upgrade_is_finished(shadowq: ShadowQ, caplog: pytest.LogCaptureFixture) -> None:
+    job = added.submit()
+    BlockingClient().set_attributes("q", MaxRate=1)
+    (cluster,) = shadowq._server.clusters._clusters.values()
+    cluster.manager.core.env.version = 2
+    await new.drain()
+    found = BlockingClient().attributes("q")
+    assert (job.result(), found["MaxRate"], "Functions" in found) == (2, "900", False)
+    assert "shadowq upgrade --finish" in caplog.text
