@@ -23,7 +23,6 @@ from distribution_manager.core.cluster.shard_layout import (
 from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.later import Later, OrCoroutine
-from distribution_manager.queues.dependencies import Dependencies
 from distribution_manager.queues.errors import (
     InvalidMessageError,
     NoSuchQueueError,
@@ -37,19 +36,12 @@ from distribution_manager.queues.message_rules import (
     check_task_texts,
     errors_of,
 )
-from distribution_manager.queues.option_validation import (
-    NEEDS_UPGRADE,
-    Errors,
-    check_dependencies,
-    invalid_option,
-    may_ask,
-)
+from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
 from distribution_manager.queues.receipts import Handle, handles_by_shard, set_outcomes
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
 from distribution_manager.queues.shards import references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
 from shadowq.protocol.commands import (
-    FIRST_ATTEMPT,
     Accept,
     Batch,
     Cancel,
@@ -99,8 +91,6 @@ class MessageCalls(QueueFinder):
         principal: Principal,
         conditions: Mapping[str, str] = NO_CONDITIONS,
         invocation: Invocation = NO_INVOCATION,
-        *,
-        dependencies_checked: bool = False,
     ) -> Later[SendOutcomes]:
         """One outcome for each message, in order: an invalid message fails alone.
 
@@ -111,10 +101,7 @@ class MessageCalls(QueueFinder):
         """
         errors = errors_of(queue, messages)
         if any(errors) or may_ask(messages) or (queue.shards > 1 and queue.fifo):
-            asker = principal, conditions
-            return Later.of(
-                self._sort_and_send(queue, messages, errors, asker, invocation, checked=dependencies_checked)
-            )
+            return Later.of(self._sort_and_send(queue, messages, errors, (principal, conditions), invocation))
         return self.send_checked(queue, messages, principal, invocation)
 
     def send_checked(
@@ -154,19 +141,12 @@ class MessageCalls(QueueFinder):
         errors: list[InvalidMessageError | None],
         asker: Asker,
         invocation: Invocation,
-        *,
-        checked: bool,
     ) -> SendOutcomes:
         """Some messages are invalid, or tasks, or belong to different shards."""
         principal, conditions = asker
         valid, command = messages, Send
         if may_ask(messages):
             valid = await self._task_checks.messages(queue, messages, errors, asker)
-            if not checked and any(content.task and content.task.after for content in valid):
-                try:
-                    await _check_after(self.dependencies(queue, principal, invocation), valid, errors)
-                except NoSuchQueueError:
-                    return await self.send(await self._successor(queue), messages, principal, conditions, invocation)
             command = Submit if any(content.task for content in valid) else Send
         if any(errors):
             valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
@@ -186,10 +166,6 @@ class MessageCalls(QueueFinder):
             return sent
         outcomes = iter(sent)
         return [next(outcomes) if error is None else error for error in errors]
-
-    def dependencies(self, queue: QueueMetadata, principal: Principal, invocation: Invocation) -> Dependencies:
-        describe = partial(self.describe, queue, principal=principal)
-        return Dependencies(queue, describe, self.unix_ms, is_retry=invocation[1] > FIRST_ATTEMPT)
 
     async def _send_by_group(self, queue: QueueMetadata, command: Send, principal: Principal) -> SendOutcomes:
         """If one of several shards refuses, its messages fail alone."""
@@ -473,14 +449,6 @@ class MessageCalls(QueueFinder):
         content = await self.check_message(queue, content, (INTERNAL, NO_CONDITIONS))
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
-
-
-async def _check_after(dependencies: Dependencies, messages: list[Content], errors: Errors) -> None:
-    """Adds to ``errors``, also for the messages that wait for a refused one."""
-    valid = {place: content for place, content in enumerate(messages) if errors[place] is None}
-    for place, problem in (await dependencies.problems(valid)).items():
-        errors[place] = invalid_option(messages[place], "after", problem)
-    check_dependencies(messages, errors, fifo=dependencies.queue.fifo)
 
 
 def _first_sequence_number(shard: ShardKey) -> int:

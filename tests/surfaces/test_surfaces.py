@@ -67,7 +67,7 @@ REMOVALS = {
     "metric node shadowq_node_links gauge": ("shadow_nodes/server.py", '"links": (', '"other": ('),
     "terraform terraform variable package": ("terraform/variables.tf", 'variable "package"', 'variable "other"'),
     "chart .image": ("deploy/helm/shadowq/values.yaml", "\nimage:", "\nother:"),
-    "python shadowq.watch_token": ("shadowq/__init__.py", ', "watch_token"]', "]"),
+    "python shadowq.watch_token": ("shadowq/__init__.py", '    "watch_token",\n', ""),
     "proto shadowq.v1.CancelRequest.task = 2": ("shadowq/v1/tasks_pb2.py", r"\x04task\x18\x02", r"\x04task\x18\x0f"),
 }
 

@@ -155,19 +155,9 @@ def test_the_queue_says_what_follows_a_failed_dependency(sqs: Any, fifo: bool, r
         entry("a", "g", name="a"), entry("b", "g", name="b", after="a"), entry("c", "g", name="c", after="b")
     )
     queue.cancel("a g")
-    late = queue.send("d", "g", after="a")
-    assert bool(queue.send_batch(entry("e", "another", after="b"))) == (rule != "run")
-    assert {queue.status(one)["state"] for one in ("b g", "c g", late)} == {state}
+    late, missing = queue.send("d", "g", after="a"), queue.send("e", "another", after="b")
+    assert {queue.status(one)["state"] for one in ("b g", "c g", late, missing)} == {state}
     assert bodies(queue.receive()) == (list("be" if fifo else "bde") if rule == "run" else [])
-
-
-def test_an_unknown_dependency_is_refused(sqs: Any) -> None:
-    queue = Queue(sqs, StatusRetentionSeconds=600)
-    with pytest.raises(ClientError, match=r"InvalidParameterValue.*knows no task"):
-        queue.send("x", after=Queue(sqs, StatusRetentionSeconds=600).send("elsewhere"))
-    failed = queue.send_batch(entry("a", name="a", after="mistyped"), entry("b", after="a"), entry("c"))
-    assert ("knows no task mistyped" in failed[0], "is refused" in failed[1]) == (True, True)
-    assert bodies(queue.receive()) == ["c"]
 
 
 def test_a_batch_loses_only_its_cycles_and_what_depends_on_refused_entries(sqs: Any) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from hashlib import sha256
 
 from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
@@ -16,11 +17,12 @@ from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
+from distribution_manager.frontends.grpc.dependencies import Dependencies
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, invocation_of
 from distribution_manager.queues.message_rules import ATTRIBUTES_MAX, content_bytes
 from distribution_manager.queues.results import RefusalReason
-from shadowq.protocol.commands import Content, encode
+from shadowq.protocol.commands import FIRST_ATTEMPT, Content, encode
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
@@ -71,7 +73,9 @@ async def _checked(
         except InvalidMessageError as error:
             raise invalid_task(place, error) from None
     if any(task.after for task in tasks):
-        dependencies = queues.dependencies(queue, caller.principal, invocation_of(metadata, "", ""))
+        describe = partial(queues.describe, queue, principal=caller.principal)
+        is_retry = invocation_of(metadata, "", "")[1] > FIRST_ATTEMPT
+        dependencies = Dependencies(queue, describe, queues.unix_ms, is_retry)
         need_results = {place for place, task in enumerate(tasks) if task.needs_results}
         if problems := await dependencies.problems(with_options, need_results):
             raise invalid(f"tasks[{min(problems)}].after", problems[min(problems)])
@@ -102,9 +106,7 @@ def _invocation(caller: Caller, metadata: Mapping[str, str], batch: list[Content
 async def _send(
     caller: Caller, call: Call, queue: QueueMetadata, batch: list[Content], ids: list[str], *, invocation: Invocation
 ) -> None:
-    outcomes = await caller.gate.queues.send(
-        queue, batch, caller.principal, caller.conditions, invocation, dependencies_checked=True
-    )
+    outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions, invocation)
     for content, outcome in zip(batch, outcomes, strict=True):
         if isinstance(outcome, InvalidMessageError):
             raise invalid_task(len(ids), outcome)
