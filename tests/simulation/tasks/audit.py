@@ -259,6 +259,8 @@ class Audit:
         if 0 < ledger.settings.max_receive_count < number - message.unstarted:
             ledger.report("dead letters", f"{message} was received {number} times")
         message.receives, message.dependencies = number, []
+        if ledger.version < 3:
+            message.receives_before_version_3 = number
         message.passed_by.clear()
         ledger.recent.append((ledger.now_ms, message.group))
         if message.group:
@@ -307,7 +309,7 @@ class Audit:
                 message.given_back[number] = not report.unstarted
                 if report.unstarted:
                     message.unstarted += 1
-                    message.backoff_ms, message.retry_ms = (0, 0), 0
+                    message.backoff_ms, message.retry_ms = (0, 0), report.ms if flying else 0
                     continue
             if flying and not keeps and not ledger.is_exhausted(message):
                 message.retry_ms = report.ms
