@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -26,7 +26,7 @@ from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.activity import ActivityApi
 from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.backup import BackupApi
-from distribution_manager.admin.checkup import CHECKUP_PATH, CheckupApi
+from distribution_manager.admin.checkup import CheckupApi
 from distribution_manager.admin.drills_api import DrillsApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
@@ -36,7 +36,7 @@ from distribution_manager.admin.outages import HeardPeers
 from distribution_manager.admin.queue_settings import QueueSettingsApi
 from distribution_manager.admin.queues_api import QueuesApi
 from distribution_manager.admin.recovery import RecoveryApi
-from distribution_manager.admin.requests_api import REQUESTS_PATH, RequestsApi
+from distribution_manager.admin.requests_api import RequestsApi
 from distribution_manager.admin.restore import RestoreApi
 from distribution_manager.admin.salvage import SalvageApi
 from distribution_manager.admin.usage import UsageApi
@@ -75,6 +75,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import RequestLog
 from distribution_manager.usage.ledger import Ledger
 from distribution_manager.usage.recorder import Recorder
+from shadowq.admin.status import EtcdState
 from shadowq.background_tasks import BackgroundTasks
 from shadowq.gc_pauses import GcPauses
 from shadowq.net.certificates import Certificates, client_tls, server_tls
@@ -267,14 +268,7 @@ class Manager:
     async def _listen_for_links(self) -> web.Application:
         app = web.Application(client_max_size=REQUEST_BYTES_MAX)
         app.router.add_get("/link", self.links.listener.handle)
-        self.admin.add_to(app)
-        NodesApi(self.nodes).add_to(app)
-        UsageApi(self.usage).add_to(app)
         activity = ActivityApi(self.driver, self.usage.meter, self._heard_peers, self.admin.node_rows)
-        activity.add_to(app)
-        QueueSettingsApi(self.driver.core, self.queues).add_to(app)
-        QueuesApi(self.driver.core, self.queues, activity, self.admin.inspector).add_to(app)
-        DrillsApi(self.coordination.beside("drills")).add_to(app)
         checkup = CheckupApi(
             self.driver,
             self.metrics,
@@ -284,14 +278,23 @@ class Manager:
             links=self.links,
             requests=self._request_log,
         )
-        app.router.add_get(CHECKUP_PATH, checkup.handle)
-        app.router.add_get(REQUESTS_PATH, RequestsApi(self.driver.core, self._heard_peers, self._request_log).handle)
         cipher = read_cipher(self.config)
-        AccessKeysApi(self.driver, cipher, file=self.config.keys_file).add_to(app)
-        BackupApi(self.driver, self.coordination, self.peers, self.admin.inspector).add_to(app)
-        RecoveryApi(self.driver, self.coordination, self.admin.inspector).add_to(app)
-        SalvageApi(self.driver.core, self.coordination, self.peers, self.nodes).add_to(app)
-        RestoreApi(self.driver, self.peers, cipher).add_to(app)
+        self.admin.mount(
+            app,
+            activity,
+            checkup,
+            RequestsApi(self.driver.core, self._heard_peers, self._request_log),
+            NodesApi(self.nodes),
+            UsageApi(self.usage),
+            QueueSettingsApi(self.driver.core, self.queues),
+            QueuesApi(self.driver.core, self.queues, activity, self.admin.inspector),
+            DrillsApi(self.coordination.beside("drills")),
+            AccessKeysApi(self.driver, cipher, file=self.config.keys_file),
+            BackupApi(self.driver, self.coordination, self.peers, self.admin.inspector),
+            RecoveryApi(self.driver, self.coordination, self.admin.inspector),
+            SalvageApi(self.driver.core, self.coordination, self.peers, self.nodes),
+            RestoreApi(self.driver, self.peers, cipher),
+        )
         cert, key, ca = self.config.link_tls_cert, self.config.link_tls_key, self.config.link_tls_ca
         tls = None
         if cert is not None and key is not None and ca is not None:
@@ -461,7 +464,7 @@ class Manager:
                 log.warning(text, self.config.name)
                 await self._register(lease)
 
-    def _etcd_state(self) -> dict[str, Any]:
+    def _etcd_state(self) -> EtcdState:
         healthy = self.coordination.healthy
         return {
             "endpoint": ",".join(str(endpoint) for endpoint in self.config.etcd),

@@ -16,11 +16,12 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from shadowq.admin import routes
 from shadowq.net.name_resolution import Endpoint
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.joining import JOIN_PATH, Announcement
+from shadowq.protocol.joining import Announcement
 
 RETRY_SECONDS_START = 0.1
 RETRY_SECONDS_MAX = 2.0
@@ -85,7 +86,9 @@ class Joining:
         """Returns why the manager could not answer; "" if it has accepted. Raises _JoinRefusedError."""
         body = msgspec.json.encode(self._announcement())
         try:
-            status, answer = await self._peers.ask_endpoint(endpoint, "POST", JOIN_PATH, ANSWER_SECONDS_MAX, body=body)
+            status, answer = await self._peers.ask_endpoint(
+                endpoint, "POST", routes.JOIN.path, ANSWER_SECONDS_MAX, body=body
+            )
         except OSError as error:
             return str(error)
         reason_given = _error_of(answer) or str(status)

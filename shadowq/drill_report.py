@@ -247,7 +247,6 @@ class Report(msgspec.Struct, frozen=True):
     loss: Loss | None = None
 
 
-DRILLS_PATH = "/admin/drills"
 PUBLISH_SECONDS = 10.0
 """A running drill tells the cluster at least so often that it is alive."""
 

@@ -14,18 +14,14 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.recovery_messages import (
-    EXPORT_PATH,
-    HISTORY_PATH,
-    RECOVERY_PATH,
-    Attempt,
-    History,
+from distribution_manager.core.cluster.records import number_of
+from shadowq.admin import routes
+from shadowq.admin.recovery import (
+    ExportQuery,
     Plan,
     QueueRow,
 )
-from distribution_manager.core.cluster.records import number_of
 from shadowq.client.admin import AdminClient, ClusterError, Record
-from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 
 DELAY_S_MAX: Final = 45.0
@@ -67,11 +63,11 @@ def make_plan(admin: AdminClient) -> Planned:
 def _ask(admin: AdminClient) -> Planned | ClusterError | str:
     """A string says why the manager is unreachable."""
     try:
-        admin.get("/healthz", timeout_s=admin.answer_s)
+        admin.call(routes.HEALTH(), timeout_s=admin.answer_s)
     except ClusterError as error:
         return str(error)
     try:
-        return Planned(decode_json(admin.get_bytes(RECOVERY_PATH), Plan), admin)
+        return Planned(admin.call(routes.RECOVERY_PLAN()), admin)
     except ClusterError as error:
         return error
 
@@ -94,7 +90,7 @@ def carry_out(planned: Planned, without: list[str], on_delay: Callable[[str], No
     begun = not planned.plan.last_finished
     while True:
         try:
-            attempt = decode_json(planned.admin.post_bytes(RECOVERY_PATH, {"without": ",".join(without)}, b""), Attempt)
+            attempt = planned.admin.call(routes.RECOVER({"without": ",".join(without)}))
         except (ClusterError, ProtocolError) as error:
             raise ClusterError(f"{error}. The recovery may not be finished: repeat the command") from error
         begun |= attempt.begun
@@ -114,17 +110,18 @@ def carry_out(planned: Planned, without: list[str], on_delay: Callable[[str], No
 
 def history(admin: AdminClient) -> list[QueueRow]:
     """What etcd has recorded of each queue's last recovery. Raises ClusterError."""
-    return decode_json(admin.get_bytes(HISTORY_PATH), History).queues
+    return admin.call(routes.RECOVERY_HISTORY()).queues
 
 
 def export(admin: AdminClient, node: str) -> Iterator[Record]:
     """The messages that only the given-up store of this node holds, queue by queue. Raises ClusterError."""
     admin = admin.without(admin.silent())  # or each page would wait for the lost managers
-    asked: Record = {"node": node, "bodies": 1}
-    for held in admin.get(EXPORT_PATH, asked)["shards"]:
-        shard, place = {name: held[name] for name in ("shard", "version", "since")}, "[]"
+    asked: ExportQuery = {"node": node, "bodies": "1"}
+    for held in admin.call(routes.RECOVERY_EXPORT(asked))["shards"]:
+        shard = asked | {"shard": held["shard"], "version": held["version"], "since": held["since"]}
+        place: str | None = "[]"
         while place:
-            page = admin.get(EXPORT_PATH, asked | shard | {"place": place})
+            page = admin.call(routes.RECOVERY_EXPORT(shard | {"place": place}))
             place = page["place"]
             for message in page["messages"]:
                 yield {"queue": held["queue"], **message, "shard": number_of(held["shard"])}

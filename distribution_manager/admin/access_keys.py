@@ -10,23 +10,24 @@ another manager.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
-from aiohttp import web
 
 from distribution_manager.access.keys import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import AccessKeyRecord, access_key_key, encode_record
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.driver import ManagerDriver
+from shadowq.admin import routes
+from shadowq.admin.access import CreatedKey, KeyList, KeyQuery, KeyRow
+from shadowq.admin.route import Empty
 from shadowq.now import utc_text
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 
-KEYS_PATH: Final = "/admin/keys"
-REVOKE_PATH: Final = "/admin/keys/revoke"
 KEY_BYTES_MAX: Final = 64 * 1024
 """Of a new key's record. Every manager holds all of them."""
 _NO_ANSWER: Final = "etcd did not answer: repeat the command"
@@ -41,31 +42,25 @@ class AccessKeysApi:
         self._cipher = cipher
         self._file = file
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(KEYS_PATH, self._list)
-        app.router.add_post(KEYS_PATH, self._create)
-        app.router.add_post(REVOKE_PATH, self._revoke)
-
-    async def _list(self, _: web.Request) -> web.Response:
+    @handles(routes.KEYS)
+    async def _list(self, _: Call[Empty]) -> KeyList:
         unreadable = sorted(self._directory.unreadable.items())
-        return web.json_response(
-            {
-                "keys": [shown(record) for _, record in sorted(self._directory.access_keys.items())],
-                "unreadable": [item.reason for key, item in unreadable if key.startswith(access_key_key(""))],
-            }
-        )
+        return {
+            "keys": [shown(record) for _, record in sorted(self._directory.access_keys.items())],
+            "unreadable": [item.reason for key, item in unreadable if key.startswith(access_key_key(""))],
+        }
 
-    async def _create(self, request: web.Request) -> web.Response:
+    @handles(routes.CREATE_KEY)
+    async def _create(self, call: Call[Empty]) -> CreatedKey:
         if self._file is not None:
-            return refusal(409, f"the managers take access keys from a file: add the key to {self._file}")
-        body = await request.read()
-        if len(body) > KEY_BYTES_MAX:
-            return refusal(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
+            raise RefusalError(409, f"the managers take access keys from a file: add the key to {self._file}")
+        if len(call.body) > KEY_BYTES_MAX:
+            raise RefusalError(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
         try:
-            record = decode_json(body, AccessKeyRecord)
+            record = decode_json(call.body, AccessKeyRecord)
             check_record(record)
         except (ProtocolError, InvalidKeyError) as error:
-            return refusal(400, str(error))
+            raise RefusalError(400, str(error)) from error
         name, secret = record.access_key_id, record.secret
         if self._cipher is not None:
             sealed = self._cipher.seal(name, secret, self._driver.core.env.version)
@@ -75,10 +70,10 @@ class AccessKeysApi:
             Transaction([Compare(key, ABSENT)], [Put(key, encode_record(record))], [key])
         )
         if outcome is None:
-            return refusal(503, _NO_ANSWER)
+            raise RefusalError(503, _NO_ANSWER)
         if not outcome.succeeded and self._secret(name) != secret:
-            return refusal(409, f"another key has the id {name}: try again")
-        return web.json_response({"encrypted": self._cipher is not None})
+            raise RefusalError(409, f"another key has the id {name}: try again")
+        return {"encrypted": self._cipher is not None}
 
     def _secret(self, access_key_id: str) -> str:
         """ "" if this manager cannot read it."""
@@ -90,17 +85,18 @@ class AccessKeysApi:
         except SecretCipherError:
             return ""
 
-    async def _revoke(self, request: web.Request) -> web.Response:
-        access_key_id = request.query.get("id", "")
+    @handles(routes.REVOKE_KEY)
+    async def _revoke(self, call: Call[KeyQuery]) -> Empty:
+        access_key_id = call.query["id"]
         key = access_key_key(access_key_id)
         if access_key_id not in self._directory.access_keys and key not in self._directory.unreadable:
-            return refusal(404, "there is no such access key: see shadowq keys list")
+            raise RefusalError(404, "there is no such access key: see shadowq keys list")
         if await self._driver.transact(Transaction([], [Remove(key)])) is None:
-            return refusal(503, _NO_ANSWER)
-        return web.json_response({})
+            raise RefusalError(503, _NO_ANSWER)
+        return {}
 
 
-def shown(record: AccessKeyRecord) -> dict[str, Any]:
+def shown(record: AccessKeyRecord) -> KeyRow:
     """A key without its secret."""
     return {
         "access_key_id": record.access_key_id,

@@ -15,20 +15,30 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
 from heapq import heappushpop
-from typing import Any, Final
+from typing import Final, TypeVar
 
-from aiohttp import web
 from msgspec.structs import asdict
 
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.usage.counts import COUNTERS, ROWS_MAX, Counts, busiest
 from distribution_manager.usage.meter import Meter
+from shadowq.admin import routes
+from shadowq.admin.route import Request
+from shadowq.admin.status import ProcessRow
+from shadowq.admin.traffic import (
+    Activity,
+    ActivityQuery,
+    Contents,
+    ManagerActivity,
+    ManagerLoad,
+    OwnActivity,
+    QueueActivity,
+)
 from shadowq.net.peer_http import PeerHttp
-from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 from shadowq.slices import in_slices
 
-PATH: Final = "/admin/activity"
 WINDOW_SECONDS: Final = 2.0
 OUTAGE_WINDOW_SECONDS: Final = 1.0
 """While a node is unreachable or etcd is: the command has spent time on finding a manager."""
@@ -42,7 +52,8 @@ QUEUES_REPORTED_MAX: Final = 4 * QUEUES_MAX
 SEARCHED_QUEUES_PER_SECOND: Final = 5_000
 """A manager with many queues looks for the deepest and oldest less often."""
 
-Report = dict[str, Any]
+
+T = TypeVar("T")
 
 
 class _Window:
@@ -67,7 +78,9 @@ class _Window:
 class ActivityApi:
     """``nodes``: returns the nodes as ``/admin/status`` has them."""
 
-    def __init__(self, driver: ManagerDriver, meter: Meter, peers: PeerHttp, nodes: Callable[[], list[Report]]) -> None:
+    def __init__(
+        self, driver: ManagerDriver, meter: Meter, peers: PeerHttp, nodes: Callable[[], list[ProcessRow]]
+    ) -> None:
         self._driver = driver
         self._core = driver.core
         self._meter = meter
@@ -77,17 +90,13 @@ class ActivityApi:
         self._fullest: set[str] = set()
         self._next_search_s = 0.0
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(PATH, self._cluster)
-        app.router.add_get(f"{PATH}/requests", self._own_requests)
-        app.router.add_get(f"{PATH}/contents", self._own_contents)
-
-    async def _cluster(self, request: web.Request) -> web.Response:
-        named = [name for name in named_queues(request) if name in self._core.directory.queue_ids]
+    @handles(routes.ACTIVITY)
+    async def _cluster(self, call: Call[ActivityQuery]) -> Activity:
+        named = [name for name in named_queues(call.query.get("queues", "")) if name in self._core.directory.queue_ids]
         managers = dict(sorted(self._core.directory.managers.items()))
         addresses = {name: record.address for name, record in managers.items()}
         requests = await self._ask_all(
-            addresses, "requests", {"queues": ",".join(named)}, lambda: self._requests(named)
+            addresses, routes.OWN_ACTIVITY({"queues": ",".join(named)}), lambda: self._requests(named)
         )
         rates: dict[str, Counter[str]] = defaultdict(Counter)
         for report in requests.values():
@@ -95,50 +104,48 @@ class ActivityApi:
                 rates[name].update(row)
         busy = sorted(rates, key=lambda name: -rates[name]["operations"])[:QUEUES_MAX] + named
         held = await self.held(busy, requests)
-        return web.json_response(
-            {
-                "managers": [
-                    {"name": name, "region": record.region, **requests.get(name, {"state": "silent"})}
-                    for name, record in managers.items()
-                ],
-                "nodes": self._nodes(),
-                "queue_count": len(self._core.directory.queues),
-                "queues": [_queue_row(name, rates[name]) | held.get(name, {}) for name in sorted({*busy, *held})],
-            }
-        )
+        return {
+            "managers": [
+                _manager_row(name, record.region, requests.get(name, {"state": "silent"}))
+                for name, record in managers.items()
+            ],
+            "nodes": self._nodes(),
+            "queue_count": len(self._core.directory.queues),
+            "queues": [_queue_row(name, rates[name], held.get(name)) for name in sorted({*busy, *held})],
+        }
 
-    async def held(self, queues: list[str], managers: Iterable[str]) -> dict[str, Report]:
+    async def held(self, queues: list[str], managers: Iterable[str]) -> dict[str, Contents]:
         """What these queues and the fullest ones hold, by name, as far as these managers own them."""
         known = self._core.directory.managers
         addresses = {name: known[name].address for name in managers if name in known}
-        query = {"queues": ",".join(queues)}
-        contents = await self._ask_all(addresses, "contents", query, lambda: self._contents(queues))
-        held: dict[str, Report] = {}
+        request = routes.OWN_CONTENTS({"queues": ",".join(queues)})
+        contents = await self._ask_all(addresses, request, lambda: self._contents(queues))
+        held: dict[str, Contents] = {}
         for owner, rows in contents.items():
             for name, row in rows.items():
                 held[name] = _added(held.get(name), row) | {"owner": "several" if name in held else owner}
         return held
 
     async def _ask_all(
-        self, addresses: dict[str, str], part: str, query: dict[str, str], own: Callable[[], Awaitable[Report]]
-    ) -> dict[str, Report]:
+        self, addresses: dict[str, str], request: Request[T], own: Callable[[], Awaitable[T]]
+    ) -> dict[str, T]:
         """The reports by manager. Those that are away, or of release 0.1, give none."""
 
-        async def ask(name: str) -> Report | None:
+        async def ask(name: str) -> T | None:
             if name == self._core.config.manager:
-                return dict(await own())
+                return await own()
             try:
-                path = f"{PATH}/{part}"
-                status, body = await self._peers.ask(addresses[name], "GET", path, PEER_SECONDS_MAX, query=query)
-                return decode_json(body, dict[str, Any]) if status == http.HTTPStatus.OK else None
+                status, body = await self._peers.call(addresses[name], request, PEER_SECONDS_MAX)
+                return request.route.decode_answer(body) if status == http.HTTPStatus.OK else None
             except (OSError, ProtocolError):
                 return None
 
         reports = await asyncio.gather(*map(ask, addresses))
         return {name: report for name, report in zip(addresses, reports, strict=True) if report is not None}
 
-    async def _own_requests(self, request: web.Request) -> web.Response:
-        return web.json_response(await self._requests(named_queues(request)))
+    @handles(routes.OWN_ACTIVITY)
+    async def _own_requests(self, call: Call[ActivityQuery]) -> OwnActivity:
+        return await self._requests(named_queues(call.query.get("queues", "")))
 
     async def _watch(self) -> _Window:
         window, began_s, cpu_s = _Window(), time.monotonic(), time.process_time()
@@ -152,12 +159,12 @@ class ActivityApi:
         window.seconds, window.cpu_seconds = time.monotonic() - began_s, time.process_time() - cpu_s
         return window
 
-    async def _requests(self, named: list[str]) -> Report:
+    async def _requests(self, named: list[str]) -> OwnActivity:
         if self._watching is None or self._watching.done():
             self._watching = asyncio.create_task(self._watch(), name="activity")
         window = await asyncio.shield(self._watching)
 
-        def rates(counts: Counts) -> Report:
+        def rates(counts: Counts) -> dict[str, float]:
             return {counter: round(count / window.seconds, 2) for counter, count in asdict(counts).items()}
 
         return {
@@ -171,23 +178,24 @@ class ActivityApi:
             },
         }
 
-    async def _own_contents(self, request: web.Request) -> web.Response:
-        return web.json_response(await self._contents(request.query.get("queues", "").split(",")))
+    @handles(routes.OWN_CONTENTS)
+    async def _own_contents(self, call: Call[ActivityQuery]) -> dict[str, Contents]:
+        return await self._contents(call.query.get("queues", "").split(","))
 
-    async def _contents(self, busy: list[str]) -> Report:
+    async def _contents(self, busy: list[str]) -> dict[str, Contents]:
         """What the shards hold that this manager owns, by their queues' names."""
         owners = self._core.ownership.owners
         if time.monotonic() >= self._next_search_s:
             self._next_search_s = time.monotonic() + len(owners) / SEARCHED_QUEUES_PER_SECOND
             self._fullest = await self._search_fullest()
         self._driver.enter()
-        directory, rows = self._core.directory, dict[str, Report]()
+        directory, rows = self._core.directory, dict[str, Contents]()
         named = filter(None, (directory.queues.get(directory.queue_ids.get(name, "")) for name in busy))
         for shard in self._fullest.union(*(queue.shard_keys for queue in named)):
             queue, leader = directory.metadata(shard), owners[shard].leader if shard in owners else None
             if queue is None or leader is None or leader.summary is None:
                 continue
-            row = {
+            row: Contents = {
                 "depth": leader.summary.held + leader.summary.outbox,
                 "in_flight": leader.summary.in_flight,
                 "oldest_s": leader.oldest_age_ms() / 1000,
@@ -210,23 +218,35 @@ class ActivityApi:
         return {shard for _, shard in deepest + oldest if shard}
 
 
-def _added(others: Report | None, row: Report) -> Report:
+def _added(others: Contents | None, row: Contents) -> Contents:
     """What several shards hold together."""
     if others is None:
         return row
-    sums = {name: others.get(name, 1) + row.get(name, 1) for name in ("depth", "in_flight", "shards_counted")}
-    return sums | {"oldest_s": max(others["oldest_s"], row["oldest_s"])}
-
-
-def named_queues(request: web.Request) -> list[str]:
-    return list(filter(None, request.query.get("queues", "").split(",")))[:NAMED_MAX]
-
-
-def _queue_row(name: str, rates: Counter[str]) -> Report:
-    """What the queue holds is null until an owner says it."""
     return {
+        "depth": others["depth"] + row["depth"],
+        "in_flight": others["in_flight"] + row["in_flight"],
+        "shards_counted": others.get("shards_counted", 1) + row.get("shards_counted", 1),
+        "oldest_s": max(others["oldest_s"], row["oldest_s"]),
+    }
+
+
+def named_queues(text: str) -> list[str]:
+    return list(filter(None, text.split(",")))[:NAMED_MAX]
+
+
+def _manager_row(name: str, region: str, load: ManagerLoad) -> ManagerActivity:
+    return {"name": name, "region": region, **load}
+
+
+def _queue_row(name: str, rates: Counter[str], held: Contents | None) -> QueueActivity:
+    """What the queue holds is null until an owner says it."""
+    row: QueueActivity = {
         "name": name,
         "per_second": {counter: round(rates[counter], 2) for counter in COUNTERS},
         "send_ms": round(1000 * rates["send_s"] / rates["sends"], 2) if rates["sends"] else None,
-        **dict.fromkeys(("owner", "depth", "in_flight", "oldest_s")),
+        "owner": None,
+        "depth": None,
+        "in_flight": None,
+        "oldest_s": None,
     }
+    return row if held is None else {**row, **held}

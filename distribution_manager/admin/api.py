@@ -6,10 +6,9 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import cast
 
 from aiohttp import web
-from msgspec.structs import asdict
 
 from distribution_manager.admin.balance import BalanceApi
 from distribution_manager.admin.bridge import BridgeApi
@@ -26,11 +25,12 @@ from distribution_manager.admin.promotion import PromotionApi
 from distribution_manager.admin.regions import RegionsApi
 from distribution_manager.admin.replay import ReplayApi
 from distribution_manager.admin.restored import RestoredApi
+from distribution_manager.admin.server import Call, add_routes, handles
 from distribution_manager.admin.shards_api import ShardsApi
-from distribution_manager.admin.slow_answers import answer_slowly
+from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.admin.unlisted import UnlistedApi
 from distribution_manager.admin.upgrade import UpgradeApi
-from distribution_manager.admin.verdicts import Tally
+from distribution_manager.admin.verdicts import Tally, shown_verdict
 from distribution_manager.core.availability import Judge
 from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
@@ -39,6 +39,20 @@ from distribution_manager.core.cluster.task_attributes import COPY_TO, LIMITS, s
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.browser import MessageBrowser
 from distribution_manager.queues.service import QueueService
+from shadowq.admin import routes
+from shadowq.admin.route import Empty
+from shadowq.admin.status import (
+    EtcdState,
+    Health,
+    Processes,
+    ProcessRow,
+    QueueStatus,
+    ReplicaStatus,
+    ShardStatus,
+    Status,
+    StatusQuery,
+    UnreadableKey,
+)
 from shadowq.deprecated import NODE_STATUS_KEYS
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import health_answer
@@ -47,7 +61,7 @@ from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
 from shadowq.protocol.node_messages import Inspection
 from shadowq.version import VERSION
 
-OPEN_PATHS = frozenset({"/healthz", "/readyz", "/metrics", "/link"})
+OPEN_PATHS = frozenset({"/link", *(route.path for route in routes.TABLE.values() if route.role == "anyone")})
 """Paths that need no secret. The link checks the secret itself."""
 OPEN_METRICS = "application/openmetrics-text"
 QUEUES_ALIKE_MAX = 1_000
@@ -65,7 +79,7 @@ class AdminApi:
         driver: ManagerDriver,
         metrics: Metrics,
         secret: ClusterSecret,
-        etcd: Callable[[], dict[str, Any]],
+        etcd: Callable[[], EtcdState],
         peers: PeerHttp,
         *,
         queues: QueueService,
@@ -82,26 +96,29 @@ class AdminApi:
         self._etcd = etcd
         self._restored = RestoredApi(driver, metrics.verdicts)
 
-    def add_to(self, app: web.Application) -> None:
+    def mount(self, app: web.Application, *more: object) -> None:
+        """Adds the check of roles, our handlers, and those of ``more``."""
+        driver, core, peers, queues = self._driver, self._core, self._peers, self._queues
         app.middlewares.append(self._authorize)
-        app.router.add_get("/healthz", self._healthz)
-        app.router.add_get("/readyz", self._readyz)
-        app.router.add_get("/metrics", self._metrics_page)
-        app.router.add_get("/admin/status", self._status)
-        GeographyApi(self._core, self._peers).add_to(app)
-        app.router.add_post("/admin/promote", PromotionApi(self._driver, self._peers).handle)
-        DrainApi(self._driver, self.inspector).add_to(app)
-        self._restored.add_to(app)
-        UnlistedApi(self._driver, self.inspector).add_to(app)
-        UpgradeApi(self._driver, self.inspector).add_to(app)
-        BalanceApi(self._core, self._peers).add_to(app)
-        app.router.add_get("/admin/log", LogApi(self._core, self._peers).handle)
-        ShardsApi(self._core, self._queues).add_to(app)
-        BridgeApi(self._core, self._queues).add_to(app)
-        MessagesApi(self._queues, MessageBrowser(self._core, self._queues, self._peers)).add_to(app)
-        self.operators.add_to(app)
-        app.router.add_get("/admin/regions", RegionsApi(self._core, self._processes, self._metrics.verdicts).handle)
-        app.router.add_post("/admin/replay", ReplayApi(self._core, self._queues, self._peers).handle)
+        add_routes(
+            app,
+            self,
+            self.operators,
+            self._restored,
+            GeographyApi(core, peers),
+            PromotionApi(driver, peers),
+            DrainApi(driver, self.inspector),
+            UnlistedApi(driver, self.inspector),
+            UpgradeApi(driver, self.inspector),
+            BalanceApi(core, peers),
+            LogApi(core, peers),
+            ShardsApi(core, queues),
+            BridgeApi(core, queues),
+            MessagesApi(queues, MessageBrowser(core, queues, peers)),
+            RegionsApi(core, self._processes, self._metrics.verdicts),
+            ReplayApi(core, queues, peers),
+            *more,
+        )
 
     @web.middleware
     async def _authorize(
@@ -111,45 +128,44 @@ class AdminApi:
             return await handler(request)
         return await self.operators.serve(request, partial(answer_in_time, self._core, handler))
 
-    async def _healthz(self, _: web.Request) -> web.Response:
+    @handles(routes.HEALTH)
+    async def _healthz(self, _: Call[Empty]) -> web.Response:
         config = self._core.config
-        return web.json_response(
-            {
-                "status": "ok",
-                "version": VERSION,
-                "manager": config.manager,
-                "region": config.region,
-                "etcd": self._etcd(),
-                "ready": not self._health.not_ready(),
-                "links": len(self._core.env.links.nodes) + len(self._core.env.links.managers),
-            }
-        )
+        health: Health = {
+            "status": "ok",
+            "version": VERSION,
+            "manager": config.manager,
+            "region": config.region,
+            "etcd": self._etcd(),
+            "ready": not self._health.not_ready(),
+            "links": len(self._core.env.links.nodes) + len(self._core.env.links.managers),
+        }
+        return web.json_response(health)  # with spaces: health checks may match its text
 
-    async def _readyz(self, _: web.Request) -> web.Response:
+    @handles(routes.READY)
+    async def _readyz(self, _: Call[Empty]) -> web.Response:
         return health_answer("ready", self._health.not_ready())
 
-    async def _metrics_page(self, request: web.Request) -> web.Response:
-        if OPEN_METRICS in request.headers.get("Accept", ""):
+    @handles(routes.METRICS)
+    async def _metrics_page(self, call: Call[Empty]) -> web.Response:
+        if OPEN_METRICS in call.request.headers.get("Accept", ""):
             headers = {"Content-Type": f"{OPEN_METRICS}; version=1.0.0; charset=utf-8"}
             return web.Response(body=await self._metrics.text(open_metrics=True), headers=headers)
         return web.Response(body=await self._metrics.text(), content_type="text/plain", charset="utf-8")
 
-    async def _status(self, request: web.Request) -> web.StreamResponse:
-        """``?digest=1`` adds the digest of each replica's state, ``?consumption=1`` how the consumers get on.
-
-        ``?queue=NAME`` limits it to one queue. ``?all=1`` leaves out no queue.
-        """
-        directory, name = self._core.directory, request.query.get("queue")
+    @handles(routes.STATUS)
+    async def _status(self, call: Call[StatusQuery]) -> Slowly[Status]:
+        directory, name = self._core.directory, call.query.get("queue")
         if name:
             directory.queue(name)  # raises if its record cannot be read
-        digest, consumption = (request.query.get(name) == "1" for name in ("digest", "consumption"))
+        digest, consumption = call.query.get("digest") == "1", call.query.get("consumption") == "1"
         tally = Tally()
         queues = self._queue_rows(
             [name] if name else list(directory.names), tally, digest=digest, consumption=consumption
         )
-        return await answer_slowly(request, self._report(queues, tally, whole=request.query.get("all") == "1"))
+        return Slowly(self._report(queues, tally, whole=call.query.get("all") == "1"))
 
-    async def _report(self, queues: AsyncIterator[dict[str, Any]], tally: Tally, *, whole: bool) -> dict[str, Any]:
+    async def _report(self, queues: AsyncIterator[QueueStatus], tally: Tally, *, whole: bool) -> Status:
         shown, alike = [], Counter[frozenset[str]]()
         async for queue in queues:
             trouble = _trouble(queue)
@@ -170,7 +186,7 @@ class AdminApi:
 
     async def _queue_rows(
         self, names: list[str], tally: Tally, *, digest: bool, consumption: bool
-    ) -> AsyncIterator[dict[str, Any]]:
+    ) -> AsyncIterator[QueueStatus]:
         """All nodes are asked about the same queues at the same time. A node that was late is not asked again."""
         directory, late = self._core.directory, set[str]()
         for start in range(0, len(names), INSPECT_SHARDS_MAX):
@@ -192,15 +208,15 @@ class AdminApi:
                 yield self._queue(queue, replicas, judge)
             await asyncio.sleep(0)  # without a node to ask, nothing else has waited
 
-    def _unreadable(self) -> list[dict[str, str]]:
+    def _unreadable(self) -> list[UnreadableKey]:
         """The keys of etcd whose values cannot be read, as etcdctl names them, and the reasons."""
         found = sorted(self._core.directory.unreadable.items())
         return [{"key": self._driver.key_prefix + key, "reason": item.reason} for key, item in found]
 
-    def _processes(self) -> dict[str, Any]:
+    def _processes(self) -> Processes:
         return {"managers": self._managers(), "nodes": self.node_rows(), "etcd": self._etcd()}
 
-    def _managers(self) -> list[dict[str, Any]]:
+    def _managers(self) -> list[ProcessRow]:
         core, heard = self._core, {process.manager for process in self._core.views.of_others()}
         return [
             {
@@ -215,13 +231,13 @@ class AdminApi:
             for name, record in sorted(core.directory.managers.items())
         ]
 
-    def node_rows(self) -> list[dict[str, Any]]:
+    def node_rows(self) -> list[ProcessRow]:
         core = self._core
         rows = []
         for name, record in sorted(core.directory.nodes.items()):
             link = core.env.links.nodes.get(name)
-            row: dict[str, Any] = {"name": name, "region": record.region, "address": record.address}
-            row["state"] = "up" if link is not None else "unreachable"
+            state = "up" if link is not None else "unreachable"
+            row: ProcessRow = {"name": name, "region": record.region, "address": record.address, "state": state}
             row["draining"] = core.directory.is_draining(name)
             if name in core.recoveries.parked and core.recoveries.parked[name].standing.given_up:
                 row["given_up"] = True
@@ -232,17 +248,17 @@ class AdminApi:
                 row["memory_bytes"] = link.load.memory_bytes
                 row["short_of"] = link.short_of
                 row["cpu"] = round(link.load.cpu, 3)
-            rows.append(row | NODE_STATUS_KEYS)
+            rows.append(row | cast("ProcessRow", NODE_STATUS_KEYS))
         return rows
 
-    def _queue(self, queue: QueueMetadata, replicas: Replicas, judge: Judge) -> dict[str, Any]:
+    def _queue(self, queue: QueueMetadata, replicas: Replicas, judge: Judge) -> QueueStatus:
         count = 1 + queue.shadow_factor
         shards = [self._shard(shard, count, replicas, judge) for shard in queue.shard_keys]
         first = shards[0]
         return {
             "name": queue.name,
             "id": queue.queue_id,
-            "verdict": asdict(judge.queue(queue)),
+            "verdict": shown_verdict(judge.queue(queue)),
             "primary": first["primary"],
             "shadows": first["shadows"],
             "owner": first["owner"],
@@ -264,7 +280,7 @@ class AdminApi:
         redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
         return redrive[0] if redrive and redrive[0] not in self._core.directory.queue_ids else None
 
-    def _shard(self, shard: str, count: int, replicas: Replicas, judge: Judge) -> dict[str, Any]:
+    def _shard(self, shard: str, count: int, replicas: Replicas, judge: Judge) -> ShardStatus:
         """``count``: how many replicas there should be. ``without_vote``: new stores that are being filled."""
         record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
         epoch, owner = self._core.directory.epoch_and_owner(shard)
@@ -273,7 +289,7 @@ class AdminApi:
         newest = max((item.committed_seq for item in seen.values() if item is not None), default=0)
         return {
             "shard": shard,
-            "verdict": asdict(judge.shard(shard)),
+            "verdict": shown_verdict(judge.shard(shard)),
             "primary": record.primary,
             "shadows": record.shadows,
             "owner": None if owner is None else owner.manager,
@@ -291,7 +307,7 @@ class AdminApi:
         }
 
 
-def _trouble(queue: dict[str, Any]) -> frozenset[str]:
+def _trouble(queue: QueueStatus) -> frozenset[str]:
     """All that ``shadowq status`` and ``shadowq doctor`` would find wrong with a queue."""
     found = ["dead-letter queue"] if queue["missing_dead_letter_queue"] else []
     found += ["subscriber"] if queue["missing_subscribers"] else []
@@ -305,7 +321,7 @@ def _trouble(queue: dict[str, Any]) -> frozenset[str]:
             if replica["applied_seq"] is None:
                 if replica["state"] == "unreachable" or any(other["applied_seq"] for other in replicas):
                     found.append(f"{replica['node']} silent")
-            elif replica["state"] != "up" or replica["lag"] >= LAG_MAX:
+            elif replica["state"] != "up" or (replica["lag"] or 0) >= LAG_MAX:
                 found.append(f"{replica['node']} behind and {replica['state']}")
             if replica.get("deliveries", 0) >= DELIVERIES_MAX:
                 found.append("poison")
@@ -315,11 +331,11 @@ def _trouble(queue: dict[str, Any]) -> frozenset[str]:
     return frozenset(found)
 
 
-def _replica(node: str, seen: dict[str, Inspection | None], newest: int) -> dict[str, Any]:
+def _replica(node: str, seen: dict[str, Inspection | None], newest: int) -> ReplicaStatus:
     if (item := seen.get(node)) is None:
         state = "empty" if node in seen else "unreachable"
         return {"node": node, "state": state, "applied_seq": None, "commit_seq": None, "lag": None}
-    row: dict[str, Any] = {
+    row: ReplicaStatus = {
         "node": node,
         "state": "quarantined" if item.quarantined else "up",
         "applied_seq": item.applied_seq,
@@ -330,8 +346,9 @@ def _replica(node: str, seen: dict[str, Inspection | None], newest: int) -> dict
     }
     if item.digest:
         row["digest"] = item.digest
-    if item.consumption is not None:
-        outbox = item.consumption.outbox
-        row |= asdict(item.consumption)
-        row |= {"waited": round(item.consumption.waited, 4), "outbox": None if outbox is None else asdict(outbox)}
+    if (used := item.consumption) is not None:
+        row |= {"deliveries": used.deliveries, "waited": round(used.waited, 4), "late_deletes": used.late_deletes}
+        row |= {"limited": used.limited, "outbox": None}
+        if (outbox := used.outbox) is not None:
+            row["outbox"] = {"messages": outbox.messages, "first": outbox.first, "targets": outbox.targets}
     return row

@@ -12,22 +12,22 @@ from http import HTTPStatus
 from aiohttp import web
 
 from distribution_manager.admin.backup_messages import (
-    CATALOG_PATH,
-    COPY_PATH,
     LOG_BEGINS_LATER,
-    MARK_PATH,
     Access,
     Catalog,
     Mark,
 )
 from distribution_manager.admin.inspector import Inspector
 from distribution_manager.admin.recovery_survey import survey
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import SHARD_PATTERN, ReplicaId, ShardRecord, queue_id_of
 from distribution_manager.driver import ManagerDriver
+from shadowq.admin import routes
+from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery
 from shadowq.net.copy_stream import pack_log
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import encode
@@ -45,21 +45,19 @@ class BackupApi:
         self._peers = peers
         self._inspector = inspector
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(CATALOG_PATH, self._catalog)
-        app.router.add_get(MARK_PATH, self._mark)
-        app.router.add_get(COPY_PATH, self._copy)
-
-    async def _catalog(self, request: web.Request) -> web.Response:
+    @handles(routes.BACKUP_CATALOG)
+    async def _catalog(self, call: Call[CatalogQuery]) -> bytes:
         """From etcd itself: this manager's copy may lack a queue that has acknowledged messages."""
         self._driver.enter()
-        if "survivors" in request.query:
-            return web.Response(body=encode(await self._catalog_of_survivors()))
+        if "survivors" in call.query:
+            return encode(await self._catalog_of_survivors())
         unix_ms, found = self._env.unix_ms(), Directory()
         try:
             items = (await self._etcd.list_prefix("")).items
         except CoordinationUnavailable as error:
-            return refusal(503, f"etcd does not answer ({error}): see shadowq doctor, or add --survivors")
+            raise RefusalError(
+                503, f"etcd does not answer ({error}): see shadowq doctor, or add --survivors"
+            ) from error
         async for item in one_by_one(items):
             if item.key.startswith(_SAVED_PREFIXES):
                 found.learn(item)
@@ -67,7 +65,7 @@ class BackupApi:
         access = Access(list(found.access_keys.values()), found.operators)
         unreadable = [item.reason for item in found.unreadable.values()]
         catalog = Catalog(unix_ms, self._env.version, queues, access, sorted(found.reservations), unreadable)
-        return web.Response(body=encode(catalog))
+        return encode(catalog)
 
     async def _catalog_of_survivors(self) -> Catalog:
         """What this manager knows, and what a recovery would add to it."""
@@ -84,29 +82,30 @@ class BackupApi:
             [item.reason for item in known.unreadable.values()],
         )
 
-    async def _mark(self, request: web.Request) -> web.Response:
-        shard = request.query.get("shard", "")
-        return await (self._mark_of_survivors(shard) if "survivors" in request.query else self._mark_of_owner(shard))
+    @handles(routes.BACKUP_MARK)
+    async def _mark(self, call: Call[MarkQuery]) -> bytes:
+        shard = call.query["shard"]
+        return await (self._mark_of_survivors(shard) if "survivors" in call.query else self._mark_of_owner(shard))
 
-    async def _mark_of_survivors(self, shard: str) -> web.Response:
+    async def _mark_of_survivors(self, shard: str) -> bytes:
         answers = await self._inspector.inspect([shard])
         if not answers or self._env.links.nodes.keys() - answers.keys():
-            return refusal(503, "a surviving node does not answer")
+            raise RefusalError(503, "a surviving node does not answer")
         logs = [(item.applied_seq, [node], item.messages) for node, one in answers.items() for item in one.shards]
-        return web.Response(body=encode(Mark(self._env.unix_ms(), *max(logs, default=(0, [], 0)))))
+        return encode(Mark(self._env.unix_ms(), *max(logs, default=(0, [], 0))))
 
-    async def _mark_of_owner(self, shard: str) -> web.Response:
+    async def _mark_of_owner(self, shard: str) -> bytes:
         env = self._env
         if env.directory.is_deleted(shard):
-            return web.Response(body=encode(Mark(env.unix_ms(), deleted=True)))
+            return encode(Mark(env.unix_ms(), deleted=True))
         if shard not in env.directory.shards:
-            return refusal(503, f"this manager has no readable record of queue {queue_id_of(shard)}")
+            raise RefusalError(503, f"this manager has no readable record of queue {queue_id_of(shard)}")
         answer = await self._driver.submit(shard, None)
         verdict, summary = answer.verdict, answer.summary
         if verdict is Verdict.GONE:
-            return web.Response(body=encode(Mark(env.unix_ms(), deleted=True)))
+            return encode(Mark(env.unix_ms(), deleted=True))
         if summary is None:
-            return refusal(409, "no quorum of its replicas answers")
+            raise RefusalError(409, "no quorum of its replicas answers")
         record, _ = env.directory.shards.get(shard, (ShardRecord(), 0))
         nodes = [
             node
@@ -115,29 +114,30 @@ class BackupApi:
             and any(item.applied_seq >= summary.seq and not item.quarantined for item in answer.shards)
         ]
         if not nodes:
-            return refusal(503, "no replica in reach is up to date")
+            raise RefusalError(503, "no replica in reach is up to date")
         mark = Mark(env.unix_ms(), summary.seq, sorted(nodes, key=env.distance_ms), summary.held + summary.outbox)
-        return web.Response(body=encode(mark))
+        return encode(mark)
 
-    async def _copy(self, request: web.Request) -> web.StreamResponse:
+    @handles(routes.BACKUP_COPY)
+    async def _copy(self, call: Call[CopyQuery]) -> bytes | web.StreamResponse:
         """A node's snapshot; with ``after``, a part of its log. A stream that breaks lacks its end (copy_stream.py)."""
-        shard, node, after = (request.query.get(name, "") for name in ("shard", "node", "after"))
+        shard, node, after = call.query["shard"], call.query["node"], call.query.get("after", "")
         record = self._env.directory.nodes.get(node) or self._driver.core.recoveries.former.nodes.get(node)
         if record is None or not SHARD_PATTERN.fullmatch(shard):
-            return refusal(404, f"there is no shard {shard!r} on node {node!r}")
+            raise RefusalError(404, f"there is no shard {shard!r} on node {node!r}")
         path, response = f"/replica/{shard}/{'log' if after else 'snapshot'}", web.StreamResponse()
         try:
             async with self._peers.stream(record.address, path, {"after": after}, NODE_SILENCE_SECONDS_MAX) as answer:
                 if answer.status == HTTPStatus.NO_CONTENT:
-                    return web.Response(body=pack_log([]))
+                    return pack_log([])
                 if answer.status == HTTPStatus.GONE:
-                    return refusal(410, LOG_BEGINS_LATER)
+                    raise RefusalError(410, LOG_BEGINS_LATER)
                 if answer.status != HTTPStatus.OK:
-                    return refusal(409, f"node {node}: {(await answer.text()).strip()}")
-                await _pass_on(answer.content.iter_any(), request, response)
+                    raise RefusalError(409, f"node {node}: {(await answer.text()).strip()}")
+                await _pass_on(answer.content.iter_any(), call.request, response)
         except OSError as error:
             if not response.prepared:
-                return refusal(503, f"node {node} does not answer: {error}")
+                raise RefusalError(503, f"node {node} does not answer: {error}") from error
         return response
 
 

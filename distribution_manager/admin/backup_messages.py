@@ -12,14 +12,6 @@ from shadowq.protocol.errors import ProtocolError
 
 T = TypeVar("T")
 
-CATALOG_PATH: Final = "/admin/backup/catalog"
-MARK_PATH: Final = "/admin/backup/mark"
-COPY_PATH: Final = "/admin/backup/copy"
-RESERVE_PATH: Final = "/admin/restore/reserve"
-LOAD_PATH: Final = "/admin/restore/load"
-PUBLISH_PATH: Final = "/admin/restore/publish"
-ABORT_PATH: Final = "/admin/restore/abort"
-ACCESS_PATH: Final = "/admin/restore/access"
 
 LOG_BEGINS_LATER: Final = "the node's log begins later"
 

@@ -8,26 +8,23 @@ from __future__ import annotations
 import asyncio
 import http
 
-from aiohttp import web
-
-from distribution_manager.admin.slow_answers import answer_slowly
+from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.placement.balance import Candidate, plan
 from distribution_manager.core.placement.placement import rank_primaries
 from distribution_manager.core.placement.promoter import FOLLOW_WEIGHT_MIN, SCORE_MARGIN_MS
 from distribution_manager.core.placement.queue_preferences import preferences_of
+from shadowq.admin import routes
+from shadowq.admin.placement import Demands, Rebalance
+from shadowq.admin.route import Empty
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 from shadowq.slices import one_by_one
 
-REBALANCE_PATH = "/admin/rebalance"
-DEMAND_PATH = "/admin/demand"
 DEMAND_SECONDS_MAX = 5.0
-
-Demands = dict[str, dict[str, float]]
-"""For each shard, how much the clients of each region use it."""
 
 
 class BalanceApi:
@@ -35,22 +32,20 @@ class BalanceApi:
         self._core = core
         self._peers = peers
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(REBALANCE_PATH, self._plan)
-        app.router.add_get(DEMAND_PATH, self._demand)
-
-    async def _demand(self, _: web.Request) -> web.Response:
-        return web.json_response(await self._own_demands())
+    @handles(routes.DEMAND)
+    async def _demand(self, _: Call[Empty]) -> Demands:
+        return await self._own_demands()
 
     async def _own_demands(self) -> Demands:
         now_ms = self._core.env.now.monotonic_ms
         used = [owner for owner in self._core.ownership.owners.values() if owner.traffic.is_known]
         return {owner.shard: owner.traffic.weights(now_ms) async for owner in one_by_one(used)}
 
-    async def _plan(self, request: web.Request) -> web.StreamResponse:
-        return await answer_slowly(request, self._steps())
+    @handles(routes.REBALANCE)
+    async def _plan(self, _: Call[Empty]) -> Slowly[Rebalance]:
+        return Slowly(self._steps())
 
-    async def _steps(self) -> dict[str, object]:
+    async def _steps(self) -> Rebalance:
         demands = await self._demands()
         core = self._core
         directory = core.directory
@@ -61,7 +56,13 @@ class BalanceApi:
             if candidate is not None:
                 candidates.append(candidate)
         nodes = [site.node for site in core.topology.sites() if not site.unfit and self._has_manager(site.region)]
-        return {"steps": await asyncio.to_thread(plan, candidates, nodes, SCORE_MARGIN_MS)}
+        steps = await asyncio.to_thread(plan, candidates, nodes, SCORE_MARGIN_MS)
+        return {
+            "steps": [
+                {"queue": one.queue, "node": one.node, "to": one.to, "region": one.region, "why": one.why}
+                for one in steps
+            ]
+        }
 
     def _candidate(self, queue: QueueMetadata, record: ShardRecord, demand: dict[str, float]) -> Candidate | None:
         """None if the primary cannot be moved for balance: a node is unknown, or the primary must move anyway."""
@@ -102,7 +103,7 @@ class BalanceApi:
 
     async def _ask(self, address: str) -> Demands:
         try:
-            status, body = await self._peers.ask(address, "GET", DEMAND_PATH, DEMAND_SECONDS_MAX)
+            status, body = await self._peers.call(address, routes.DEMAND(), DEMAND_SECONDS_MAX)
             return decode_json(body, Demands) if status == http.HTTPStatus.OK else {}
         except (OSError, ProtocolError):
             return {}

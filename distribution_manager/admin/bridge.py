@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable
-from functools import partial
 from itertools import pairwise
+from typing import Final
 
-from aiohttp import web
 from msgspec.structs import replace
 
 from distribution_manager.access.principals import INTERNAL
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.admin.transfers import SENDER_ID, Transfers, refuse_reply_to
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import fixed_shards, places_by_shard
@@ -27,101 +26,100 @@ from distribution_manager.queues.message_rules import Attribute, check_attribute
 from distribution_manager.queues.option_validation import check_dependencies, may_ask, with_options
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import named_shard, together
-from shadowq.protocol import bridging, transfers
-from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Fetch, Incoming, Progress, Run
-from shadowq.protocol.commands import Accept, Content, Export, Exported, OutboxMessage, Reached, ShardKey, encode
+from shadowq.admin import routes
+from shadowq.admin.queues import BridgedQueue, BridgeQuery
+from shadowq.protocol import transfers
+from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Incoming, Progress, Run
+from shadowq.protocol.commands import Accept, Content, Export, Exported, OutboxMessage, Reached, ShardKey
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import message_id
+
+_ERRORS: Final[Errors] = {
+    ProtocolError: (400, "this is no request of a bridge: {}"),
+    NoSuchQueueError: (404, "there is no queue {.args[0]!r}: create it first"),
+    OperationRefusedError: (429, "{}"),
+}
 
 
 class BridgeApi:
     def __init__(self, core: ManagerCore, queues: QueueService) -> None:
         self._core = core
         self._queues = queues
+        self._transfers = Transfers(queues)
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(bridging.QUEUE_PATH, partial(self._serve, self._describe))
-        app.router.add_post(bridging.IMPORT_PATH, partial(self._serve, self._import))
-        app.router.add_post(bridging.EXPORT_PATH, partial(self._serve, self._export))
-        app.router.add_post(bridging.DIVERT_PATH, partial(self._serve, self._divert))
-        calls = Transfers(self._queues)
-        for path, call in (
-            (transfers.SEND_PATH, calls.send),
-            (transfers.RECEIVE_PATH, calls.receive),
-            (transfers.RECEIPTS_PATH, calls.use_receipts),
-        ):
-            app.router.add_post(path, partial(self._serve, partial(self._transfer, call)))
-
-    async def _serve(
-        self, handler: Callable[[QueueMetadata, bytes], Awaitable[web.Response]], request: web.Request
-    ) -> web.Response:
+    async def _queue(self, query: BridgeQuery, *, for_sqs: bool = False) -> QueueMetadata:
         if self._core.env.version == 1:
-            return refusal(409, "a bridge needs cluster version 2: run shadowq upgrade --finish")
-        name = request.query.get("queue", "")
-        try:
-            queue = await self._queues.find_queue(name)
-            if queue is None:
-                raise NoSuchQueueError(name)
-            if request.query.get("id", queue.queue_id) != queue.queue_id:
-                return refusal(409, f"queue {name} was made anew")
-            return await handler(queue, await request.read())
-        except ProtocolError as error:
-            return refusal(400, f"this is no request of a bridge: {error}")
-        except NoSuchQueueError:
-            return refusal(404, f"there is no queue {name!r}: create it first")
-        except OperationRefusedError as error:
-            return refusal(429, str(error))
+            raise RefusalError(409, "a bridge needs cluster version 2: run shadowq upgrade --finish")
+        queue = await self._queues.find_queue(query["queue"])
+        if queue is None:
+            raise NoSuchQueueError(query["queue"])
+        if query.get("id", queue.queue_id) != queue.queue_id:
+            raise RefusalError(409, f"queue {queue.name} was made anew")
+        if for_sqs and not self._queues.knows_retries:
+            raise RefusalError(409, "a bridge for SQS needs cluster version 3: run shadowq upgrade --finish")
+        return queue
 
-    async def _transfer(
-        self, call: Callable[[QueueMetadata, bytes], Awaitable[object]], queue: QueueMetadata, body: bytes
-    ) -> web.Response:
-        if not self._queues.knows_retries:
-            return refusal(409, "a bridge for SQS needs cluster version 3: run shadowq upgrade --finish")
-        return web.Response(body=encode(await call(queue, body)))
+    @handles(routes.BRIDGE_SEND, _ERRORS)
+    async def _send(self, call: Call[BridgeQuery]) -> list[transfers.Outcome]:
+        return await self._transfers.send(await self._queue(call.query, for_sqs=True), call.body)
 
-    async def _describe(self, queue: QueueMetadata, _: bytes) -> web.Response:
+    @handles(routes.BRIDGE_RECEIVE, _ERRORS)
+    async def _receive(self, call: Call[BridgeQuery]) -> list[transfers.Message]:
+        return await self._transfers.receive(await self._queue(call.query, for_sqs=True), call.body)
+
+    @handles(routes.BRIDGE_RECEIPTS, _ERRORS)
+    async def _use_receipts(self, call: Call[BridgeQuery]) -> list[str]:
+        return await self._transfers.use_receipts(await self._queue(call.query, for_sqs=True), call.body)
+
+    @handles(routes.BRIDGE_QUEUE, _ERRORS)
+    async def _describe(self, call: Call[BridgeQuery]) -> BridgedQueue:
+        queue = await self._queue(call.query)
         found = await self._queues.summarize_all(queue)
-        return web.json_response(
-            {
-                "id": queue.queue_id,
-                "held": sum(one.held for one in found.values()),
-                "waiting": sum(one.held - one.in_flight - one.delayed + one.outbox for one in found.values()),
-                "ready": sum(one.ready + one.outbox for one in found.values()),
-                "ready_shards": [number_of(shard) for shard, one in found.items() if one.ready or one.outbox],
-            }
-        )
+        return {
+            "id": queue.queue_id,
+            "held": sum(one.held for one in found.values()),
+            "waiting": sum(one.held - one.in_flight - one.delayed + one.outbox for one in found.values()),
+            "ready": sum(one.ready + one.outbox for one in found.values()),
+            "ready_shards": [number_of(shard) for shard, one in found.items() if one.ready or one.outbox],
+        }
 
-    async def _export(self, queue: QueueMetadata, body: bytes) -> web.Response:
-        fetch = bridging.decode(body, Fetch)
+    @handles(routes.BRIDGE_EXPORT, _ERRORS)
+    async def _export(self, call: Call[BridgeQuery]) -> Exported:
+        queue = await self._queue(call.query)
+        fetch = routes.BRIDGE_EXPORT.decode_body(call.body)
         command = Export(fetch.delivered, fetch.max_messages)
         _, _, result = await self._queues.execute(queue, named_shard(queue, str(fetch.shard)), command, INTERNAL)
         assert isinstance(result, Exported), "an Export is answered by Exported"
-        return web.Response(body=encode(result))
+        return result
 
-    async def _divert(self, queue: QueueMetadata, body: bytes) -> web.Response:
-        name = bridging.decode(body, str)
+    @handles(routes.BRIDGE_DIVERT, _ERRORS)
+    async def _divert(self, call: Call[BridgeQuery]) -> list[str]:
+        queue = await self._queue(call.query)
+        name = routes.BRIDGE_DIVERT.decode_body(call.body)
         target = await self._queues.find_queue(name)
         if target is None:
-            return refusal(404, f"there is no queue {name!r}: create it first")
+            raise RefusalError(404, f"there is no queue {name!r}: create it first")
         if target.name == queue.name or target.fifo != queue.fifo:
             kind = "FIFO" if queue.fifo else "standard"
-            return refusal(400, f"the messages leave {queue.name} as dead letters: name another {kind} queue")
+            raise RefusalError(400, f"the messages leave {queue.name} as dead letters: name another {kind} queue")
         command, ids = Export(0, 0, (queue.name, target.name)), list[str]()
         shards, _ = await self._queues.live_shards(queue)
         for shard in shards:
             _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
             assert isinstance(result, Exported), "an Export is answered by Exported"
             ids += (message_id(*message.message_id) for message in result.messages)
-        return web.Response(body=encode(ids))
+        return ids
 
-    async def _import(self, queue: QueueMetadata, body: bytes) -> web.Response:
-        runs = bridging.decode(body, list[Run])
+    @handles(routes.BRIDGE_IMPORT, _ERRORS)
+    async def _import(self, call: Call[BridgeQuery]) -> list[Progress]:
+        queue = await self._queue(call.query)
+        runs = routes.BRIDGE_IMPORT.decode_body(call.body)
         if sum(len(run.messages) or 1 for run in runs) > REQUEST_MESSAGES_MAX:
             raise ProtocolError(f"it has more than {REQUEST_MESSAGES_MAX} messages")
         for run in runs:
             if any(a >= b for a, b in pairwise([run.after, *(message.number for message in run.messages)])):
                 raise ProtocolError(f"the numbers of {run.source} do not rise")
-        return web.Response(body=encode(await asyncio.gather(*(self._import_run(queue, run) for run in runs))))
+        return await asyncio.gather(*(self._import_run(queue, run) for run in runs))
 
     async def _import_run(self, queue: QueueMetadata, run: Run) -> Progress:
         """The run's commands go out at once, to save round trips. If one overtakes another, the queue refuses it."""

@@ -15,14 +15,15 @@ import math
 import time
 from collections import Counter
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final, Literal
 
 from aiohttp import web
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.core.cluster.clock_offset import OffsetRange
 from distribution_manager.core.cluster.records import NodeRecord
@@ -31,11 +32,12 @@ from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import RequestLog
 from distribution_manager.usage.recorder import Recorder
+from shadowq.admin import routes
+from shadowq.admin.checkup import Checkup, CheckupQuery, EtcdRoster, ManagerCheckup, NodeCheckup, RefusedClient, Vitals
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.errors import RejectedError
 from shadowq.version import VERSION
 
-CHECKUP_PATH: Final = "/admin/checkup"
 NODE_SECONDS_MAX: Final = 3.0
 """For a node's metrics."""
 ETCD_SECONDS_MAX: Final = 1.0
@@ -47,7 +49,7 @@ BREAKS_WITHIN_S: Final = 600
 REFUSALS_WITHIN_S: Final = 60
 REFUSED_CLIENTS_MAX: Final = 100
 FULL_QUEUES_MAX: Final = 100
-GAUGES: Final = {
+GAUGES: Final[dict[str, Literal["files_refused", "open_files", "open_files_max", "connections", "connections_max"]]] = {
     "shadowq_files_refused": "files_refused",
     "process_open_fds": "open_files",
     "process_max_fds": "open_files_max",
@@ -55,8 +57,6 @@ GAUGES: Final = {
     "shadowq_client_connections_max": "connections_max",
 }
 """Metrics that a report has as they are, and their names there."""
-
-Report = dict[str, Any]
 
 
 class CheckupApi:
@@ -80,29 +80,30 @@ class CheckupApi:
         self._links = links
         self._requests = requests
 
-    async def handle(self, request: web.Request) -> web.Response:
-        if request.query.get("only") == "etcd":
-            return web.json_response({"etcd_members": await self._etcd.roster()})
-        name = request.query.get("manager", self._core.config.manager)
+    @handles(routes.CHECKUP)
+    async def handle(self, call: Call[CheckupQuery]) -> Checkup | EtcdRoster | web.Response:
+        if call.query.get("only") == "etcd":
+            return {"etcd_members": await self._etcd.roster()}
+        name = call.query.get("manager", self._core.config.manager)
         if name == self._core.config.manager:
-            return web.json_response(await self._report())
+            return await self._report()
         other = self._core.directory.managers.get(name)
         if other is None:
-            return refusal(404, f"there is no manager {name}")
+            raise RefusalError(404, f"there is no manager {name}")
         try:
-            status, body = await self._peers.ask(other.address, "GET", CHECKUP_PATH, MANAGER_SECONDS_MAX)
+            status, body = await self._peers.call(other.address, routes.CHECKUP(), MANAGER_SECONDS_MAX)
         except OSError as error:
-            return refusal(503, str(error))
+            raise RefusalError(503, str(error)) from error
         return web.Response(status=status, body=body, content_type="application/json")
 
-    async def _report(self) -> Report:
+    async def _report(self) -> Checkup:
         core, directory = self._core, self._core.directory
         asked = asyncio.gather(*map(self._node, directory.nodes.values()))
         etcd, etcd_full, nodes = await asyncio.gather(self._etcd.members(), self._etcd_is_full(), asked)
         self._driver.enter()
         now = core.env.now
         own_ms = now.clock_ms - now.monotonic_ms
-        managers = [
+        managers: list[ManagerCheckup] = [
             {
                 "name": name,
                 "address": record.address,
@@ -136,7 +137,7 @@ class CheckupApi:
         except (RejectedError, TimeoutError):
             return None
 
-    def _refused(self) -> list[Report]:
+    def _refused(self) -> list[RefusedClient]:
         """The clients that got the most answers 403 lately."""
         since_s = time.time() - REFUSALS_WITHIN_S
         counts = Counter(
@@ -153,9 +154,9 @@ class CheckupApi:
         counts = Counter(one.queue for one in self._requests.failures if one.unix_s >= since_s and one.text == text)
         return dict(counts.most_common(FULL_QUEUES_MAX))
 
-    async def _node(self, record: NodeRecord) -> Report:
+    async def _node(self, record: NodeRecord) -> NodeCheckup:
         clock = self._core.env.node_clocks().get(record.node)
-        row = {
+        row: NodeCheckup = {
             "name": record.node,
             "region": record.region,
             "linked": record.node in self._core.env.links.nodes,
@@ -166,7 +167,9 @@ class CheckupApi:
             status, body = await self._peers.ask(record.address, "GET", "/metrics", NODE_SECONDS_MAX)
         except OSError:
             return row
-        return row if status != http.HTTPStatus.OK else row | _vitals(text_string_to_metric_families(body.decode()))
+        if status != http.HTTPStatus.OK:
+            return row
+        return {**row, **_vitals(text_string_to_metric_families(body.decode()))}
 
     def _off_ms(self, clock: OffsetRange) -> int:
         """How far a clock is ahead of what most clocks show, at least. Negative: it is behind."""
@@ -174,13 +177,13 @@ class CheckupApi:
         return max(0, clock[0] - agreed_ms) + min(0, clock[1] - agreed_ms)
 
 
-def _vitals(families: Iterable[Metric]) -> Report:
+def _vitals(families: Iterable[Metric]) -> Vitals:
     """What only the process itself knows. ``certificates``: when each ends, in Unix seconds.
 
     ``writes``: to its disk since it started; together they took ``write_seconds``. ``fast_writes``: how many of them
     took WRITE_SECONDS_GOOD at most.
     """
-    found: Report = {"certificates": {}, "files_refused": 0, "writes": 0, "write_seconds": 0.0, "fast_writes": 0}
+    found: Vitals = {"certificates": {}, "files_refused": 0, "writes": 0, "write_seconds": 0.0, "fast_writes": 0}
     for family in families:
         for sample in family.samples:
             match sample.name:

@@ -7,21 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Any
-
-import msgspec
-from aiohttp import web
 
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import refusal
-from distribution_manager.admin.slow_answers import answer_slowly
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.core.cluster.records import Drain, encode_record
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
 from distribution_manager.core.placement.draining import drain_key, drain_progress
 from distribution_manager.driver import ManagerDriver
-
-DRAIN_PATH = "/admin/drain"
-EVACUATE_PATH = "/admin/evacuate"
+from shadowq.admin import routes
+from shadowq.admin.placement import DrainQuery, DrainState
 
 
 class DrainApi:
@@ -30,41 +26,55 @@ class DrainApi:
         self._core = driver.core
         self._inspector = inspector
 
-    def add_to(self, app: web.Application) -> None:
-        for path in (DRAIN_PATH, EVACUATE_PATH):
-            app.router.add_get(path, self._get_progress)
-            app.router.add_post(path, self._start_or_end)
-
-    async def _get_progress(self, request: web.Request) -> web.StreamResponse:
-        name = request.query.get("name", "")
+    @handles(routes.DRAIN_PROGRESS)
+    @handles(routes.EVACUATION_PROGRESS)
+    async def _get_progress(self, call: Call[DrainQuery]) -> Slowly[DrainState]:
+        name = call.query["name"]
         key = drain_key(self._core.directory, name)
         if key is None:
-            return _unknown(name)
-        return await answer_slowly(request, self._state(name, key))
+            raise _unknown(name)
+        return Slowly(self._state(name, key))
 
-    async def _start_or_end(self, request: web.Request) -> web.StreamResponse:
-        name = request.query.get("name", "")
+    @handles(routes.DRAIN)
+    @handles(routes.EVACUATE)
+    async def _start_or_end(self, call: Call[DrainQuery]) -> DrainState | Slowly[DrainState]:
+        name = call.query["name"]
         key = drain_key(self._core.directory, name)
         if key is None:
-            return _unknown(name)
-        undo = request.query.get("undo") == "1"
-        drain = Drain(since_ms=time.time_ns() // 1_000_000, evacuate=request.path == EVACUATE_PATH)
+            raise _unknown(name)
+        undo = call.query.get("undo") == "1"
+        drain = Drain(since_ms=time.time_ns() // 1_000_000, evacuate=call.request.path == routes.EVACUATE.path)
         mark = Put(key, encode_record(drain))
         if await self._driver.transact(Transaction([], [Remove(key) if undo else mark], [key])) is None:
-            return refusal(503, "etcd did not answer: try again")
+            raise RefusalError(503, "etcd did not answer: try again")
         if undo:
-            return web.json_response({"name": name, "marked": False})
-        return await answer_slowly(request, self._state(name, key))
+            return {"name": name, "marked": False}
+        return Slowly(self._state(name, key))
 
-    async def _state(self, name: str, key: str) -> dict[str, Any]:
+    async def _state(self, name: str, key: str) -> DrainState:
         answers = await self._inspector.inspect(None)
         replicas = {node: {item.shard: item.quarantined for item in answer.shards} for node, answer in answers.items()}
         directory, sites = self._core.directory.copy(), self._core.topology.sites()
         # it takes seconds with 100,000 queues, and heartbeats must go on
         found = await asyncio.to_thread(drain_progress, directory, name, key, replicas, sites)
-        body: dict[str, Any] = msgspec.to_builtins(found)
-        return {**body, "drained": found.drained, "safe": found.safe, "evacuated": found.evacuated}
+        return {
+            "name": found.name,
+            "key": found.key,
+            "marked": found.marked,
+            "primaries": found.primaries,
+            "owners": found.owners,
+            "replicas": found.replicas,
+            "without_quorum": found.without_quorum,
+            "evacuating": found.evacuating,
+            "holding": found.holding,
+            "without_place": found.without_place,
+            "copying": found.copying,
+            "unlisted": found.unlisted,
+            "drained": found.drained,
+            "safe": found.safe,
+            "evacuated": found.evacuated,
+        }
 
 
-def _unknown(name: str) -> web.Response:
-    return refusal(404, f"{name!r} is neither a node nor a region: see shadowq status")
+def _unknown(name: str) -> RefusalError:
+    return RefusalError(404, f"{name!r} is neither a node nor a region: see shadowq status")

@@ -5,11 +5,9 @@ from __future__ import annotations
 import http
 from collections.abc import Mapping
 from itertools import combinations
-from typing import Any
 
-from aiohttp import web
-
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, shard_record_key
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.placement.latency_report import effective_ms
@@ -25,8 +23,10 @@ from distribution_manager.core.placement.placement import (
 from distribution_manager.core.placement.queue_preferences import for_shard, preferences_of
 from distribution_manager.core.placement.topology import MeasuredLink, median_link
 from distribution_manager.queues.shards import named_shard
+from shadowq.admin import routes
+from shadowq.admin.placement import CandidateRow, Explanation, Latency, LinkRow, RegionPair, ShardQuery
+from shadowq.admin.route import Empty
 from shadowq.net.peer_http import PeerHttp
-from shadowq.protocol.answers import decode_json
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import ProtocolError
 
@@ -34,46 +34,39 @@ CANDIDATES_SHOWN_MAX = 10
 OWNER_SECONDS_MAX = 3.0
 """How long to wait for the answer of the owner, which knows where the queue's clients are."""
 
-Report = dict[str, Any]
-
 
 class GeographyApi:
     def __init__(self, core: ManagerCore, peers: PeerHttp) -> None:
         self._core = core
         self._peers = peers
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get("/admin/latency", self._latency)
-        app.router.add_get("/admin/explain", self._explain)
-
     # --- latency ---------------------------------------------------------------------------------------------------
 
-    async def _latency(self, _: web.Request) -> web.Response:
+    @handles(routes.LATENCY)
+    async def _latency(self, _: Call[Empty]) -> Latency:
         """``pairs``: pairs of regions; their ``links`` is 0 if no manager has measured them. ``ways``: links between
         processes."""
         directory, topology = self._core.directory, self._core.topology
         homes = {node.region for node in directory.nodes.values()}
         regions = sorted(homes | {manager.region for manager in directory.managers.values()})
         pairs = [self._pair(one, other) for one, other in combinations(regions, 2)]
-        return web.json_response(
-            {
-                "manager": self._core.config.manager,
-                "regions": regions,
-                "pairs": pairs,
-                "ways": [self._link(item) for item in topology.links()],
-            }
-        )
+        return {
+            "manager": self._core.config.manager,
+            "regions": regions,
+            "pairs": pairs,
+            "ways": [self._link(item) for item in topology.links()],
+        }
 
-    def _pair(self, one: str, other: str) -> Report:
+    def _pair(self, one: str, other: str) -> RegionPair:
         found = self._core.topology.between(one, other)
-        row: Report = {"regions": [one, other], "links": len(found)}
+        row: RegionPair = {"regions": [one, other], "links": len(found)}
         if found:
             link = median_link(found)
             row |= {"round_trip_ms": link.round_trip_ms, "jitter_ms": link.jitter_ms, "loss": link.loss}
             row |= {"counts_ms": round(effective_ms(link), 2), "age_s": min(self._age_s(item) for item in found)}
         return row
 
-    def _link(self, item: MeasuredLink) -> Report:
+    def _link(self, item: MeasuredLink) -> LinkRow:
         link = item.stats
         return {
             "manager": item.manager,
@@ -96,34 +89,33 @@ class GeographyApi:
 
     # --- explain ---------------------------------------------------------------------------------------------------
 
-    async def _explain(self, request: web.Request) -> web.Response:
-        name = request.query.get("queue", "")
+    @handles(routes.EXPLAIN)
+    async def _explain(self, call: Call[ShardQuery]) -> Explanation:
+        name = call.query["queue"]
         queue = self._core.directory.queue(name)
         if queue is None:
-            return refusal(404, f"there is no queue {name!r}")
-        shard = named_shard(queue, request.query.get("shard", ""))
+            raise RefusalError(404, f"there is no queue {name!r}")
+        shard = named_shard(queue, call.query.get("shard", ""))
         self._core.directory.check(shard_record_key(shard))
         record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
         answer = None
-        if shard not in self._core.ownership.owners and "asked" not in request.query:
-            answer = await self._ask_owner(record, request.query)
-        return web.json_response(answer or self._explained(queue, shard, record))
+        if shard not in self._core.ownership.owners and "asked" not in call.query:
+            answer = await self._ask_owner(record, call.query)
+        return answer or self._explained(queue, shard, record)
 
-    async def _ask_owner(self, record: ShardRecord, query: Mapping[str, str]) -> Any:
+    async def _ask_owner(self, record: ShardRecord, query: ShardQuery) -> Explanation | None:
         """The owner's answer; None if it does not answer."""
         owner = self._core.directory.managers.get(record.owner.manager if record.owner else "")
         if owner is None:
             return None
-        parameters = {**query, "asked": "1"}
+        request = routes.EXPLAIN({**query, "asked": "1"})
         try:
-            status, body = await self._peers.ask(
-                owner.address, "GET", "/admin/explain", OWNER_SECONDS_MAX, query=parameters
-            )
-            return decode_json(body, Report) if status == http.HTTPStatus.OK else None
+            status, body = await self._peers.call(owner.address, request, OWNER_SECONDS_MAX)
+            return routes.EXPLAIN.decode_answer(body) if status == http.HTTPStatus.OK else None
         except (OSError, ProtocolError):
             return None
 
-    def _explained(self, queue: QueueMetadata, shard: ShardKey, record: ShardRecord) -> Report:
+    def _explained(self, queue: QueueMetadata, shard: ShardKey, record: ShardRecord) -> Explanation:
         core, preferences = self._core, preferences_of(for_shard(queue, shard))
         owner = core.ownership.owners.get(shard)
         weights = owner.traffic.weights(core.env.now.monotonic_ms) if owner is not None else {}
@@ -135,7 +127,7 @@ class GeographyApi:
             _row(placement, rank, current=current is not None and _same(placement, current))
             for rank, placement in enumerate(ranked, start=1)
         ]
-        shown = [row for row in rows if row["rank"] <= CANDIDATES_SHOWN_MAX or row["current"]]
+        shown = [row for place, row in enumerate(rows) if place < CANDIDATES_SHOWN_MAX or row["current"]]
         if current is not None and not any(row["current"] for row in rows):
             shown.append(_row(current, None, current=True))
         excluded = why_not(sites, preferences=preferences)
@@ -176,7 +168,7 @@ def _same(one: Placement, other: Placement) -> bool:
     return nodes[0] == nodes[1] and one.sites[0].node == other.sites[0].node
 
 
-def _row(placement: Placement, rank: int | None, *, current: bool) -> Report:
+def _row(placement: Placement, rank: int | None, *, current: bool) -> CandidateRow:
     primary, *shadows = placement.sites
     return {
         "rank": rank,

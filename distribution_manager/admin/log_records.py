@@ -10,6 +10,7 @@ import msgspec
 
 from distribution_manager.admin.log_reader import LoggedEntry
 from distribution_manager.core.cluster.manager_messages import Origin
+from shadowq.admin.log import LogLine
 from shadowq.logs import time_text
 from shadowq.protocol import commands
 from shadowq.protocol.ids import message_id
@@ -53,7 +54,7 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
         described = _described(entry, operation, bodies=bodies)
         described |= _result(described, command, logged.outcomes.get(place), fifo=fifo)
         for request, part in _by_request(operation, described):
-            record: LogRecord = {
+            record: LogLine = {
                 "type": "operation",
                 "seq": entry.seq,
                 "index": next(indices),
@@ -66,7 +67,7 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
             if caller is not None and caller.request_prefix:
                 origin = Origin(caller.client, caller.request_prefix, request)
                 record |= {"client": origin.client, "request_id": origin.request_id}
-            yield record | part
+            yield {**record, **part}
 
 
 def _by_request(operation: commands.Operation, described: LogRecord) -> Iterator[tuple[int, LogRecord]]:

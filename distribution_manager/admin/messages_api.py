@@ -7,73 +7,42 @@ neither an answer, nor whether a filter matches.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable
-from typing import Annotated, Any, Literal, TypedDict
+from base64 import b64encode
 
 import msgspec
-from aiohttp import web
 
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import INTERNAL
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.task_attributes import KEEP_ORIGINALS
-from distribution_manager.queues.browser import Job, MessageBrowser, Step, Verb
+from distribution_manager.queues.browser import Job, MessageBrowser, Step
 from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
 from distribution_manager.queues.message_rules import Attribute, check_attributes, pack_attributes, unpack_attributes
 from distribution_manager.queues.service import QueueService
+from shadowq.admin import routes
+from shadowq.admin.messages import (
+    ActStep,
+    AttributeValue,
+    FailureRow,
+    MessageRow,
+    MessagesPage,
+    MessagesQuery,
+    SentMessage,
+)
 from shadowq.logs import time_text
-from shadowq.protocol.answers import decode_json
-from shadowq.protocol.browsing import Cursor, Filter, Found, Number
+from shadowq.protocol.browsing import Cursor, Filter, Found
 from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import derived_id, message_id
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, Phase
 
-PAGE_MESSAGES_MAX = 1_000
+PAGE_MESSAGES_DEFAULT = 100
 SENDER_ID = "shadowq-operator"
 STATES = {"waiting": Phase.READY, "delayed": Phase.DELAYED, "blocked": Phase.BLOCKED, "in-flight": Phase.IN_FLIGHT}
 _STATE_OF = {phase: state for state, phase in STATES.items()}
-
-
-class _Query(msgspec.Struct, forbid_unknown_fields=True):
-    """An unknown parameter is an error: a misspelt filter would match every message."""
-
-    queue: str
-    id: str = ""
-    group: str = ""
-    source: str = ""
-    state: Literal["", "waiting", "delayed", "blocked", "in-flight"] = ""
-    since_ms: Number = 0
-    until_ms: Annotated[int, msgspec.Meta(ge=1, le=1 << 62)] = 0  # if given, 0 would match every message
-    body: str = ""
-    attributes: str = "{}"
-    bodies: Literal["0", "1"] = "0"
-    cursor: str = "0"
-    limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_MESSAGES_MAX)] = 100
-    act: Verb | None = None
-    job: Annotated[str, msgspec.Meta(max_length=64)] = ""
-    to: str = ""
-    dry_run: bool = False
-
-    def filter(self) -> Filter:
-        attributes = msgspec.json.decode(self.attributes, type=dict[str, list[str]])
-        if (self.body or attributes) and self.bodies != "1":
-            raise InvalidMessageError("a filter by body or attributes needs bodies=1")
-        phases: tuple[Phase, ...] = (STATES[self.state],) if self.state else ()
-        if self.act == "release" and not phases:
-            phases = (Phase.DELAYED, Phase.BLOCKED, Phase.IN_FLIGHT)
-        return Filter(self.id, self.group, self.source, phases, self.since_ms, self.until_ms, self.body, attributes)
-
-    def start(self) -> Cursor:
-        place, _, ends = self.cursor.partition("-")
-        return msgspec.convert([*place.split("."), ends.split(".")] if ends else place.split("."), Cursor, strict=False)
-
-
-class _NewMessage(msgspec.Struct, forbid_unknown_fields=True):
-    body: Annotated[str, msgspec.Meta(min_length=1)]
-    group: str = ""
-    attributes: dict[str, str] = {}
+_MISTAKES = (msgspec.MsgspecError, ProtocolError, AccessDeniedError, InvalidMessageError, OperationRefusedError)
+_ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), **dict.fromkeys(_MISTAKES, (400, "{}"))}
 
 
 class MessagesApi:
@@ -81,43 +50,54 @@ class MessagesApi:
         self._queues = queues
         self._browser = browser
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get("/admin/messages", _handler(self._page))
-        app.router.add_post("/admin/messages", _handler(self._act))
-        app.router.add_post("/admin/messages/send", _handler(self._send))
-
-    async def _page(self, query: _Query, _: bytes) -> dict[str, Any]:
-        queue, bodies = await self._queue(query.queue), query.bodies == "1"
-        found, step = await self._browser.page(queue, query.filter(), query.start(), query.limit, contents=bodies)
+    @handles(routes.MESSAGES, _ERRORS)
+    async def _page(self, call: Call[MessagesQuery]) -> MessagesPage:
+        query = call.query
+        queue, bodies = await self._queue(query["queue"]), query.get("bodies") == "1"
+        limit = query.get("limit", PAGE_MESSAGES_DEFAULT)
+        found, step = await self._browser.page(queue, _filter(query), _start(query), limit, contents=bodies)
         messages = [shown_message(one, bodies=bodies) for one in found]
         return {"messages": messages, "examined": step.examined, "held": step.held, "cursor": _cursor_text(step)}
 
-    async def _act(self, query: _Query, _: bytes) -> dict[str, Any]:
-        if query.act is None or not query.job or bool(query.to) != (query.act in {"copy", "move"}):
+    @handles(routes.ACT_ON_MESSAGES, _ERRORS)
+    async def _act(self, call: Call[MessagesQuery]) -> ActStep:
+        query = call.query
+        if "act" not in query or "job" not in query or ("to" in query) != (query["act"] in {"copy", "move"}):
             raise InvalidMessageError("give the parameters act and job; to is for copy and move, which need it")
-        queue = await self._queue(query.queue)
-        target = await self._queue(query.to) if query.to else None
+        queue = await self._queue(query["queue"])
+        target = await self._queue(query["to"]) if "to" in query else None
         if target is not None and (target.name == queue.name or target.fifo != queue.fifo):
             raise InvalidMessageError(f"the target must be another {'FIFO' if queue.fifo else 'standard'} queue")
         if target is not None and target.attributes.get(KEEP_ORIGINALS) == "false":
             raise InvalidMessageError(f"{target.name} is a topic, and would not pass them on: name a subscriber")
-        job = Job(query.job, query.act, query.filter(), target, query.dry_run)
-        step = await self._browser.act(queue, job, query.start())
-        return msgspec.structs.asdict(step) | {"cursor": _cursor_text(step)}
+        job = Job(query["job"], query["act"], _filter(query), target, query.get("dry_run", False))
+        step = await self._browser.act(queue, job, _start(query))
+        return {
+            "cursor": _cursor_text(step),
+            "held": step.held,
+            "examined": step.examined,
+            "done": step.done,
+            "in_flight": step.in_flight,
+            "gone": step.gone,
+            "without_source": step.without_source,
+            "waiting": step.waiting,
+        }
 
-    async def _send(self, query: _Query, body: bytes) -> dict[str, Any]:
-        new, queue = decode_json(body, _NewMessage), await self._queue(query.queue)
-        if not query.job:
+    @handles(routes.SEND_MESSAGE, _ERRORS)
+    async def _send(self, call: Call[MessagesQuery]) -> SentMessage:
+        query = call.query
+        new, queue = routes.SEND_MESSAGE.decode_body(call.body), await self._queue(query["queue"])
+        if "job" not in query:
             raise InvalidMessageError("give the parameter job: a random text, the same if you repeat the request")
         if queue.fifo and not new.group:
             raise InvalidMessageError("a message for a FIFO queue needs a group")
         attributes: list[Attribute] = [(name, "String", text) for name, text in sorted(new.attributes.items())]
         check_attributes(attributes)
         packed = pack_attributes(attributes) if attributes else b""
-        identity = derived_id(msgspec.msgpack.encode((queue.queue_id, query.job, new.body, packed, new.group)))
+        identity = derived_id(msgspec.msgpack.encode((queue.queue_id, query["job"], new.body, packed, new.group)))
         deduplication_id = message_id(*identity) if queue.fifo else ""  # consumers expect one
         content = Content(new.body, packed, new.group, deduplication_id, SENDER_ID)
-        if query.dry_run:
+        if query.get("dry_run", False):
             await self._queues.check_message(queue, content, (INTERNAL, {}))
             return {}
         await self._queues.send_once(queue, content, identity)
@@ -130,30 +110,23 @@ class MessagesApi:
         return queue
 
 
-def _handler(
-    answer: Callable[[_Query, bytes], Awaitable[dict[str, Any]]],
-) -> Callable[[web.Request], Awaitable[web.Response]]:
-    async def handle(request: web.Request) -> web.Response:
-        given = {
-            name: request.query[name] for name in request.query
-        }  # the first of each, by which the role was checked
-        if empty := [name for name, value in given.items() if not value]:
-            return refusal(400, f"{empty[0]} is empty: give it a value, or leave it out")
-        try:
-            value = await answer(msgspec.convert(given, _Query, strict=False), await request.read())
-        except NoSuchQueueError as error:
-            return refusal(404, f"there is no queue {error.args[0]!r}")
-        except (
-            msgspec.MsgspecError,
-            ProtocolError,
-            AccessDeniedError,
-            InvalidMessageError,
-            OperationRefusedError,
-        ) as error:
-            return refusal(400, str(error))
-        return web.Response(body=msgspec.json.encode(value), content_type="application/json")
+def _filter(query: MessagesQuery) -> Filter:
+    body, attributes = (
+        query.get("body", ""),
+        msgspec.json.decode(query.get("attributes", "{}"), type=dict[str, list[str]]),
+    )
+    if (body or attributes) and query.get("bodies") != "1":
+        raise InvalidMessageError("a filter by body or attributes needs bodies=1")
+    phases: tuple[Phase, ...] = (STATES[query["state"]],) if "state" in query else ()
+    if query.get("act") == "release" and not phases:
+        phases = (Phase.DELAYED, Phase.BLOCKED, Phase.IN_FLIGHT)
+    names = query.get("id", ""), query.get("group", ""), query.get("source", "")
+    return Filter(*names, phases, query.get("since_ms", 0), query.get("until_ms", 0), body, attributes)
 
-    return handle
+
+def _start(query: MessagesQuery) -> Cursor:
+    place, _, ends = query.get("cursor", "0").partition("-")
+    return msgspec.convert([*place.split("."), ends.split(".")] if ends else place.split("."), Cursor, strict=False)
 
 
 def _cursor_text(step: Step) -> str | None:
@@ -163,22 +136,20 @@ def _cursor_text(step: Step) -> str | None:
     return "-".join(".".join(map(str, numbers)) for numbers in (place, ends) if numbers)
 
 
-class _Failure(TypedDict):
-    attempt: int
-    error: str
-    traceback: str
-
-
 class _Story(msgspec.Struct):
     """What FAILURE_ATTRIBUTE holds."""
 
     reason: str = ""
-    failures: list[_Failure] = []
+    failures: list[FailureRow] = []
 
 
-def shown_message(found: Found, *, bodies: bool) -> dict[str, Any]:
+def _shown_attribute(kind: str, value: str | bytes) -> AttributeValue:
+    return {"type": kind, "value": value if isinstance(value, str) else b64encode(value).decode()}
+
+
+def shown_message(found: Found, *, bodies: bool) -> MessageRow:
     message, content = found.message, found.message.content
-    shown = {
+    shown: MessageRow = {
         "id": message_id(*message.message_id),
         "number": message.key,
         "shard": found.shard,
@@ -191,11 +162,18 @@ def shown_message(found: Found, *, bodies: bool) -> dict[str, Any]:
     }
     if not bodies:
         return shown
-    attributes = {name: {"type": kind, "value": value} for name, kind, value in unpack_attributes(content.attributes)}
+    attributes = {name: (kind, value) for name, kind, value in unpack_attributes(content.attributes)}
     story = _Story()
     if message.source and FAILURE_ATTRIBUTE in attributes:
         with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # a sender may have written it
-            story = msgspec.json.decode(attributes[FAILURE_ATTRIBUTE]["value"], type=_Story)
-    failures = [*story.failures, *(one.for_clients() for one in found.failures)]
-    shown |= {"body": content.body, "attributes": attributes, "progress": message.progress or None}
+            story = msgspec.json.decode(attributes[FAILURE_ATTRIBUTE][1], type=_Story)
+    failures = [
+        *story.failures,
+        *(FailureRow(attempt=one.attempt, error=one.error, traceback=one.traceback) for one in found.failures),
+    ]
+    shown |= {
+        "body": content.body,
+        "attributes": {name: _shown_attribute(*one) for name, one in attributes.items()},
+        "progress": message.progress or None,
+    }
     return shown | {"reason": story.reason or None, "failures": failures or None}

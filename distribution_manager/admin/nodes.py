@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-from typing import Protocol
+from typing import Final, Protocol
 
-from aiohttp import web
-
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.core.cluster.records import UnreadableValueError
-from shadowq.protocol.answers import decode_json
+from shadowq.admin import routes
+from shadowq.admin.placement import NodeQuery
+from shadowq.admin.route import Empty
 from shadowq.protocol.errors import OutcomeUnknownError, ProtocolError, RejectedError, ShadowQError
-from shadowq.protocol.joining import JOIN_PATH, Announcement
+from shadowq.protocol.joining import Announcement
 
-FORGET_PATH = "/admin/forget"
+_ERRORS: Final[Errors] = {
+    UnreadableValueError: None,
+    OutcomeUnknownError: (503, "etcd: {}: try again"),
+    RejectedError: (503, "etcd: {}: try again"),
+    ShadowQError: (409, "{}"),
+}
 
 
 class NodeRegistry(Protocol):
@@ -28,28 +33,16 @@ class NodesApi:
     def __init__(self, registry: NodeRegistry) -> None:
         self._registry = registry
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_post(JOIN_PATH, self._join)
-        app.router.add_post(FORGET_PATH, self._forget)
-
-    async def _join(self, request: web.Request) -> web.Response:
+    @handles(routes.JOIN, _ERRORS)
+    async def _join(self, call: Call[Empty]) -> Empty:
         try:
-            announcement = decode_json(await request.read(), Announcement)
+            announcement = routes.JOIN.decode_body(call.body)
         except ProtocolError as error:
-            return refusal(400, f"that is no announcement of a node: {error}")
-        return await _answered(self._registry.join(announcement))
+            raise RefusalError(400, f"that is no announcement of a node: {error}") from error
+        await self._registry.join(announcement)
+        return {}
 
-    async def _forget(self, request: web.Request) -> web.Response:
-        return await _answered(self._registry.forget(request.query.get("node", "")))
-
-
-async def _answered(work: Awaitable[object]) -> web.Response:
-    try:
-        await work
-    except UnreadableValueError:
-        raise  # see AdminApi
-    except (OutcomeUnknownError, RejectedError) as error:
-        return refusal(503, f"etcd: {error}: try again")
-    except ShadowQError as error:
-        return refusal(409, str(error))
-    return web.json_response({})
+    @handles(routes.FORGET, _ERRORS)
+    async def _forget(self, call: Call[NodeQuery]) -> Empty:
+        await self._registry.forget(call.query["node"])
+        return {}

@@ -12,15 +12,14 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from distribution_manager.admin.backup_messages import CATALOG_PATH, COPY_PATH, LOAD_PATH
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError, refusal
+from distribution_manager.admin.server import AnyRoute, Call, find_route, handles
 from distribution_manager.core.cluster.records import (
     ROLES,
     OperatorRecord,
@@ -32,35 +31,17 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import ShardNotNamedError, UnavailableError, UnreadableValueError
+from shadowq.admin import routes
+from shadowq.admin.access import OperatorList, OperatorRow
+from shadowq.admin.route import Empty, Named
 from shadowq.logs import audit_log
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.link_listener import CONNECTIONS_MAX
 from shadowq.now import utc_text
-from shadowq.protocol import transfers
 from shadowq.protocol.answers import decode_json
-from shadowq.protocol.bridging import DIVERT_PATH, EXPORT_PATH, IMPORT_PATH
-from shadowq.protocol.copies import STEP_BYTES_MAX
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.joining import JOIN_PATH
 from shadowq.quoting import excerpt
 
-OPERATORS_PATH: Final = "/admin/operators"
-REMOVE_PATH: Final = "/admin/operators/remove"
-
-OPERATE_PATHS: Final = frozenset(
-    {
-        "/admin/promote",
-        "/admin/shards",
-        "/admin/drain",
-        "/admin/evacuate",
-        "/admin/replay",
-        "/admin/messages",
-        "/admin/messages/send",
-    }
-)
-"""The changes that the role operate may make. All others need an administrator."""
-BRIDGE_PATHS: Final = frozenset({IMPORT_PATH, EXPORT_PATH, DIVERT_PATH, *transfers.PATHS})
-"""The role operate may use these, too. Bridges do so all day, so equal requests are logged once a minute."""
 BRIDGES_REMEMBERED_MAX: Final = 1_000
 OPERATOR_CONNECTIONS_MAX: Final = CONNECTIONS_MAX // 4
 """Of all operators together. Further ones are served within the bounds for strangers, so links always find room."""
@@ -91,16 +72,6 @@ class _Granted(msgspec.Struct, omit_defaults=True):
     user: msgspec.Raw = msgspec.Raw()
     account: msgspec.Raw = msgspec.Raw()
     grants: msgspec.Raw = msgspec.Raw()
-
-
-def needed_role(method: str, path: str, query: Mapping[str, str]) -> Role:
-    if method not in {"GET", "HEAD"}:
-        return "operate" if path in OPERATE_PATHS | BRIDGE_PATHS else "administer"
-    if path in {CATALOG_PATH, COPY_PATH}:  # secrets of access keys, and all messages
-        return "administer"
-    if query.get("digest") == "1":  # all nodes stop their work to compute it
-        return "administer"
-    return "read" if query.get("bodies") == "1" else "look"
 
 
 class Operators:
@@ -143,15 +114,16 @@ class Operators:
             return _unknown_caller(request, " (it cannot reach etcd, so it does not know of new operators)")
         if caller is None:
             return _unknown_caller(request, "" if self._directory.operators else _NO_OPERATORS)
-        needed = needed_role(request.method, request.path, request.query)
+        route = find_route(request.method, request.path)
+        needed = _needed_role(route, request)
         if ROLES.index(caller.role) < ROLES.index(needed):
             return _role_too_low(request, caller, needed)
-        if request.path == LOAD_PATH:
-            request = request.clone(client_max_size=STEP_BYTES_MAX)
+        if route is not None and route.body_bytes_max > request.client_max_size:
+            request = request.clone(client_max_size=route.body_bytes_max)
         body = await request.read()
         if self._find(request) != caller:  # a caller can hold the body back until after its removal
             return _unknown_caller(request)
-        if needed != "look" and not self._is_routine(request, caller):
+        if needed != "look" and not (route and self._is_routine(route, request, caller)):
             _audit(request, caller, body)
         watching = asyncio.create_task(self._cut_off_when_removed(request, caller))
         try:
@@ -159,9 +131,9 @@ class Operators:
         finally:
             watching.cancel()
 
-    def _is_routine(self, request: web.Request, caller: Caller) -> bool:
-        if request.path not in BRIDGE_PATHS:
-            return not caller.operator and request.path == JOIN_PATH  # nodes announce themselves all day
+    def _is_routine(self, route: AnyRoute, request: web.Request, caller: Caller) -> bool:
+        if route.audit != "each minute":
+            return not caller.operator and route.audit == "operators"
         if len(self._logged_minute) >= BRIDGES_REMEMBERED_MAX:
             self._logged_minute.clear()
         key, minute = (caller.operator, request.remote, request.path_qs), time.monotonic() // 60
@@ -174,51 +146,54 @@ class Operators:
             if self._find(request) != caller and request.transport is not None:
                 request.transport.abort()
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(OPERATORS_PATH, self._list)
-        app.router.add_post(OPERATORS_PATH, self._add)
-        app.router.add_post(REMOVE_PATH, self._remove)
-
-    async def _list(self, _: web.Request) -> web.Response:
+    @handles(routes.OPERATORS)
+    async def _list(self, _: Call[Empty]) -> OperatorList:
         unreadable = sorted(self._directory.unreadable.items())
-        return web.json_response(
-            {
-                "operators": [_shown(name, record) for name, record in sorted(self._directory.operators.items())],
-                "unreadable": [item.reason for key, item in unreadable if key.startswith(operator_key(""))],
-            }
-        )
+        return {
+            "operators": [_shown(name, record) for name, record in sorted(self._directory.operators.items())],
+            "unreadable": [item.reason for key, item in unreadable if key.startswith(operator_key(""))],
+        }
 
-    async def _add(self, request: web.Request) -> web.Response:
+    @handles(routes.ADD_OPERATOR)
+    async def _add(self, call: Call[Named]) -> Empty:
         """Whoever adds an operator makes the token, so that the request can be repeated at another manager."""
-        name = request.query.get("name", "")
+        name = call.query["name"]
         if not _NAME.fullmatch(name):
             text = "has up to 64 letters, digits and . _ @ -, and begins with a letter or digit"
-            return refusal(400, f"{name!r} is no name of an operator: that {text}")
+            raise RefusalError(400, f"{name!r} is no name of an operator: that {text}")
         key = operator_key(name)
-        body = await request.read()
-        if len(body) > OPERATOR_BYTES_MAX:
-            return refusal(400, f"the record of an operator has at most {OPERATOR_BYTES_MAX} bytes")
+        if len(call.body) > OPERATOR_BYTES_MAX:
+            raise RefusalError(400, f"the record of an operator has at most {OPERATOR_BYTES_MAX} bytes")
         try:
-            record = decode_json(body, OperatorRecord)
+            record = decode_json(call.body, OperatorRecord)
         except ProtocolError as error:
-            return refusal(400, str(error))
+            raise RefusalError(400, str(error)) from error
         outcome = await self._driver.transact(
             Transaction([Compare(key, ABSENT)], [Put(key, encode_record(record))], [key])
         )
         if outcome is None:
-            return refusal(503, _NO_ANSWER)
+            raise RefusalError(503, _NO_ANSWER)
         if not outcome.succeeded and self._directory.operators.get(name) != record:
-            return refusal(409, f"there is an operator {name} already: remove it first, or choose another name")
-        return web.json_response({})
+            raise RefusalError(409, f"there is an operator {name} already: remove it first, or choose another name")
+        return {}
 
-    async def _remove(self, request: web.Request) -> web.Response:
-        name = request.query.get("name", "")
+    @handles(routes.REMOVE_OPERATOR)
+    async def _remove(self, call: Call[Named]) -> Empty:
+        name = call.query["name"]
         key = operator_key(name)
         if name not in self._directory.operators and key not in self._directory.unreadable:
-            return refusal(404, f"there is no operator {name!r}: see shadowq operators list")
+            raise RefusalError(404, f"there is no operator {name!r}: see shadowq operators list")
         if await self._driver.transact(Transaction([], [Remove(key)])) is None:
-            return refusal(503, _NO_ANSWER)
-        return web.json_response({})
+            raise RefusalError(503, _NO_ANSWER)
+        return {}
+
+
+def _needed_role(route: AnyRoute | None, request: web.Request) -> Role:
+    """What is served beside the table needs the highest role. Any operator may learn that a page does not exist."""
+    if route is None:
+        return "look" if request.match_info.http_exception and request.method in {"GET", "HEAD"} else "administer"
+    needed = route.needed_role(request.query)
+    return "look" if needed == "anyone" else needed
 
 
 async def _answer(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -254,5 +229,5 @@ def _audit(request: web.Request, caller: Caller, body: bytes) -> None:
     audit_log.info("%s: %s%s", who, request.path_qs, excerpt(granted, AUDITED_CHARACTERS_MAX), extra=fields)
 
 
-def _shown(name: str, record: OperatorRecord) -> dict[str, Any]:
+def _shown(name: str, record: OperatorRecord) -> OperatorRow:
     return {"name": name, "role": record.role, "created": utc_text(record.created_ms)}

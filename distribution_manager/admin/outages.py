@@ -18,6 +18,7 @@ import msgspec
 from aiohttp import web
 
 from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.server import AnyRoute, find_route
 from distribution_manager.core.limits import ETCD_ELECTION_MS
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.errors import NoQuorumError
@@ -29,15 +30,6 @@ from shadowq.protocol.limits import SILENCE_BOUND_MS
 LOOK_SECONDS: Final = 0.05
 RETURN_SECONDS: Final = 0.3
 """A change waits so long for etcd, which may just have come back."""
-READS_ETCD: Final = frozenset(f"/admin/{name}" for name in ("usage", "drills"))
-CHANGES_ETCD: Final = frozenset(
-    f"/admin/{name}"
-    for name in (
-        *("keys", "keys/revoke", "operators", "operators/remove", "queues", "shards"),
-        *("promote", "drain", "evacuate", "forget", "restored", "unlisted"),
-    )
-)
-NEEDS_QUEUE: Final = frozenset(f"/admin/{name}" for name in ("messages", "messages/send", "promote"))
 _MAY_GO_ON: Final = " The request may still take effect"
 
 T = TypeVar("T")
@@ -97,34 +89,36 @@ class HeardPeers(PeerHttp):
 
 
 async def answer_in_time(core: ManagerCore, handler: Handler, request: web.Request) -> web.StreamResponse:
-    reads = request.method == "GET"
-    if not reads and request.path in CHANGES_ETCD and core.directory.age_ms > ETCD_ELECTION_MS:
+    reads, route = request.method in {"GET", "HEAD"}, find_route(request.method, request.path)
+    if route is None:
+        return await handler(request)
+    if not reads and route.needs_etcd and core.directory.age_ms > ETCD_ELECTION_MS:
         await asyncio.sleep(RETURN_SECONDS)
         if reason := _without_etcd(core):
             return refusal(503, f"{reason}: see shadowq doctor")
     try:
-        if request.path in NEEDS_QUEUE:
-            answer = await unless(partial(_unavailable, core, request), handler(request))
-        elif reads and request.path in READS_ETCD:
+        if route.needs_shards:
+            answer = await unless(partial(_unavailable, core, route, request), handler(request))
+        elif reads and route.needs_etcd:
             answer = await unless(partial(_without_etcd, core), handler(request))
         else:
             answer = await handler(request)
     except HopelessError as error:
         return refusal(503, str(error) + _MAY_GO_ON * (not reads))
     except NoQuorumError as error:
-        return refusal(503, _unavailable(core, request) or str(error))
+        return refusal(503, _unavailable(core, route, request) or str(error))
     if answer.status == http.HTTPStatus.NOT_FOUND and core.directory.age_ms and isinstance(answer, web.Response):
         missing = msgspec.json.decode(answer.text or "")["error"] if answer.content_type.endswith("json") else ""
         return refusal(503, f"{_without_etcd(core)}. By its copy from then, {missing or 'this does not exist'}")
     return answer
 
 
-def _unavailable(core: ManagerCore, request: web.Request) -> str:
+def _unavailable(core: ManagerCore, route: AnyRoute, request: web.Request) -> str:
     name = request.query.get("queue", "")
     if (queue := core.directory.queue(name)) is not None:
         verdicts = list(map(core.judge().shard, queue.live_shards))
         stopped = [verdict for verdict in verdicts if verdict.state == "unavailable"]
-        if stopped and (request.path == "/admin/messages" or stopped == verdicts):  # the others need one shard
+        if stopped and (route.needs_shards == "all" or stopped == verdicts):
             return f"queue {name} is unavailable: {stopped[0].reason}. {stopped[0].advice}"
     return ""
 

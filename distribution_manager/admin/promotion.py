@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from aiohttp import web
-
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import ShardRecord, shard_record_key
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.shards import named_shard
+from shadowq.admin import routes
+from shadowq.admin.placement import Promoted, PromoteQuery
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.commands import ShardKey
@@ -33,27 +34,26 @@ class PromotionApi:
         self._core = driver.core
         self._peers = peers
 
-    async def handle(self, request: web.Request) -> web.Response:
-        name, region = request.query.get("queue", ""), request.query.get("to", "")
+    @handles(routes.PROMOTE)
+    async def handle(self, call: Call[PromoteQuery]) -> Promoted:
+        name, region = call.query["queue"], call.query["to"]
         queue = self._core.directory.queue(name)
         if queue is None:
-            return refusal(404, f"there is no queue {name!r}")
+            raise RefusalError(404, f"there is no queue {name!r}")
         began = asyncio.get_running_loop().time()
-        number = request.query.get("shard", "")
+        number = call.query.get("shard", "")
         shards = [named_shard(queue, number)] if number else queue.live_shards
         for shard in shards:
             self._core.directory.check(shard_record_key(shard))
-            reason = await self._promote(shard, region, request)
+            reason = await self._promote(shard, region, call.query)
             if reason:
-                return refusal(409, reason)
+                raise RefusalError(409, reason)
         record, _ = self._core.directory.shards.get(shards[0], (ShardRecord(), 0))
         took_ms = round((asyncio.get_running_loop().time() - began) * 1000)
         owner = record.owner.manager if record.owner else None
-        return web.json_response(
-            {"queue": name, "primary": record.primary, "owner": owner, "epoch": record.epoch, "took_ms": took_ms}
-        )
+        return {"queue": name, "primary": record.primary, "owner": owner, "epoch": record.epoch, "took_ms": took_ms}
 
-    async def _promote(self, shard: ShardKey, region: str, request: web.Request) -> str:
+    async def _promote(self, shard: ShardKey, region: str, query: PromoteQuery) -> str:
         """Returns why the promotion is impossible, or "" after it is done."""
         record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
         regions = {replica.node: self._region(replica.node) for replica in record.replicas}
@@ -67,14 +67,10 @@ class PromotionApi:
             if owner is None and record.owner is not None and record.owner.manager == self._core.config.manager:
                 owner = self._take(shard)
             if owner is None:
-                reason = await self._ask_owner(shard, record, request)
+                reason = await self._ask_owner(shard, record, query)
                 break
             self._driver.enter()
-            cause = (
-                change_reasons.BALANCE
-                if request.query.get("cause") == change_reasons.BALANCE
-                else change_reasons.BY_HAND
-            )
+            cause = change_reasons.BALANCE if query.get("cause") == change_reasons.BALANCE else change_reasons.BY_HAND
             reason = self._core.handoffs.promote(shard, node, cause)
             if owner.leader is not None:
                 break
@@ -100,13 +96,13 @@ class PromotionApi:
         record = self._core.directory.nodes.get(node)
         return "" if record is None else record.region
 
-    async def _ask_owner(self, shard: ShardKey, record: ShardRecord, request: web.Request) -> str:
+    async def _ask_owner(self, shard: ShardKey, record: ShardRecord, query: PromoteQuery) -> str:
         owner = self._core.directory.managers.get(record.owner.manager if record.owner else "")
-        if owner is None or "asked" in request.query or owner.manager == self._core.config.manager:
+        if owner is None or "asked" in query or owner.manager == self._core.config.manager:
             return "the queue has no owner just now: use it once, then try again"
-        parameters = {**request.query, "asked": "1", "shard": shard.rpartition("/")[2]}
+        request = routes.PROMOTE({**query, "asked": "1", "shard": shard.rpartition("/")[2]})
         try:
-            _, body = await self._peers.ask(owner.address, "POST", "/admin/promote", WAIT_SECONDS_MAX, query=parameters)
+            _, body = await self._peers.call(owner.address, request, WAIT_SECONDS_MAX)
             return str(decode_json(body, dict[str, Any]).get("error", ""))
         except (OSError, ProtocolError) as error:
             return f"the owner, {owner.manager}, does not answer: {error}"

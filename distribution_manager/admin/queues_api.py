@@ -7,33 +7,23 @@ Invariant: looking wakes no queue. If no owner says what a queue holds, its repl
 
 from __future__ import annotations
 
-from typing import Annotated, Any
-
 import msgspec
-from aiohttp import web
 
 from distribution_manager.admin.activity import NAMED_MAX, ActivityApi, named_queues
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.verdicts import shown_verdict
 from distribution_manager.core.cluster.queue_attributes import DEFAULTS, redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.errors import TRY_AGAIN, AttributesDifferError, InvalidQueueNameError
 from distribution_manager.queues.service import QueueService
-from shadowq.protocol.errors import RejectedError
-
-
-class _Search(msgspec.Struct):
-    search: str = ""
-    page: Annotated[int, msgspec.Meta(ge=0)] = 0
-
-
-class _NewQueue(msgspec.Struct, forbid_unknown_fields=True):
-    """``attributes``: as for CreateQueue. The other two make its RedrivePolicy."""
-
-    attributes: dict[str, str] = {}
-    dead_letter_queue: str = ""
-    receives_max: int = 10
+from shadowq.admin import routes
+from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
+from shadowq.admin.route import Named
+from shadowq.admin.traffic import Contents
+from shadowq.protocol.errors import ProtocolError, RejectedError
 
 
 class QueuesApi:
@@ -43,24 +33,19 @@ class QueuesApi:
         self._activity = activity
         self._inspector = inspector
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get("/admin/queues", self._page)
-        app.router.add_post("/admin/queues", self._create)
-
-    async def _page(self, request: web.Request) -> web.Response:
-        try:
-            asked = msgspec.convert(dict(request.query), _Search, strict=False)
-        except msgspec.MsgspecError as error:
-            return refusal(400, str(error))
-        directory, part, start = self._core.directory, asked.search.lower(), asked.page * NAMED_MAX
-        names = named_queues(request) if "queues" in request.query else directory.names
+    @handles(routes.QUEUES)
+    async def _page(self, call: Call[QueuesQuery]) -> QueuesPage:
+        query = call.query
+        directory = self._core.directory
+        part, start = query.get("search", "").lower(), query.get("page", 0) * NAMED_MAX
+        names = named_queues(query["queues"]) if "queues" in query else directory.names
         if part:
             names = [name for name in names if part in name.lower()]
         ids = (directory.queue_ids.get(name, "") for name in names[start : start + NAMED_MAX])
         rows = await self._rows(list(filter(None, map(directory.queues.get, ids))))
-        return web.json_response({"queues": rows, "matches": len(names)})
+        return {"queues": rows, "matches": len(names)}
 
-    async def _rows(self, queues: list[QueueMetadata]) -> list[dict[str, Any]]:
+    async def _rows(self, queues: list[QueueMetadata]) -> list[QueueSummary]:
         in_reach = [self._core.config.manager, *self._core.env.links.managers]
         held = await self._activity.held([queue.name for queue in queues], in_reach)
         for queue in queues:  # a sum of some shards would look like lost messages
@@ -75,31 +60,36 @@ class QueuesApi:
             record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
             if record.epoch == 1 and shard not in stored and record.followers <= answers.keys():
                 depths[shard] = 0
-        return [self._row(queue, depths) | held.get(queue.name, {}) for queue in queues]
+        return [self._row(queue, depths, held.get(queue.name)) for queue in queues]
 
-    def _row(self, queue: QueueMetadata, depths: dict[str, int]) -> dict[str, Any]:
+    def _row(self, queue: QueueMetadata, depths: dict[str, int], held: Contents | None) -> QueueSummary:
         """The role look may see this. So it lacks most attributes: those of schedules have bodies."""
         record, _ = self._core.directory.shards.get(queue.shard(0), (ShardRecord(), 0))
         redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
         counts = [depths[shard] for shard in queue.shard_keys if shard in depths]
-        return {
+        row: QueueSummary = {
             "name": queue.name,
-            "verdict": msgspec.structs.asdict(self._core.judge().queue(queue)),
+            "verdict": shown_verdict(self._core.judge().queue(queue)),
             "shards": queue.shards,
             "primary": record.primary,
             "shadows": record.shadows,
-            "owner": record.owner and record.owner.manager,
+            "owner": record.owner.manager if record.owner else None,
             "depth": sum(counts) if len(counts) == queue.shards else None,
             "in_flight": None,
             "oldest_s": None,
             "dead_letter_queue": redrive and redrive[0],
             "attributes": {name: queue.attributes.get(name, default) for name, default in DEFAULTS.items()},
         }
+        if held is not None:
+            row["owner"], row["depth"] = held["owner"], held["depth"]
+            row["in_flight"], row["oldest_s"] = held["in_flight"], held["oldest_s"]
+        return row
 
-    async def _create(self, request: web.Request) -> web.Response:
-        name = request.query.get("name", "")
+    @handles(routes.CREATE_QUEUE)
+    async def _create(self, call: Call[Named]) -> Named:
+        name = call.query["name"]
         try:
-            new = msgspec.json.decode(await request.read(), type=_NewQueue)
+            new = routes.CREATE_QUEUE.decode_body(call.body)
             attributes = new.attributes | ({"FifoQueue": "true"} if name.endswith(".fifo") else {})
             if new.dead_letter_queue:
                 target = self._queues.access.queue_arn(new.dead_letter_queue)
@@ -109,9 +99,11 @@ class QueuesApi:
         except TRY_AGAIN:
             raise  # see Operators.serve
         except InvalidQueueNameError:
-            return refusal(400, "a queue's name has 1 to 80 letters, digits, - and _, and may end with .fifo")
+            raise RefusalError(
+                400, "a queue's name has 1 to 80 letters, digits, - and _, and may end with .fifo"
+            ) from None
         except AttributesDifferError as error:
-            return refusal(409, f"there is a queue {name} already, with another {error.args[0]}")
-        except (msgspec.MsgspecError, UnicodeDecodeError, RejectedError) as error:
-            return refusal(400, str(error))
-        return web.json_response({"name": name})
+            raise RefusalError(409, f"there is a queue {name} already, with another {error.args[0]}") from error
+        except (ProtocolError, RejectedError) as error:
+            raise RefusalError(400, str(error)) from error
+        return {"name": name}

@@ -18,15 +18,13 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
-import msgspec
-from aiohttp import web
 from msgspec.structs import replace
 
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.recovery_messages import HISTORY_PATH, RECOVERY_PATH, Attempt, History
 from distribution_manager.admin.recovery_survey import Survey, missing_access, row_of_cuts, survey
-from distribution_manager.admin.refusal import refusal
-from distribution_manager.admin.slow_answers import answer_slowly
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.records import (
     CUTS_PREFIX,
@@ -43,6 +41,10 @@ from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put,
 from distribution_manager.core.restored.survivors import QueuePlan
 from distribution_manager.core.shard.change_reasons import RECOVERED
 from distribution_manager.driver import ManagerDriver
+from shadowq.admin import routes
+from shadowq.admin.recovery import Attempt, History, Plan
+from shadowq.admin.rollbacks import WithoutQuery
+from shadowq.admin.route import Empty
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Erase
 from shadowq.slices import one_by_one
@@ -75,11 +77,6 @@ class RecoveryApi:
         self._awaited: dict[str, int] = {}
         """Nodes that logs name and etcd lacks: until when they may still join, in monotonic time."""
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(RECOVERY_PATH, self._plan)
-        app.router.add_post(RECOVERY_PATH, self._recover)
-        app.router.add_get(HISTORY_PATH, self._history)
-
     async def _survey(self) -> Survey:
         """Nodes join a new etcd one by one. The first of them must not look like the only survivor."""
         found = await survey(self._core, self._inspector, etcd_serves=self._etcd.healthy)
@@ -93,27 +90,30 @@ class RecoveryApi:
         ]
         return found._replace(plan=replace(plan, delays=[*plan.delays, *delays]))
 
-    async def _plan(self, request: web.Request) -> web.StreamResponse:
-        async def plan() -> object:
+    @handles(routes.RECOVERY_PLAN)
+    async def _plan(self, _: Call[Empty]) -> Slowly[Plan]:
+        async def plan() -> Plan:
             return (await self._survey()).plan
 
-        return await answer_slowly(request, plan())
+        return Slowly(plan())
 
-    async def _history(self, _: web.Request) -> web.Response:
+    @handles(routes.RECOVERY_HISTORY)
+    async def _history(self, _: Call[Empty]) -> History:
         try:
             cuts = await read_cuts(self._etcd)
         except CoordinationUnavailable as error:
-            return refusal(503, f"etcd does not answer ({error})")
+            raise RefusalError(503, f"etcd does not answer ({error})") from error
         rows = [
             row_of_cuts(queue, last)
             async for queue in one_by_one(sorted(self._core.directory.queues.values(), key=lambda one: one.name))
             if (last := [cuts[shard][max(cuts[shard])] for shard in queue.shard_keys if shard in cuts])
         ]
-        return web.json_response(body=msgspec.json.encode(History(rows)))
+        return History(rows)
 
-    async def _recover(self, request: web.Request) -> web.StreamResponse:
-        without = [node for node in request.query.get("without", "").split(",") if node]
-        return await answer_slowly(request, self._attempt(without))
+    @handles(routes.RECOVER)
+    async def _recover(self, call: Call[WithoutQuery]) -> Slowly[Attempt]:
+        without = [node for node in call.query.get("without", "").split(",") if node]
+        return Slowly(self._attempt(without))
 
     async def _attempt(self, without: list[str]) -> Attempt:
         async with self._running:

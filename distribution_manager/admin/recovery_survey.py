@@ -8,7 +8,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.recovery_messages import Plan, QueueRow
 from distribution_manager.core.cluster.records import (
     CutRecord,
     QueueMetadata,
@@ -18,6 +17,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.restored.survivors import QueuePlan, Survivors
+from shadowq.admin.recovery import Plan, QueueRow
 from shadowq.protocol.node_messages import LOG_START
 from shadowq.protocol.recovery import origin
 from shadowq.protocol.versions import NEWEST

@@ -11,13 +11,15 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from heapq import heappushpop
-from typing import Any, Final
+from typing import Final
 
-from aiohttp import web
-
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.admin.verdicts import Verdicts
 from distribution_manager.core.cluster.records import number_of
 from distribution_manager.core.manager import ManagerCore
+from shadowq.admin import routes
+from shadowq.admin.route import Empty
+from shadowq.admin.status import DrainRow, Processes, PromotionRow, Regions, ShardCounts
 from shadowq.slices import in_slices
 
 PROMOTIONS_MAX: Final = 50
@@ -30,25 +32,31 @@ COUNT_WAIT_SECONDS_MAX: Final = 1.0
 class RegionsApi:
     """``processes``: returns managers, nodes and etcd as ``/admin/status`` has them."""
 
-    def __init__(self, core: ManagerCore, processes: Callable[[], dict[str, Any]], verdicts: Verdicts) -> None:
+    def __init__(self, core: ManagerCore, processes: Callable[[], Processes], verdicts: Verdicts) -> None:
         self._verdicts = verdicts
         self._core = core
         self._processes = processes
         self._counting: asyncio.Task[None] | None = None
-        self._counts: dict[str, Any] = {}
+        self._counts: ShardCounts = {}
         self._next_count_s = 0.0
 
-    async def handle(self, _: web.Request) -> web.Response:
+    @handles(routes.REGIONS)
+    async def handle(self, _: Call[Empty]) -> Regions:
         directory = self._core.directory
         if self._counting is None or (self._counting.done() and time.monotonic() >= self._next_count_s):
             self._counting = asyncio.create_task(self._count(), name="regions")
         await asyncio.wait([self._counting], timeout=COUNT_WAIT_SECONDS_MAX if self._counts else None)
-        drains = [
+        drains: list[DrainRow] = [
             {"name": key.rpartition("/")[2], "since_ms": drain.since_ms, "evacuate": drain.evacuate}
             for key, drain in sorted(directory.drains.items())
         ]
-        own = {"answered_by": self._core.config.manager, "queue_count": len(directory.queues), "drains": drains}
-        return web.json_response(own | self._processes() | self._counts)
+        return {
+            "answered_by": self._core.config.manager,
+            "queue_count": len(directory.queues),
+            "drains": drains,
+            **self._processes(),
+            **self._counts,
+        }
 
     async def _count(self) -> None:
         directory, tally = self._core.directory, await self._verdicts.tally()
@@ -66,16 +74,16 @@ class RegionsApi:
                 if record.promoted_ms:
                     heappushpop(promoted, (record.promoted_ms, shard, record.primary, record.promoted_for))
         self._next_count_s = time.monotonic() + len(directory.shards) / COUNTED_SHARDS_PER_SECOND
+        promotions: list[PromotionRow] = []
+        for at_ms, shard, primary, cause in sorted(promoted, reverse=True):
+            if at_ms and (queue := directory.metadata(shard)):
+                row: PromotionRow = {"queue": queue.name, "at_ms": at_ms, "primary": primary, "cause": cause}
+                promotions.append({**row, "shard": number_of(shard)} if queue.shards > 1 else row)
         self._counts = {
             "primaries": primaries,
             "shadows": shadows,
             "owned": owned,
             "without_quorum": tally.count("unavailable"),
             "verdicts": tally.rows(),
-            "promotions": [
-                {"queue": queue.name, "at_ms": at_ms, "primary": primary, "cause": cause}
-                | ({"shard": number_of(shard)} if queue.shards > 1 else {})
-                for at_ms, shard, primary, cause in sorted(promoted, reverse=True)
-                if at_ms and (queue := directory.metadata(shard))
-            ],
+            "promotions": promotions,
         }

@@ -1,8 +1,5 @@
 """``POST /admin/replay``: reads from a queue's log which messages came into it, and puts them into another queue.
 
-Parameters: ``source``, ``into``; the range, as for ``/admin/log``; ``rate`` (messages per second; 0 for no limit);
-``dry_run=1``; ``id`` (16 hex digits, to go on with an interrupted replay). The answer is a stream of JSON lines.
-
 Model: messages go into the target as dead letters do (``Accept``). Their numbers come from their places in the source's
 log, and the name of their outbox from the replay's id. So the target takes each message once, however often it is sent.
 A message keeps its id, body, attributes, group and deduplication id. Its time of sending is new. Neither the target's
@@ -22,15 +19,18 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from distribution_manager.admin.log_api import DIGITS_MAX, Write, line_writer, locate, notice
+from distribution_manager.admin.log_api import DIGITS_MAX, Write, line_writer, locate
 from distribution_manager.admin.log_reader import LogError, LoggedEntry, LogReader
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.errors import NoSuchQueueError, OperationRefusedError, UnavailableError
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import named_shard
+from shadowq.admin import routes
+from shadowq.admin.log import ReplayLine, ReplayQuery
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Recur, Refused, Send, Sent
 from shadowq.protocol.limits import ENTRY_BYTES_MAX
@@ -89,13 +89,14 @@ class ReplayApi:
         self._queues = queues
         self._peers = peers
 
-    async def handle(self, request: web.Request) -> web.StreamResponse:
-        query = request.query
-        source, target = (self._core.directory.queue(query.get(name, "")) for name in ("source", "into"))
+    @handles(routes.REPLAY)
+    async def handle(self, call: Call[ReplayQuery]) -> web.StreamResponse:
+        query = call.query
+        source, target = (self._core.directory.queue(name) for name in (query["source"], query["into"]))
         rate, replay_id = query.get("rate", "0"), query.get("id", "") or secrets.token_hex(8)
         mistakes = (
-            (source is None, f"there is no queue {query.get('source', '')!r}"),
-            (target is None, f"there is no queue {query.get('into', '')!r}: create it first"),
+            (source is None, f"there is no queue {query['source']!r}"),
+            (target is None, f"there is no queue {query['into']!r}: create it first"),
             (source is target, "a queue cannot be replayed into itself: create another one and name that"),
             (
                 source is not None and target is not None and source.fifo != target.fifo,
@@ -109,27 +110,26 @@ class ReplayApi:
         )
         for wrong, text in mistakes:
             if wrong:
-                return refusal(400, text)
+                raise RefusalError(400, text)
         assert source is not None
         assert target is not None
         reader = LogReader(self._core, self._peers, named_shard(source, query.get("shard", "")))
         try:
             wanted = await locate(reader, query)
         except LogError as error:
-            return refusal(error.http_status, str(error))
+            raise RefusalError(error.http_status, str(error)) from error
         if wanted.incomplete:
-            return refusal(409, f"the log begins at {wanted.begins}: replay from there, or from later")
+            raise RefusalError(409, f"the log begins at {wanted.begins}: replay from there, or from later")
         response = web.StreamResponse()
         response.content_type = "application/x-ndjson"
-        await response.prepare(request)
-        write = line_writer(response)
+        await response.prepare(call.request)
+        write: Write[ReplayLine] = line_writer(response)
         first = wanted.first
         with contextlib.suppress(ConnectionResetError):  # the client has gone
             await write({"type": "replay", "id": replay_id, "from": first, "to": wanted.last})
             if first == wanted.begins > 1:
-                await write(
-                    notice(f"the log begins at {first}: earlier messages are no longer kept, so they are not replayed")
-                )
+                text = f"the log begins at {first}: earlier messages are no longer kept, so they are not replayed"
+                await write({"type": "notice", "text": text})
             shard = int(query.get("shard") or 0)
             replay_id += f"/{shard}" if shard else ""  # the numbers of two shards' entries must not meet at the target
             replay = _Replay(self._queues, target, replay_id, write, rate=int(rate), dry_run="dry_run" in query)
@@ -140,7 +140,14 @@ class ReplayApi:
 
 class _Replay:
     def __init__(
-        self, queues: QueueService, target: QueueMetadata, replay_id: str, write: Write, *, rate: int, dry_run: bool
+        self,
+        queues: QueueService,
+        target: QueueMetadata,
+        replay_id: str,
+        write: Write[ReplayLine],
+        *,
+        rate: int,
+        dry_run: bool,
     ) -> None:
         self._queues = queues
         self._target = target
@@ -173,8 +180,16 @@ class _Replay:
         else:
             if self._counts.purges:
                 text = f"{self._counts.purges} purges are in the range: the messages that they removed are replayed too"
-                await self._write(notice(text))
-            await self._write({"type": "end", "next": self._next_seq} | msgspec.structs.asdict(self._counts))
+                await self._write({"type": "notice", "text": text})
+            await self._write(
+                {
+                    "type": "end",
+                    "next": self._next_seq,
+                    "messages": self._counts.messages,
+                    "left_out": self._counts.left_out,
+                    "purges": self._counts.purges,
+                }
+            )
 
     async def _add(self, number: int, identity: tuple[int, int, int], content: Content) -> None:
         self._counts.messages += 1
@@ -212,5 +227,4 @@ class _Replay:
         if now_s - self._reported_s >= REPORT_SECONDS:
             self._reported_s = now_s
             done = self._next_seq if self._waiting else end
-            progress = {"type": "progress", "seq": end - 1, "next": done, "messages": self._counts.messages}
-            await self._write(progress)
+            await self._write({"type": "progress", "seq": end - 1, "next": done, "messages": self._counts.messages})

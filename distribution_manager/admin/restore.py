@@ -10,26 +10,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
-from functools import partial
 from http import HTTPStatus
 
-from aiohttp import web
 from msgspec.structs import replace
 
 from distribution_manager.access.keys import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.backup_messages import (
-    ABORT_PATH,
-    ACCESS_PATH,
-    LOAD_PATH,
-    PUBLISH_PATH,
-    RESERVE_PATH,
     Access,
     LoadAnswer,
     decode,
 )
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.core.cluster import records
 from distribution_manager.core.cluster.queue_attributes import decode_queue
 from distribution_manager.core.cluster.quorum import quorum
@@ -52,12 +45,16 @@ from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import UnavailableError
 from distribution_manager.queues.texts import is_queue_name
+from shadowq.admin import routes
+from shadowq.admin.backup import CheckQuery, LoadQuery
+from shadowq.admin.route import Empty, Named
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, Loaded, StepAnswer
 from shadowq.protocol.errors import ProtocolError, RejectedError
 
 _TAKEN = "there is a queue {} already: delete it, or restore under another name with --as or --suffix"
+_ERRORS: Errors = {ProtocolError: (400, "{}"), UnavailableError: (503, "{}"), RejectedError: (409, "{}")}
 
 
 class RestoreApi:
@@ -69,26 +66,9 @@ class RestoreApi:
         self._placed: Counter[str] = Counter()
         """Reserved shards by node. Nodes do not report them yet, so all would go to the same ones."""
 
-    def add_to(self, app: web.Application) -> None:
-        steps = {
-            RESERVE_PATH: self._reserve,
-            LOAD_PATH: self._load,
-            PUBLISH_PATH: self._publish,
-            ABORT_PATH: self._abort,
-            ACCESS_PATH: self._access,
-        }
-        for path, step in steps.items():
-            app.router.add_post(path, partial(self._serve, step))
-
-    async def _serve(self, step: Callable[[web.Request], Awaitable[object]], request: web.Request) -> web.Response:
+    def _check_version(self) -> None:
         if self._core.env.version == 1:
-            return refusal(409, "the cluster works at version 1: run shadowq upgrade --finish first")
-        try:
-            return web.Response(body=encode(await step(request)))
-        except ProtocolError as error:
-            return refusal(400, str(error))
-        except RejectedError as error:
-            return refusal(503 if isinstance(error, UnavailableError) else 409, str(error))
+            raise RefusalError(409, "the cluster works at version 1: run shadowq upgrade --finish first")
 
     async def _transact(self, transaction: Transaction) -> Outcome:
         outcome = await self._driver.transact(transaction)
@@ -98,13 +78,15 @@ class RestoreApi:
 
     # --- reservations ----------------------------------------------------------------------------------------------
 
-    async def _reserve(self, request: web.Request) -> None:
+    @handles(routes.RESTORE_RESERVE, _ERRORS)
+    async def _reserve(self, call: Call[CheckQuery]) -> None:
         """Takes the place of an earlier restore of the same name."""
-        queue = await self._queue_in(request)
+        self._check_version()
+        queue = self._queue_in(call.body)
         if queue.name in self._core.directory.queue_ids:
             raise RejectedError(_TAKEN.format(queue.name))
         wanted = Reservation(queue_id=queue.queue_id, shards=queue.shards, replicas=self._place(queue))
-        if request.query.get("check") == "1":
+        if call.query.get("check") == "1":
             return
         earlier, unchanged = await self._reservation(queue.name)
         if earlier is not None and earlier.queue_id == queue.queue_id:
@@ -114,8 +96,10 @@ class RestoreApi:
         await self._change(queue.name, compares, Put(unchanged.key, encode_record(wanted)), earlier)
         self._placed.update({replica.node: queue.shards for replica in wanted.replicas})
 
-    async def _abort(self, request: web.Request) -> None:
-        name = request.query.get("name", "")
+    @handles(routes.RESTORE_ABORT, _ERRORS)
+    async def _abort(self, call: Call[Named]) -> None:
+        self._check_version()
+        name = call.query["name"]
         reservation, unchanged = await self._reservation(name)
         await self._change(name, [unchanged], Remove(unchanged.key), reservation)
 
@@ -144,8 +128,8 @@ class RestoreApi:
             raise RejectedError(f"another command has aborted the restore of queue {name}, or has taken it over")
         return reservation, unchanged
 
-    async def _queue_in(self, request: web.Request) -> QueueMetadata:
-        queue = decode(await request.read(), QueueMetadata)
+    def _queue_in(self, body: bytes) -> QueueMetadata:
+        queue = decode(body, QueueMetadata)
         if not is_queue_name(queue.name):
             raise RejectedError(f"{queue.name!r} is not a queue's name: use up to 80 letters, digits, - and _")
         records.check_key("meta", queue.queue_id)
@@ -176,11 +160,13 @@ class RestoreApi:
 
     # --- shards ----------------------------------------------------------------------------------------------------
 
-    async def _load(self, request: web.Request) -> LoadAnswer:
-        shard = request.query.get("shard", "")
-        reservation, _ = await self._own_reservation(request.query.get("name", ""), shard)
-        loaded = await self._step_all(reservation, shard, await request.read())
-        return LoadAnswer(self._core.env.unix_ms(), loaded)
+    @handles(routes.RESTORE_LOAD, _ERRORS)
+    async def _load(self, call: Call[LoadQuery]) -> bytes:
+        self._check_version()
+        shard = call.query["shard"]
+        reservation, _ = await self._own_reservation(call.query["name"], shard)
+        loaded = await self._step_all(reservation, shard, call.body)
+        return encode(LoadAnswer(self._core.env.unix_ms(), loaded))
 
     async def _step_all(self, reservation: Reservation, shard: ShardKey, step: bytes) -> Loaded:
         first, *others = await asyncio.gather(*(self._step(replica, shard, step) for replica in reservation.replicas))
@@ -201,8 +187,10 @@ class RestoreApi:
             raise RejectedError(f"node {replica.node} has got another store")
         return answer.loaded
 
-    async def _publish(self, request: web.Request) -> None:
-        queue = await self._queue_in(request)
+    @handles(routes.RESTORE_PUBLISH, _ERRORS)
+    async def _publish(self, call: Call[Empty]) -> None:
+        self._check_version()
+        queue = self._queue_in(call.body)
         name_key, record_key = queue_key(queue.name), meta_key(queue.queue_id)
         if (await self._transact(Transaction([], [], [record_key]))).found:
             return
@@ -231,12 +219,14 @@ class RestoreApi:
 
     # --- access keys and operators ---------------------------------------------------------------------------------
 
-    async def _access(self, request: web.Request) -> int:
+    @handles(routes.RESTORE_ACCESS, _ERRORS)
+    async def _access(self, call: Call[CheckQuery]) -> int:
         """Adds those whose ids and names are free, and returns how many."""
-        access, added = decode(await request.read(), Access), 0
+        self._check_version()
+        access, added = decode(call.body, Access), 0
         puts = [Put(records.access_key_key(key.access_key_id), encode_record(self._usable(key))) for key in access.keys]
         puts += [Put(records.operator_key(name), encode_record(record)) for name, record in access.operators.items()]
-        for put in () if request.query.get("check") == "1" else puts:
+        for put in () if call.query.get("check") == "1" else puts:
             added += (await self._transact(Transaction([Compare(put.key, ABSENT)], [put], [put.key]))).succeeded
         return added
 

@@ -6,17 +6,15 @@ that may have it, ``?without=NODE,...`` has to name this node: it will not retur
 
 from __future__ import annotations
 
-from typing import Any
-
-from aiohttp import web
-
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.admin.verdicts import Verdicts
 from distribution_manager.core.restored.set_back_shards import SetBackShard, set_back_shards
 from distribution_manager.driver import ManagerDriver
+from shadowq.admin import routes
+from shadowq.admin.rollbacks import RolledBack, RolledBackShard, WithoutQuery
+from shadowq.admin.route import Empty
 from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
-
-RESTORED_PATH = "/admin/restored"
 
 
 class RestoredApi:
@@ -25,32 +23,30 @@ class RestoredApi:
         self._driver = driver
         self._core = driver.core
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(RESTORED_PATH, self._list)
-        app.router.add_post(RESTORED_PATH, self._accept)
-
-    async def _list(self, _: web.Request) -> web.Response:
+    @handles(routes.ROLLED_BACK)
+    async def _list(self, _: Call[Empty]) -> RolledBack:
         verdicts = (await self._verdicts.tally()).rows()
         queues = [self._described(item) for item in set_back_shards(self._core.env)]
         away = sorted(self._core.directory.nodes.keys() - self._core.env.links.nodes.keys())
-        return web.json_response({"queues": queues, "verdicts": verdicts, "unreachable": away})
+        return {"queues": queues, "verdicts": verdicts, "unreachable": away}
 
-    async def _accept(self, request: web.Request) -> web.Response:
+    @handles(routes.ACCEPT_ROLLBACK)
+    async def _accept(self, call: Call[WithoutQuery]) -> RolledBack:
         """``accepted`` is False for a queue that needs a node which is away. It is also False if the queue's record has
         changed meanwhile, or if etcd did not answer.
         """
-        given_up = set(request.query.get("without", "").split(","))
+        given_up = set(call.query.get("without", "").split(","))
         queues = []
         for item in set_back_shards(self._core.env):
             outcome = await self._driver.transact(item.accept()) if given_up.issuperset(item.away) else None
             queues.append(self._described(item) | {"accepted": outcome is not None and outcome.succeeded})
-        return web.json_response({"queues": queues})
+        return {"queues": queues}
 
     def waiting_queues(self) -> list[str]:
         """The names of the queues that wait for an operator's decision."""
         return list(dict.fromkeys(self._name(item.shard) for item in set_back_shards(self._core.env)))
 
-    def _described(self, item: SetBackShard) -> dict[str, Any]:
+    def _described(self, item: SetBackShard) -> RolledBackShard:
         return {
             "queue": self._name(item.shard),
             "shard": item.shard,

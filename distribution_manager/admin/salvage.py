@@ -8,21 +8,22 @@ Invariant: if etcd does not say where the recovered log of a shard ended, all me
 from __future__ import annotations
 
 from http import HTTPStatus
-from typing import Any, Literal, TypeVar
+from typing import TypeVar
 
 import msgspec
-from aiohttp import web
 
 from distribution_manager.admin.backup_messages import decode
 from distribution_manager.admin.messages_api import shown_message
 from distribution_manager.admin.node_registry import Nodes, RefusedError
 from distribution_manager.admin.recovery import read_cuts
-from distribution_manager.admin.recovery_messages import EXPORT_PATH
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
-from distribution_manager.core.cluster.records import Count, NodeRecord, decode_record, lost_node_key, queue_id_of
+from distribution_manager.core.cluster.records import NodeRecord, decode_record, lost_node_key, queue_id_of
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.restored.exports import WHOLE, Cuts, cut_for
+from shadowq.admin import routes
+from shadowq.admin.recovery import ExportedMessage, ExportedShard, ExportPage, ExportQuery
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ProtocolError
@@ -33,17 +34,6 @@ T = TypeVar("T")
 NODE_SECONDS_MAX = 15.0
 
 
-class _Query(msgspec.Struct, forbid_unknown_fields=True):
-    """``bodies``: it decides which role is needed."""
-
-    node: str
-    bodies: Literal["1"]
-    shard: str = ""
-    version: Count = 0
-    since: Count = 0
-    place: str = "[]"
-
-
 class SalvageApi:
     def __init__(self, core: ManagerCore, etcd: Coordination, peers: PeerHttp, nodes: Nodes) -> None:
         self._core = core
@@ -51,31 +41,28 @@ class SalvageApi:
         self._peers = peers
         self._nodes = nodes
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(EXPORT_PATH, self._export)
-
-    async def _export(self, request: web.Request) -> web.Response:
+    @handles(routes.RECOVERY_EXPORT)
+    async def _export(self, call: Call[ExportQuery]) -> ExportPage:
         if outdated := self._core.recoveries.outdated_etcd:
-            return refusal(503, outdated)
+            raise RefusalError(503, outdated)
+        query, node = call.query, call.query["node"]
         try:
-            query = msgspec.convert({name: request.query[name] for name in request.query}, _Query, strict=False)
-            found = await self._etcd.get(lost_node_key(query.node))
+            found = await self._etcd.get(lost_node_key(node))
             if found is None:
-                return refusal(404, f"no store of a node {query.node!r} is known to be given up: start it, if it is")
+                raise RefusalError(404, f"no store of a node {node!r} is known to be given up: start it, if it is")
             address = decode_record(NodeRecord, found.key, found.value).address
-            answer = await (self._page(query, address) if query.shard else self._shards(query.node, address))
+            return await (self._page(query, address) if query.get("shard") else self._shards(node, address))
         except msgspec.MsgspecError as error:
-            return refusal(400, str(error))
+            raise RefusalError(400, str(error)) from error
         except RefusedError as error:
-            return refusal(409, f"an export needs node {query.node} running with its old store, but {error}")
+            raise RefusalError(409, f"an export needs node {node} running with its old store, but {error}") from error
         except (OSError, ProtocolError, CoordinationUnavailable) as error:
-            return refusal(503, f"{error}: retry")
-        return web.json_response(body=msgspec.json.encode(answer))
+            raise RefusalError(503, f"{error}: retry") from error
 
-    async def _shards(self, node: str, address: str) -> dict[str, Any]:
+    async def _shards(self, node: str, address: str) -> ExportPage:
         """A shard that has kept its quorum has lost nothing."""
         await self._nodes.tell_given_up(node, address)
-        cuts, shards = await read_cuts(self._etcd), []
+        cuts, shards = await read_cuts(self._etcd), list[ExportedShard]()
         for held in await self._ask(address, None, list[HeldShard]):
             if self._cut(held, cuts) is not None:
                 queue = self._core.directory.metadata(held.shard)
@@ -87,17 +74,20 @@ class SalvageApi:
         known = self._core.directory.shards.get(held.shard)
         return cut_for(held, known[0] if known else None, cuts)
 
-    async def _page(self, query: _Query, address: str) -> dict[str, Any]:
-        cuts = await read_cuts(self._etcd, queue_id_of(query.shard))
-        cut = self._cut(HeldShard(query.shard, "", query.version, query.since), cuts)
-        asked = Salvage(query.shard, cut or WHOLE, msgspec.json.decode(query.place, type=Place))
+    async def _page(self, query: ExportQuery, address: str) -> ExportPage:
+        cuts = await read_cuts(self._etcd, queue_id_of(query["shard"]))
+        cut = self._cut(HeldShard(query["shard"], "", query.get("version", 0), query.get("since", 0)), cuts)
+        asked = Salvage(query["shard"], cut or WHOLE, msgspec.json.decode(query.get("place", "[]"), type=Place))
         page = await self._ask(address, asked, Salvaged)
-        messages = [
-            shown_message(found, bodies=True)
-            | {"deduplication_id": found.message.content.deduplication_id or None, "on_its_way_to": target or None}
+        messages: list[ExportedMessage] = [
+            {
+                **shown_message(found, bodies=True),
+                "deduplication_id": found.message.content.deduplication_id or None,
+                "on_its_way_to": target or None,
+            }
             for found, target in page.found
         ]
-        return {"messages": messages, "place": page.place and msgspec.json.encode(page.place).decode()}
+        return {"messages": messages, "place": msgspec.json.encode(page.place).decode() if page.place else None}
 
     async def _ask(self, address: str, asked: Salvage | None, kind: type[T]) -> T:
         method, body = ("GET", b"") if asked is None else ("POST", encode(asked))

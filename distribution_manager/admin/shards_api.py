@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Any
-
-from aiohttp import web
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.outages import HopelessError, unless
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES, SHARDS
 from distribution_manager.core.limits import SHARD_SILENT_MS
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.errors import TRY_AGAIN, InvalidAttributeError, NoSuchQueueError
 from distribution_manager.queues.service import QueueService
+from shadowq.admin import routes
+from shadowq.admin.queues import QueueQuery, QueueShards, SetShardsQuery, ShardRow
 
-SHARDS_PATH = "/admin/shards"
+_ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), InvalidAttributeError: (400, "{}")}
 
 
 class ShardsApi:
@@ -27,24 +26,21 @@ class ShardsApi:
         self._directory = core.directory
         self._queues = queues
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(SHARDS_PATH, self._handle)
-        app.router.add_post(SHARDS_PATH, self._handle)
+    @handles(routes.SHARDS, _ERRORS)
+    async def _show(self, call: Call[QueueQuery]) -> QueueShards:
+        return await self._shards(call.query["queue"])
 
-    async def _handle(self, request: web.Request) -> web.Response:
-        name = request.query.get("queue", "")
-        try:
-            if request.method == "POST":
-                changes = {one: request.query[one] for one in SHARD_ATTRIBUTES if one in request.query}
-                await self._queues.change_queue(await self._queue(name), INTERNAL, changes)
-            queue = await self._queue(name)
-            rows = await asyncio.gather(*(self._row(queue, number) for number in range(queue.shards)))
-        except NoSuchQueueError:
-            return refusal(404, f"there is no queue {name!r}")
-        except InvalidAttributeError as error:
-            return refusal(400, str(error))
+    @handles(routes.SET_SHARDS, _ERRORS)
+    async def _set(self, call: Call[SetShardsQuery]) -> QueueShards:
+        changes = {name: str(call.query.get(name)) for name in SHARD_ATTRIBUTES if name in call.query}
+        await self._queues.change_queue(await self._queue(call.query["queue"]), INTERNAL, changes)
+        return await self._shards(call.query["queue"])
+
+    async def _shards(self, name: str) -> QueueShards:
+        queue = await self._queue(name)
+        rows = await asyncio.gather(*(self._row(queue, number) for number in range(queue.shards)))
         attributes = {SHARDS: "1"} | {one: text for one, text in queue.attributes.items() if one in SHARD_ATTRIBUTES}
-        return web.json_response({"queue": name, "attributes": attributes, "shards": rows})
+        return {"queue": name, "attributes": attributes, "shards": rows}
 
     async def _queue(self, name: str) -> QueueMetadata:
         queue = await self._queues.find_queue(name)
@@ -56,7 +52,7 @@ class ShardsApi:
         verdict = self._core.judge().shard(shard)
         return verdict.reason if verdict.state == "unavailable" else ""
 
-    async def _row(self, queue: QueueMetadata, number: int) -> dict[str, Any]:
+    async def _row(self, queue: QueueMetadata, number: int) -> ShardRow:
         """The counts of a shard that does not answer are null."""
         shard, summary = queue.shard(number), None
         with suppress(TimeoutError, HopelessError, *TRY_AGAIN):
@@ -67,9 +63,9 @@ class ShardsApi:
             "shard": number,
             "state": queue.layout[number].state if queue.layout else "open",
             "region": self._directory.region_of(record.primary) or None,
-            "owner": record.owner and record.owner.manager,
+            "owner": record.owner.manager if record.owner else None,
             "primary": record.primary or None,
-            "messages": summary and summary.held + summary.outbox,
-            "bytes": summary and summary.held_bytes,
-            "in_flight": summary and summary.in_flight,
+            "messages": summary.held + summary.outbox if summary else None,
+            "bytes": summary.held_bytes if summary else None,
+            "in_flight": summary.in_flight if summary else None,
         }

@@ -9,12 +9,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import msgspec
 from aiohttp import web
 
 SPACE_SECONDS = 1.0
+
+T = TypeVar("T")
+
+
+class Slowly(NamedTuple, Generic[T]):
+    """What a handler returns in place of such an answer."""
+
+    work: Coroutine[Any, Any, T]
 
 
 async def answer_slowly(request: web.Request, work: Coroutine[Any, Any, object]) -> web.StreamResponse:

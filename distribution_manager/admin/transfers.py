@@ -19,7 +19,7 @@ from distribution_manager.queues.message_rules import check_attributes, pack_att
 from distribution_manager.queues.option_validation import invalid_option, may_ask
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import together
-from shadowq.protocol.bridging import decode
+from shadowq.admin import routes
 from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT, Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.transfers import (
@@ -27,11 +27,8 @@ from shadowq.protocol.transfers import (
     TRANSFER_BYTES_MAX,
     TRANSFER_MESSAGES_MAX,
     Attribute,
-    Deliver,
     Message,
     Outcome,
-    Poll,
-    Receipts,
     deduplication_id,
     first_batch,
     of_dead_letter,
@@ -56,7 +53,7 @@ class Transfers:
         self._queues = queues
 
     async def send(self, queue: QueueMetadata, body: bytes) -> list[Outcome]:
-        request = decode(body, Deliver)
+        request = routes.BRIDGE_SEND.decode_body(body)
         chains: dict[str | int, list[int]] = defaultdict(list)
         for place, message in enumerate(request.messages):
             chains[message.group_id if queue.fifo else place].append(place)
@@ -106,7 +103,7 @@ class Transfers:
         return content
 
     async def receive(self, queue: QueueMetadata, body: bytes) -> list[Message]:
-        poll, messages = decode(body, Poll), list[Message]()
+        poll, messages = routes.BRIDGE_RECEIVE.decode_body(body), list[Message]()
         for receives in RECEIVES_AT_ONCE:
             batches = await together(
                 self._queues.receive(
@@ -126,7 +123,7 @@ class Transfers:
         return messages
 
     async def use_receipts(self, queue: QueueMetadata, body: bytes) -> list[str]:
-        request = decode(body, Receipts)
+        request = routes.BRIDGE_RECEIPTS.decode_body(body)
         receipts, seconds = request.receipts, request.visibility_s
         parts = [receipts[start : start + BATCH_MESSAGES_MAX] for start in range(0, len(receipts), BATCH_MESSAGES_MAX)]
         answers = await together(

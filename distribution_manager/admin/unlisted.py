@@ -6,20 +6,18 @@ queues that were deleted may be among them.
 
 from __future__ import annotations
 
-from typing import Any
-
-from aiohttp import web
-
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import queue_key
 from distribution_manager.core.restored.logged_queues import FoundQueue, found_queues
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.texts import is_queue_name
+from shadowq.admin import routes
+from shadowq.admin.rollbacks import PutBack, PutBackQuery, UnlistedQueue, UnlistedQueues
+from shadowq.admin.route import Empty
 from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
-
-UNLISTED_PATH = "/admin/unlisted"
 
 
 class UnlistedApi:
@@ -28,18 +26,15 @@ class UnlistedApi:
         self._core = driver.core
         self._inspector = inspector
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(UNLISTED_PATH, self._list)
-        app.router.add_post(UNLISTED_PATH, self._put_back)
-
-    async def _list(self, _: web.Request) -> web.Response:
+    @handles(routes.UNLISTED)
+    async def _list(self, _: Call[Empty]) -> UnlistedQueues:
         found = await self._find(self._core.unlisted.shards)
-        return web.json_response({"queues": [self._described(queue) for queue in found]})
+        return {"queues": [self._described(queue) for queue in found]}
 
     async def _find(self, shards: list[ShardKey]) -> list[FoundQueue]:
         return found_queues(await self._inspector.inspect(shards, queue=True)) if shards else []
 
-    def _described(self, queue: FoundQueue) -> dict[str, Any]:
+    def _described(self, queue: FoundQueue) -> UnlistedQueue:
         shards = queue.shards.values()
         return {
             "name": queue.metadata.name,
@@ -53,35 +48,36 @@ class UnlistedApi:
             "name_taken": queue.metadata.name in self._core.directory.queue_ids,
         }
 
-    async def _put_back(self, request: web.Request) -> web.Response:
-        queue_id = request.query.get("id", "")
+    @handles(routes.PUT_BACK)
+    async def _put_back(self, call: Call[PutBackQuery]) -> PutBack:
+        queue_id = call.query["id"]
         if queue_id in self._core.directory.queues:
-            return refusal(409, f"etcd has queue {queue_id} already")
+            raise RefusalError(409, f"etcd has queue {queue_id} already")
         found = await self._find([shard for shard in self._core.unlisted.shards if shard.startswith(f"{queue_id}/")])
         if not found:
-            return refusal(404, f"no node in reach holds a queue {queue_id!r} that etcd lacks")
+            raise RefusalError(404, f"no node in reach holds a queue {queue_id!r} that etcd lacks")
         (queue,) = found
         if not queue.complete:
-            return refusal(409, "no node in reach holds some of its shards: bring the other nodes back first")
-        name = request.query.get("name", queue.metadata.name)
+            raise RefusalError(409, "no node in reach holds some of its shards: bring the other nodes back first")
+        name = call.query.get("name", queue.metadata.name)
         if name != queue.metadata.name:
             if not is_queue_name(name) or name.endswith(".fifo") != queue.metadata.fifo:
                 kind = "FIFO queue, which ends with .fifo" if queue.metadata.fifo else "standard queue"
-                return refusal(400, f"{name!r} is not the name of a {kind}")
+                raise RefusalError(400, f"{name!r} is not the name of a {kind}")
             queue = queue.renamed(name)
         return await self._write(queue)
 
-    async def _write(self, queue: FoundQueue) -> web.Response:
+    async def _write(self, queue: FoundQueue) -> PutBack:
         name = queue.metadata.name
         outcome = await self._driver.transact(queue.put_back())
         if outcome is None:
-            return refusal(503, f"etcd did not answer: see whether {name} is there, and repeat the command if not")
+            raise RefusalError(503, f"etcd did not answer: see whether {name} is there, and repeat the command if not")
         if not outcome.succeeded and queue_key(name) in outcome.found:
-            return refusal(409, f"there is another queue {name}: choose another name for this one, with --as")
+            raise RefusalError(409, f"there is another queue {name}: choose another name for this one, with --as")
         if not outcome.succeeded:
             keys = ", ".join(self._driver.key_prefix + key for key in sorted(outcome.found))
-            return refusal(409, f"etcd has {keys}")
+            raise RefusalError(409, f"etcd has {keys}")
         self._driver.enter()
         for shard in queue.metadata.shard_keys:
             self._core.ownership.take_if_due(shard)
-        return web.json_response({"name": name, "id": queue.metadata.queue_id})
+        return {"name": name, "id": queue.metadata.queue_id}

@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import http
-from typing import Any
-
-from aiohttp import web
 
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import refusal
-from distribution_manager.admin.slow_answers import answer_slowly
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.driver import ManagerDriver
+from shadowq.admin import routes
+from shadowq.admin.route import Empty
+from shadowq.admin.status import UpgradeState
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.versions import NEWEST
 
-UPGRADE_PATH = "/admin/upgrade"
 SHARDS_AT_ONCE = 100
 """How many shards one request raises: the caller repeats it until none is behind."""
 
@@ -31,25 +31,23 @@ class UpgradeApi:
         self._core = driver.core
         self._inspector = inspector
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get(UPGRADE_PATH, self._get)
-        app.router.add_post(UPGRADE_PATH, self._finish)
+    @handles(routes.UPGRADE)
+    async def _get(self, _: Call[Empty]) -> Slowly[UpgradeState]:
+        return Slowly(self._state())
 
-    async def _get(self, request: web.Request) -> web.StreamResponse:
-        return await answer_slowly(request, self._state())
-
-    async def _finish(self, request: web.Request) -> web.StreamResponse:
+    @handles(routes.FINISH_UPGRADE)
+    async def _finish(self, _: Call[Empty]) -> Slowly[UpgradeState]:
         """Raises the cluster's version, and then that of some shards. A shard without an owner gets one for that."""
         if self._core.env.version < NEWEST:
             obstacles = self._core.upgrade.obstacles()
             if obstacles:
-                return refusal(http.HTTPStatus.CONFLICT, "; ".join(obstacles))
+                raise RefusalError(http.HTTPStatus.CONFLICT, "; ".join(obstacles))
             outcome = await self._driver.transact(self._core.upgrade.finish())
             if outcome is None or not outcome.succeeded:
-                return refusal(http.HTTPStatus.SERVICE_UNAVAILABLE, "etcd did not answer: try again")
-        return await answer_slowly(request, self._raise_some())
+                raise RefusalError(http.HTTPStatus.SERVICE_UNAVAILABLE, "etcd did not answer: try again")
+        return Slowly(self._raise_some())
 
-    async def _raise_some(self) -> dict[str, Any]:
+    async def _raise_some(self) -> UpgradeState:
         behind = await self._shards_behind()
         await asyncio.gather(*(self._driver.submit(shard, None) for shard in behind[:SHARDS_AT_ONCE]))
         return await self._state()
@@ -61,7 +59,7 @@ class UpgradeApi:
         replicas = (item for answer in answers.values() for item in answer.shards if item.committed_seq)
         return sorted({item.shard for item in replicas if item.version < version and item.shard in known})
 
-    async def _state(self) -> dict[str, Any]:
+    async def _state(self) -> UpgradeState:
         version = self._core.env.version
         nodes, managers = self._driver.links.nodes.wrong_releases, self._driver.links.managers.wrong_releases
         return {

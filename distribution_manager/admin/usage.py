@@ -9,11 +9,12 @@ from __future__ import annotations
 from base64 import b64encode
 from typing import Final
 
-from aiohttp import web
-
-from distribution_manager.admin.refusal import refusal
+from distribution_manager.admin.refusal import RefusalError
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.usage.ledger import HOURS_KEPT
 from distribution_manager.usage.recorder import Recorder
+from shadowq.admin import routes
+from shadowq.admin.traffic import UsagePage, UsageQuery
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 
 PAGE_HOURS_MAX: Final = 12
@@ -23,27 +24,23 @@ class UsageApi:
     def __init__(self, recorder: Recorder) -> None:
         self._recorder = recorder
 
-    def add_to(self, app: web.Application) -> None:
-        app.router.add_get("/admin/usage", self._page)
-
-    async def _page(self, request: web.Request) -> web.Response:
+    @handles(routes.USAGE)
+    async def _page(self, call: Call[UsageQuery]) -> UsagePage:
         coming = self._recorder.hour + 1
         try:
-            first = max(int(request.query.get("from", 0)), coming - HOURS_KEPT)
-            end = min(int(request.query.get("to", coming)), coming)
+            first = max(int(call.query.get("from", 0)), coming - HOURS_KEPT)
+            end = min(int(call.query.get("to", coming)), coming)
         except ValueError:
-            return refusal(400, "from and to are numbers of hours since 1970")
+            raise RefusalError(400, "from and to are numbers of hours since 1970") from None
         hours = range(first, min(end, first + PAGE_HOURS_MAX))
         try:
             values = await self._recorder.ledger.read(hours)
         except (OutcomeUnknownError, RejectedError) as error:
-            return refusal(503, f"usage cannot be read ({error}): see shadowq doctor")
-        return web.json_response(
-            {
-                "from": first,
-                "next": hours.stop,
-                "to": end,
-                "hours": [[hour, b64encode(value).decode()] for hour, value in values.items()],
-                "problem": self._recorder.problem,
-            }
-        )
+            raise RefusalError(503, f"usage cannot be read ({error}): see shadowq doctor") from error
+        return {
+            "from": first,
+            "next": hours.stop,
+            "to": end,
+            "hours": [(hour, b64encode(value).decode()) for hour, value in values.items()],
+            "problem": self._recorder.problem,
+        }

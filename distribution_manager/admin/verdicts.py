@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
-from typing import Any, Final
-
-from msgspec.structs import asdict
+from typing import Final
 
 from distribution_manager.core.manager import ManagerCore
+from shadowq.admin.status import Availability, VerdictRow
 from shadowq.protocol.verdicts import AVAILABLE, STATES, QueueVerdict
 from shadowq.slices import in_slices
 
 QUEUES_NAMED_MAX: Final = 5
+
+
+def shown_verdict(verdict: QueueVerdict) -> Availability:
+    return {"state": verdict.state, "cause": verdict.cause, "reason": verdict.reason, "advice": verdict.advice}
 
 
 class Tally:
@@ -32,10 +35,10 @@ class Tally:
     def count(self, state: str) -> int:
         return sum(count for verdict, count in self.counts.items() if verdict.state == state)
 
-    def rows(self) -> list[dict[str, Any]]:
+    def rows(self) -> list[VerdictRow]:
         """Each verdict with its ``count``, and the first of its ``queues``. The worst comes first."""
         verdicts = sorted(self.counts, key=lambda one: (-STATES.index(one.state), -self.counts[one]))
-        return [asdict(one) | {"count": self.counts[one], "queues": self._names[one]} for one in verdicts]
+        return [{**shown_verdict(one), "count": self.counts[one], "queues": self._names[one]} for one in verdicts]
 
 
 class Verdicts:

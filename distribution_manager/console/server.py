@@ -23,6 +23,7 @@ from distribution_manager.admin.refusal import refusal
 from distribution_manager.config import ManagerConfig
 from distribution_manager.console.sessions import Sessions
 from distribution_manager.driver import ManagerDriver
+from shadowq.admin import routes
 from shadowq.logs import audit_log
 from shadowq.net.certificates import Certificates, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
@@ -32,24 +33,6 @@ from shadowq.protocol.bridging import REQUEST_BYTES_MAX
 
 STATIC: Final = Path(__file__).with_name("static")
 SESSION_PATH: Final = "/session"
-SERVED: Final = {
-    "GET": {
-        "activity",
-        "drain",
-        "drills",
-        "keys",
-        "latency",
-        "log",
-        "messages",
-        "operators",
-        "queue-settings",
-        "queues",
-        "regions",
-        "status",
-    },
-    "POST": {"drain", "evacuate", "forget", "keys", "keys/revoke", "messages", "messages/send", "promote", "queues"},
-}
-"""Under /admin/. So no session can make an operator, join a node, or read a backup."""
 POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; font-src 'self'; base-uri 'none'; "
     "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'; "
@@ -112,10 +95,10 @@ class Console:
         app = web.Application(client_max_size=REQUEST_BYTES_MAX, middlewares=[self._guard])
         app.router.add_post(SESSION_PATH, self._sign_in)
         app.router.add_delete(SESSION_PATH, self._sign_out)
-        for route in admin.router.routes():
-            path = route.resource.canonical if route.resource else ""
-            if path.removeprefix("/admin/") in SERVED.get(route.method, ()):
-                app.router.add_route(route.method, path, route.handler)
+        served = {(route.method, route.path) for route in routes.TABLE.values() if route.console}
+        for one in admin.router.routes():
+            if one.resource and (one.method, one.resource.canonical) in served:
+                app.router.add_route(one.method, one.resource.canonical, one.handler)
         self._listener = BoundedRunner(app, self._sessions.admit_connection)
         app.on_response_prepare.append(self._complete_headers)  # after the listener's, which tell the version
 

@@ -42,6 +42,7 @@ from distribution_manager.core.cluster.transactions import (
     Snapshot,
     Transaction,
 )
+from shadowq.admin.checkup import EtcdMemberRow
 from shadowq.net.name_resolution import Resolver
 
 T = TypeVar("T")
@@ -105,7 +106,7 @@ class EtcdCoordination:
         """Whether each endpoint answers and has a leader, which it has only with a quorum."""
         return await self._connections.members()
 
-    async def roster(self) -> list[dict[str, Any]]:
+    async def roster(self) -> list[EtcdMemberRow]:
         """etcd's members by its own account, and who leads them."""
         return await self._connections.roster()
 

@@ -24,6 +24,7 @@ from tenacity import RetryCallState
 from distribution_manager.coordination.etcd3_protobuf import etcd3, etcdrpc
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.interface import CoordinationUnavailable, Counters
+from shadowq.admin.checkup import EtcdMemberRow
 from shadowq.net.name_resolution import Endpoint
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 
@@ -312,7 +313,7 @@ class EtcdConnections:
         answers = await asyncio.gather(*map(serves, asked))
         return {connection.endpoint: serving for connection, serving in zip(asked, answers, strict=True)}
 
-    async def roster(self) -> list[dict[str, Any]]:
+    async def roster(self) -> list[EtcdMemberRow]:
         """etcd's members, each with ``name``, ``urls``, ``answers`` and ``leader``. Empty if no endpoint names them.
 
         A member ``answers`` if it does so at one of our endpoints, and has a leader. No endpoint becomes suspect.

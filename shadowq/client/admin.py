@@ -9,16 +9,25 @@ A stream that breaks continues at another manager, after the last record that wa
 from __future__ import annotations
 
 import http.client
-import json
 import ssl
 import time
 from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import copy
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar, Unpack, cast
 from urllib.parse import urlencode, urlsplit
 
+from shadowq.admin import routes
+from shadowq.admin.access import CreatedKey, KeyList, NewKey, NewOperator, OperatorList
+from shadowq.admin.checkup import Checkup
+from shadowq.admin.log import Line, LogLine, LogOptions, LogQuery, ReplayLine, ReplayOptions, ReplayQuery
+from shadowq.admin.messages import ActStep, MessagesQuery, NewMessage, SentMessage
+from shadowq.admin.placement import DrainState, Promoted, PromoteOptions, PromoteQuery
+from shadowq.admin.queues import QueueShards, ShardAttributes
+from shadowq.admin.rollbacks import PutBack, PutBackQuery, RolledBackShard, UnlistedQueue, WithoutQuery
+from shadowq.admin.route import Q, Request, Route
+from shadowq.admin.status import Health, UpgradeState
 from shadowq.client.roll_call import ANSWER_S, RollCall
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.answers import decode_json
@@ -36,6 +45,7 @@ STREAM_PAUSE_S: Final = 1.0
 """Between two rounds."""
 
 T = TypeVar("T")
+L = TypeVar("L", bound=Line)
 Record = dict[str, Any]
 """A JSON object."""
 
@@ -83,14 +93,14 @@ class AdminClient:
         self._secret_hint = secret_hint
         self._roll_call: RollCall | None = None
         self._is_pinned = self._has_answer = False
-        self._on_answer: Callable[[Record], None] = lambda _: None
+        self._on_answer: Callable[[Health], None] = lambda _: None
 
     def with_roll_call(
         self,
         answer_s: float = ANSWER_S,
         *,
         patient: bool = False,
-        on_answer: Callable[[Record], None] = lambda _: None,
+        on_answer: Callable[[Health], None] = lambda _: None,
     ) -> AdminClient:
         """A client that skips silent managers, and prefers the best informed: see roll_call.py.
 
@@ -109,21 +119,35 @@ class AdminClient:
         """The names of the managers that have answered the last roll call so far."""
         return set() if self._roll_call is None else self._roll_call.names()
 
-    def _ping(self, url: str, timeout_s: float) -> Record | None:
+    def _ping(self, url: str, timeout_s: float) -> Health | None:
         try:
-            with self._open(url, _Request("GET", "/healthz", {}, timeout_s)) as response:
-                return _json_object(response.read())
+            with self._open(url, _Request("GET", routes.HEALTH.path, {}, timeout_s)) as response:
+                return routes.HEALTH.decode_answer(response.read())
         except (_UnavailableError, ClusterError) as error:
             return None if isinstance(error.__cause__, TimeoutError) else {}
 
-    def _managers(self) -> Iterator[tuple[str, Record]]:
+    def _managers(self) -> Iterator[tuple[str, Health]]:
         if self._roll_call is None or (self._is_pinned and self._has_answer):
             return ((url, {}) for url in self._urls)
         return self._roll_call.answering(self._urls)
 
-    def _answered(self, health: Record) -> None:
+    def _answered(self, health: Health) -> None:
         self._has_answer = True
         self._on_answer(health)
+
+    def call(self, request: Request[T], *, timeout_s: float = TIMEOUT_S) -> T:
+        """Any route of shadowq/admin/routes.py but the streams: ``admin.call(routes.STATUS({"queue": "orders"}))``.
+
+        Raises ProtocolError, too, if an answer that is no dict cannot be decoded.
+        """
+        route, query, body = request
+        if route.answers_dict and route.method == "GET":
+            return cast("T", self.get(route.path, query, timeout_s=timeout_s))
+        if route.answers_dict:
+            return self._ask(_Request("POST", route.path, query, timeout_s, body), route.decode_answer)
+        if route.method == "GET":
+            return route.decode_answer(self.get_bytes(request.target, timeout_s=timeout_s))
+        return route.decode_answer(self.post_bytes(route.path, query, body, timeout_s=timeout_s))
 
     def get(self, path: str, query: Record | None = None, *, timeout_s: float = TIMEOUT_S) -> Record:
         """The JSON object at ``path``."""
@@ -170,7 +194,7 @@ class AdminClient:
         def silent(item: tuple[str, AdminClient]) -> list[str]:
             address, client = item
             try:
-                client.get("/healthz", timeout_s=HEALTH_TIMEOUT_S)
+                client.call(routes.HEALTH(), timeout_s=HEALTH_TIMEOUT_S)
             except ClusterError:
                 return [address]
             return []
@@ -179,124 +203,119 @@ class AdminClient:
         with ThreadPoolExecutor(len(clients)) as pool:
             return [address for found in pool.map(silent, clients.items()) for address in found]
 
-    def checkup(self, manager: str = "") -> Record:
+    def checkup(self, manager: str = "") -> Checkup:
         """What a manager sees of the other processes and of itself. ``manager``: its name; "" for whichever answers."""
-        return self.get("/admin/checkup", {"manager": manager} if manager else {})
+        return cast("Checkup", self.call(routes.CHECKUP({"manager": manager} if manager else {})))
 
-    def promote(self, queue: str, region: str, **options: str) -> Record:
+    def promote(self, queue: str, region: str, **options: Unpack[PromoteOptions]) -> Promoted:
         """Moves a queue's primary and owner to a region."""
-        query = {"queue": queue, "to": region, **options}
-        return self._command("/admin/promote", query, f"{queue} was not promoted")
+        query: PromoteQuery = {"queue": queue, "to": region, **options}
+        return self._command(routes.PROMOTE(query), f"{queue} was not promoted")
 
-    def shards(self, queue: str, **attributes: str) -> Record:
+    def shards(self, queue: str, **attributes: Unpack[ShardAttributes]) -> QueueShards:
         """A queue's shards. With attributes such as ``Shards``, sets these first; the shards follow later."""
         if not attributes:
-            return self.get("/admin/shards", {"queue": queue})
-        return self._command("/admin/shards", {"queue": queue, **attributes}, f"cannot set the shards of {queue}")
+            return self.call(routes.SHARDS({"queue": queue}))
+        return self._command(routes.SET_SHARDS({"queue": queue, **attributes}), f"cannot set the shards of {queue}")
 
-    def drain(self, name: str, *, undo: bool = False) -> Record:
+    def drain(self, name: str, *, undo: bool = False) -> DrainState:
         """Starts or ends the draining of a node or region. Returns at once: see ``drain_progress``."""
-        return self._command("/admin/drain", {"name": name, "undo": int(undo)}, f"{name} is not drained")
+        return self._command(routes.DRAIN({"name": name, "undo": str(int(undo))}), f"{name} is not drained")
 
-    def drain_progress(self, name: str) -> Record:
+    def drain_progress(self, name: str) -> DrainState:
         """What a node or region that is being drained still has."""
-        return self.get("/admin/drain", {"name": name})
+        return self.call(routes.DRAIN_PROGRESS({"name": name}))
 
-    def evacuate(self, name: str, *, undo: bool = False) -> Record:
+    def evacuate(self, name: str, *, undo: bool = False) -> DrainState:
         """As ``drain``, and the replicas of the node or region move to others."""
-        return self._command("/admin/evacuate", {"name": name, "undo": int(undo)}, f"{name} is not evacuated")
+        return self._command(routes.EVACUATE({"name": name, "undo": str(int(undo))}), f"{name} is not evacuated")
 
-    def evacuation_progress(self, name: str) -> Record:
+    def evacuation_progress(self, name: str) -> DrainState:
         """What a node or region that is being evacuated still has."""
-        return self.get("/admin/evacuate", {"name": name})
+        return self.call(routes.EVACUATION_PROGRESS({"name": name}))
 
     def forget(self, node: str) -> None:
         """Removes the record of a node that will not return."""
-        self._command("/admin/forget", {"node": node}, f"{node} is not forgotten")
+        self._command(routes.FORGET({"node": node}), f"{node} is not forgotten")
 
-    def upgrade_state(self) -> Record:
+    def upgrade_state(self) -> UpgradeState:
         """Whether all processes run the new release."""
-        return self.get("/admin/upgrade")
+        return self.call(routes.UPGRADE())
 
-    def finish_upgrade(self) -> Record:
+    def finish_upgrade(self) -> UpgradeState:
         """Raises the cluster's version, then that of some shards: repeat it while ``shards_behind`` is not 0."""
-        return self._command("/admin/upgrade", {}, "the upgrade is not finished")
+        return self._command(routes.FINISH_UPGRADE({}), "the upgrade is not finished")
 
-    def restored(self, *, accept: bool = False, without: Iterable[str] = ()) -> list[Record]:
+    def restored(self, *, accept: bool = False, without: Iterable[str] = ()) -> list[RolledBackShard]:
         """Queues that wait because most of their disks were set back.
 
         ``accept``: they go on without what they lack, except those with ``accepted`` False. ``without``: nodes that
         will not return. Queues with other nodes that are ``away`` are not accepted.
         """
         if accept:
-            query = {"without": ",".join(without)}
-            return list(self._command("/admin/restored", query, "nothing is accepted")["queues"])
-        return list(self.get("/admin/restored")["queues"])
+            query: WithoutQuery = {"without": ",".join(without)}
+            return list(self._command(routes.ACCEPT_ROLLBACK(query), "nothing is accepted")["queues"])
+        return list(self.call(routes.ROLLED_BACK())["queues"])
 
-    def unlisted(self) -> list[Record]:
+    def unlisted(self) -> list[UnlistedQueue]:
         """Queues that nodes hold but etcd lacks."""
-        return list(self.get("/admin/unlisted")["queues"])
+        return list(self.call(routes.UNLISTED())["queues"])
 
-    def put_back(self, queue_id: str, name: str = "") -> Record:
+    def put_back(self, queue_id: str, name: str = "") -> PutBack:
         """Puts such a queue back into etcd. ``name``: its new name; "" leaves it as it was."""
-        query = {"id": queue_id} | ({"name": name} if name else {})
-        return self._command("/admin/unlisted", query, f"queue {queue_id} is not put back")
+        query: PutBackQuery = {"id": queue_id, "name": name} if name else {"id": queue_id}
+        return self._command(routes.PUT_BACK(query), f"queue {queue_id} is not put back")
 
-    def access_keys(self) -> Record:
+    def access_keys(self) -> KeyList:
         """``keys``: the clients' access keys, without their secrets. ``unreadable``: why others cannot be read."""
-        return self.get("/admin/keys")
+        return self.call(routes.KEYS())
 
-    def create_access_key(self, key: Record) -> Record:
+    def create_access_key(self, key: NewKey) -> CreatedKey:
         """``key``: the record as in a keys file, with its id and secret."""
-        return self._command("/admin/keys", {}, "no access key was created", body=json.dumps(key).encode())
+        return self._command(routes.CREATE_KEY({}, key), "no access key was created")
 
     def revoke_access_key(self, access_key_id: str) -> None:
-        self._command("/admin/keys/revoke", {"id": access_key_id}, f"{access_key_id} is not revoked")
+        self._command(routes.REVOKE_KEY({"id": access_key_id}), f"{access_key_id} is not revoked")
 
-    def operators(self) -> Record:
+    def operators(self) -> OperatorList:
         """``operators``: who may use this API. ``unreadable``: why others cannot be read."""
-        return self.get("/admin/operators")
+        return self.call(routes.OPERATORS())
 
-    def add_operator(self, name: str, record: Record) -> None:
+    def add_operator(self, name: str, record: NewOperator) -> None:
         """``record``: the role, and the digest of the token."""
-        body = json.dumps(record).encode()
-        self._command("/admin/operators", {"name": name}, f"{name} is not added", body=body)
+        self._command(routes.ADD_OPERATOR({"name": name}, record), f"{name} is not added")
 
     def remove_operator(self, name: str) -> None:
-        self._command("/admin/operators/remove", {"name": name}, f"{name} is not removed")
+        self._command(routes.REMOVE_OPERATOR({"name": name}), f"{name} is not removed")
 
-    def act_on_messages(self, query: Record) -> Record:
+    def act_on_messages(self, query: MessagesQuery) -> ActStep:
         """One step: see docs/messages.md. It may be repeated."""
-        return self._ask(_Request("POST", "/admin/messages", query), _json_object)
+        return self.call(routes.ACT_ON_MESSAGES(query))
 
-    def send_message(self, queue: str, job: str, message: Record, *, dry_run: bool = False) -> Record:
+    def send_message(self, queue: str, job: str, message: NewMessage | Record, *, dry_run: bool = False) -> SentMessage:
         """The same message with the same ``job`` is sent once, however often this is repeated."""
-        text = json.dumps(message, ensure_ascii=False)  # with escapes, 1 MiB could pass the limit on requests
-        request = _Request(
-            "POST",
-            "/admin/messages/send",
-            {"queue": queue, "job": job, "dry_run": int(dry_run)},
-            body=text.encode(errors="backslashreplace"),
-        )
-        return self._ask(request, _json_object)
+        query: MessagesQuery = {"queue": queue, "job": job, "dry_run": dry_run}
+        return self.call(routes.SEND_MESSAGE(query, cast("NewMessage", message)))
 
-    def read_log(self, queue: str, options: Record) -> Iterator[Record]:
+    def read_log(self, queue: str, options: LogOptions) -> Iterator[LogLine]:
         """The log of a queue: records of several types, up to one of type "end" or "failed".
 
         ``options``: the query parameters of ``GET /admin/log``.
         """
-        return self._stream("GET", "/admin/log", {"queue": queue, **options}, _continue_log)
+        query: LogQuery = {"queue": queue, **options}
+        return self._stream(routes.LOG, query, _continue_log)
 
-    def replay(self, source: str, target: str, options: Record) -> Iterator[Record]:
+    def replay(self, source: str, target: str, options: ReplayOptions) -> Iterator[ReplayLine]:
         """Puts the messages that came into ``source`` into ``target``. The records are as of ``read_log``.
 
         ``options``: the query parameters of ``POST /admin/replay``.
         """
-        return self._stream("POST", "/admin/replay", {"source": source, "into": target, **options}, _continue_replay)
+        query: ReplayQuery = {"source": source, "into": target, **options}
+        return self._stream(routes.REPLAY, query, _continue_replay)
 
-    def _command(self, path: str, query: Record, failure: str, *, body: bytes = b"") -> Record:
+    def _command(self, request: Request[T], failure: str) -> T:
         try:
-            return self._ask(_Request("POST", path, query, body=body), _json_object)
+            return self.call(request)
         except ClusterError as error:
             raise ClusterError(f"{failure}: {error}") from error
 
@@ -314,21 +333,21 @@ class AdminClient:
                 failures.append(error)
         raise self._no_answer(failures)
 
-    def _stream(
-        self, method: str, path: str, query: Record, continue_after: Callable[[Record, Record], Record]
-    ) -> Iterator[Record]:
+    def _stream(self, route: Route[Q, None, L], query: Q, continue_after: Callable[[Q, L], Q]) -> Iterator[L]:
         """``continue_after``: from a query and the last record read, the query for what follows this record."""
         failures: list[_UnavailableError] = []
         rounds, has_begun = 0, self._roll_call is None
         while rounds < STREAM_ROUNDS_MAX:
             rounds += 1
             for url, health in self._managers():
+                request = _Request(route.method, route.path, route(query).query, STREAM_SILENCE_S)
                 try:
-                    with self._open(url, _Request(method, path, query, STREAM_SILENCE_S)) as response:
+                    with self._open(url, request) as response:
                         has_begun = True
                         self._answered(health)
                         # an incomplete last line is left out: the manager died while it wrote
-                        for record in (_json_object(line) for line in response if line.strip() and line[-1:] == b"\n"):
+                        lines = (line for line in response if line.strip() and line[-1:] == b"\n")
+                        for record in map(route.decode_answer, lines):
                             query = continue_after(query, record)
                             rounds = 0
                             failures.clear()
@@ -355,7 +374,7 @@ class AdminClient:
             connection = http.client.HTTPConnection(host, port, timeout=request.timeout_s)
         try:
             if len(request.body) > FIRST_BODY_BYTES_MAX:  # http.client cannot wait for a "100 Continue"
-                connection.request("GET", "/healthz", None, self._headers)
+                connection.request("GET", routes.HEALTH.path, None, self._headers)
                 connection.getresponse().read()
             target = f"{request.path}?{urlencode(request.query)}" if request.query else request.path
             connection.request(request.method, target, request.body or None, self._headers)
@@ -405,16 +424,17 @@ def _reason(body: bytes) -> str:
         return body.decode(errors="replace").strip()
 
 
-def _continue_log(query: Record, last: Record) -> Record:
+def _continue_log(query: LogQuery, last: LogLine) -> LogQuery:
     """``after_index`` leaves out the operations of the last log entry that were read already."""
     if last["type"] != "operation":
         return query
-    without_start = {name: value for name, value in query.items() if name != "since_ms"}
-    return without_start | {"from": last["seq"], "after_index": last["index"]}
+    following = query | {"from": str(last["seq"]), "after_index": str(last["index"])}
+    following.pop("since_ms", None)
+    return following
 
 
-def _continue_replay(query: Record, last: Record) -> Record:
+def _continue_replay(query: ReplayQuery, last: ReplayLine) -> ReplayQuery:
     """The replay's id prevents duplicates. Its end stays where it was when the replay began."""
     if last["type"] == "replay":
-        return query | {"id": last["id"], "from": last["from"], "to": last["to"]}
-    return query | ({"from": last["next"]} if "next" in last else {})
+        return query | {"id": last["id"], "from": str(last["from"]), "to": str(last["to"])}
+    return query | {"from": str(last["next"])} if "next" in last else query

@@ -10,7 +10,9 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from typing import Final
+
+from shadowq.admin.status import Health
 
 ANSWER_S: Final = 1.75
 """For a ping: TCP, TLS and a request, across the world."""
@@ -22,7 +24,6 @@ VALID_S: Final = 1.0
 PATIENCE_S: Final = 20.0
 """For the first answer of later rounds. Long work does not end because all managers are busy for a moment."""
 
-Health = dict[str, Any]
 Ping = Callable[[str, float], Health | None]
 """Takes a URL and a timeout. Returns /healthz; {} for an error; None if the time ran out."""
 

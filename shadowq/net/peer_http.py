@@ -10,6 +10,7 @@ from typing import Any
 
 import aiohttp
 
+from shadowq.admin.route import Request
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.connection_errors import explain
 from shadowq.net.name_resolution import Endpoint, Resolver
@@ -48,6 +49,11 @@ class PeerHttp:
                 reason = str(error)
         self.resolver.forget(address)
         raise OSError(reason)
+
+    async def call(self, address: str, request: Request[Any], timeout_s: float) -> tuple[int, bytes]:
+        """As ``ask``, for a route of the admin API."""
+        route = request.route
+        return await self.ask(address, route.method, route.path, timeout_s, body=request.body, query=request.query)
 
     async def ask_endpoint(
         self,

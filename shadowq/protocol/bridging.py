@@ -12,18 +12,6 @@ import msgspec
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import MIB
 
-QUEUE_PATH: Final = "/admin/bridge"
-"""GET ``?queue=NAME``, as JSON: its ``id``, the messages that it has ``held``, and those ``waiting`` to go out.
-
-``ready`` leaves out those that limits or FIFO order hold back. ``ready_shards``: the numbers of the shards with such.
-"""
-IMPORT_PATH: Final = "/admin/bridge/import"
-"""POST ``?queue=NAME&id=ID``: a list of Run, answered by a list of Progress."""
-EXPORT_PATH: Final = "/admin/bridge/export"
-"""POST ``?queue=NAME&id=ID``: Fetch, answered by ``commands.Exported``."""
-DIVERT_PATH: Final = "/admin/bridge/divert"
-"""POST ``?queue=NAME``: the name of the queue that gets its waiting batch, answered by the ids of the messages."""
-
 REQUEST_MESSAGES_MAX: Final = 1_000
 REQUEST_BYTES_MAX: Final = 2 * MIB
 """Has room for the largest message."""

@@ -1,6 +1,6 @@
 """How a node joins a cluster over HTTP.
 
-The node POSTs its ``Announcement`` to ``JOIN_PATH`` of any manager. The manager then asks ``IDENTITY_PATH`` at the
+The node POSTs its ``Announcement`` to any manager. The manager then asks ``IDENTITY_PATH`` at the
 announced address. So etcd only ever gets an address at which that node answered.
 """
 
@@ -10,7 +10,6 @@ import msgspec
 
 from shadowq.protocol.recovery import FIRST_STANDING, Standing
 
-JOIN_PATH = "/admin/join"
 IDENTITY_PATH = "/identity"
 
 

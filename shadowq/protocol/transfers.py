@@ -14,14 +14,6 @@ import msgspec
 from shadowq.protocol.limits import MIB, VISIBILITY_TIMEOUT_MAX_MS
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 
-SEND_PATH: Final = "/admin/bridge/send"
-"""POST ``?queue=NAME``: Deliver, answered by an Outcome for each message."""
-RECEIVE_PATH: Final = "/admin/bridge/receive"
-"""POST ``?queue=NAME``: Poll, answered by a list of Message."""
-RECEIPTS_PATH: Final = "/admin/bridge/receipts"
-"""POST ``?queue=NAME``: Receipts, answered by the list of those that are no longer valid."""
-PATHS: Final = frozenset({SEND_PATH, RECEIVE_PATH, RECEIPTS_PATH})
-
 TRANSFER_MESSAGES_MAX: Final = 100
 TRANSFER_BYTES_MAX: Final = MIB
 """Of the messages of a Deliver. A Poll begins no further receive once it has so many."""

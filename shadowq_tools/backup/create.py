@@ -11,8 +11,9 @@ import secrets
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.backup_messages import CATALOG_PATH, Catalog, decode
+from distribution_manager.admin.backup_messages import Catalog, decode
 from distribution_manager.core.cluster.records import QueueMetadata
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient
 from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
@@ -33,7 +34,7 @@ FROM_SURVIVORS = (
 
 def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
     """Raises ClusterError, and BackupError if this command cannot work with the cluster's version."""
-    catalog = decode(admin.get_bytes(CATALOG_PATH + "?survivors=1" * survivors), Catalog)
+    catalog = decode(admin.call(routes.BACKUP_CATALOG({"survivors": "1"} if survivors else {})), Catalog)
     if catalog.version == 1:
         raise BackupError("the cluster works at version 1, which has no backups: run shadowq upgrade --finish first")
     if catalog.version > NEWEST:

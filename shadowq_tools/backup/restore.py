@@ -8,14 +8,15 @@ Invariant: nothing changes in the cluster before all checks have passed.
 from __future__ import annotations
 
 import secrets
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from distribution_manager.admin import backup_messages as messages
 from distribution_manager.admin.backup_messages import Access, Catalog, LoadAnswer, decode
 from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key
+from shadowq.admin import routes
+from shadowq.admin.route import Request
 from shadowq.client.admin import TIMEOUT_S, AdminClient
 from shadowq.protocol.commands import Entry, Operation, Restore, Session, ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, InstallRows, LogEntry, RestoreStep, StageRows
@@ -30,6 +31,8 @@ from shadowq_tools.backup.upkeep import damaged_chunks
 from shadowq_tools.backup.work import Work
 
 GO_ON = "repeat the command with the same backup, or give the remaining queues up with shadowq restore --abort"
+T = TypeVar("T")
+
 RECORDS_PER_REQUEST_MAX = 50
 
 
@@ -61,7 +64,7 @@ def abort(admin: AdminClient) -> list[str]:
     """Gives up all queues that are reserved, and returns their names."""
     names = read_catalog(admin).restoring
     for name in names:
-        admin.post_bytes(messages.ABORT_PATH, {"name": name}, b"")
+        admin.call(routes.RESTORE_ABORT({"name": name}))
     return names
 
 
@@ -82,8 +85,8 @@ class _Restorer:
     def _origin(self, queue: QueueMetadata) -> str:
         return f"{self._plan.cut}/{queue.queue_id}"
 
-    def _post(self, path: str, value: object, **query: object) -> bytes:
-        return self._admin.post_bytes(path, query, encode(value), timeout_s=STEP_SECONDS_MAX + TIMEOUT_S)
+    def _post(self, request: Request[T]) -> T:
+        return self._admin.call(request, timeout_s=STEP_SECONDS_MAX + TIMEOUT_S)
 
     def check(self) -> None:
         manifest, catalog = self._plan.manifest, self._catalog
@@ -98,7 +101,7 @@ class _Restorer:
                 "choose queues with --queue, or other names with --suffix"
             )
         for queue in self._left:
-            self._post(messages.RESERVE_PATH, self._record(queue, queue), check=1)
+            self._post(routes.RESTORE_RESERVE({"check": "1"}, encode(self._record(queue, queue))))
         self._restore_access(check=1)
         if damaged := damaged_chunks(self._repository, set(self._chunks), self._work):
             raise DamagedError(min(damaged.values()))
@@ -110,7 +113,7 @@ class _Restorer:
         if dry_run:
             return Restored(self._plan, dict.fromkeys(names), done_before, 0)
         for queue in self._left:
-            self._post(messages.RESERVE_PATH, self._record(queue, queue))
+            self._post(routes.RESTORE_RESERVE({}, encode(self._record(queue, queue))))
         counts = self._work.each("restoring", len(self._chunks), self._left, self._restore_queue)
         return Restored(self._plan, dict(zip(names, counts, strict=True)), done_before, self._restore_access(check=0))
 
@@ -121,9 +124,8 @@ class _Restorer:
         added = 0
         for start in range(0, max(len(keys), len(operators)), RECORDS_PER_REQUEST_MAX):
             some = slice(start, start + RECORDS_PER_REQUEST_MAX)
-            added += decode(
-                self._post(messages.ACCESS_PATH, Access(keys[some], dict(operators[some])), check=check), int
-            )
+            access = Access(keys[some], dict(operators[some]))
+            added += self._post(routes.RESTORE_ACCESS({"check": str(check)}, encode(access)))
         return added
 
     def _record(self, queue: QueueMetadata, then: QueueMetadata) -> QueueMetadata:
@@ -162,7 +164,7 @@ class _Restorer:
             entry = restore_entry(answer, command, plan.unix_ms)
             self._step(new.name, shard, ApplyEntries([entry]))
         now_ms = answers[-1].unix_ms
-        self._post(messages.PUBLISH_PATH, replace(record, created_ms=now_ms, modified_ms=now_ms))
+        self._post(routes.RESTORE_PUBLISH({}, encode(replace(record, created_ms=now_ms, modified_ms=now_ms))))
         return sum(answer.loaded.messages for answer in answers)
 
     def _load(self, name: str, shard: ShardKey, plan: ShardPlan) -> None:
@@ -180,7 +182,7 @@ class _Restorer:
             self._work.advance(1, piece.size_bytes)
 
     def _step(self, name: str, shard: ShardKey, step: RestoreStep) -> LoadAnswer:
-        return decode(self._post(messages.LOAD_PATH, step, name=name, shard=shard), LoadAnswer)
+        return decode(self._post(routes.RESTORE_LOAD({"name": name, "shard": shard}, encode(step))), LoadAnswer)
 
 
 def _dead_letter_queue(queue: QueueMetadata) -> str:

@@ -11,10 +11,13 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from typing import TypeVar
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.backup_messages import COPY_PATH, LOG_BEGINS_LATER, MARK_PATH, Mark, decode
+from distribution_manager.admin.backup_messages import LOG_BEGINS_LATER, Mark, decode
+from shadowq.admin import routes
+from shadowq.admin.backup import CopyQuery, MarkQuery
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.net.copy_stream import (
     BrokenStreamError,
@@ -50,6 +53,7 @@ WRITE_POLL_SECONDS = 0.05
 SNAPSHOTS_MAX = 2
 """At a time. A node serves four, and repairs need some."""
 
+T = TypeVar("T")
 _snapshot_slots = threading.Semaphore(SNAPSHOTS_MAX)
 Read = Callable[[int], bytes]
 
@@ -106,7 +110,7 @@ class ShardCopier:
                 continue
             break
         if self.failure:
-            self._admin.get("/healthz")
+            self._admin.call(routes.HEALTH())
         self._work.advance(1)
 
     def _caught_up(self) -> ShardCopy:
@@ -123,7 +127,7 @@ class ShardCopier:
             return copy
         node = mark.nodes[0]
         with _snapshot_slots:
-            snapshot = self._admin.download(COPY_PATH, {"shard": self.shard, "node": node}, self._take_snapshot)
+            snapshot = self._download({"shard": self.shard, "node": node}, self._take_snapshot)
         mark = self._mark()
         mark = replace(mark, nodes=list(dict.fromkeys([node, *mark.nodes])))  # that one keeps its log for us
         if snapshot.checkpoint != LOG_START:
@@ -135,9 +139,13 @@ class ShardCopier:
             raise ClusterError(f"node {node} keeps no log after its snapshot, as if its disk were nearly full")
         return copy
 
+    def _download(self, query: CopyQuery, take: Callable[[Callable[[int], bytes]], T]) -> T:
+        return self._admin.download(routes.BACKUP_COPY.path, dict(query), take)
+
     def _mark(self) -> Mark:
         """Each attempt begins with another node."""
-        mark = decode(self._admin.get_bytes(f"{MARK_PATH}?shard={self.shard}{'&survivors=1' * self._survivors}"), Mark)
+        query: MarkQuery = {"shard": self.shard, "survivors": "1"} if self._survivors else {"shard": self.shard}
+        mark = decode(self._admin.call(routes.BACKUP_MARK(query)), Mark)
         if mark.deleted:
             raise _DeletedError
         first = self._attempt % max(1, len(mark.nodes))
@@ -167,10 +175,10 @@ class ShardCopier:
     def _log_after(self, mark: Mark, seq: int) -> list[LogEntry] | None:
         """At least one entry, and some megabytes at most. None: all logs begin later."""
         for node in mark.nodes:
-            query = {"shard": self.shard, "node": node, "after": seq}
+            query: CopyQuery = {"shard": self.shard, "node": node, "after": str(seq)}
             try:
                 for _ in range(WRITE_POLLS_MAX):
-                    if entries := self._admin.download(COPY_PATH, query, partial(_read_log, seq)):
+                    if entries := self._download(query, partial(_read_log, seq)):
                         return entries
                     time.sleep(WRITE_POLL_SECONDS)
             except ClusterError as error:

@@ -20,8 +20,9 @@ from typing import Final, NamedTuple, cast
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 from msgspec.structs import replace
 
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient
-from shadowq.protocol.bridging import IMPORT_PATH, REQUEST_BYTES_MAX, REQUEST_MESSAGES_MAX, Incoming, Progress, Run
+from shadowq.protocol.bridging import REQUEST_BYTES_MAX, REQUEST_MESSAGES_MAX, Incoming, Run
 from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge import metrics
@@ -117,7 +118,7 @@ class Inbound(Route):
         """Begins to read the partitions from number ``first`` on."""
         numbers = range(first, topic.partitions)[:REQUEST_MESSAGES_MAX]
         runs = [Run(f"kafka/{self.topic}/{topic.id}/{self._rules.generation}/{number}") for number in numbers]
-        found = zip(numbers, runs, self._post(IMPORT_PATH, runs, list[Progress]), strict=True)
+        found = zip(numbers, runs, self._post(routes.BRIDGE_IMPORT, runs), strict=True)
         added = [_Partition(number, run.source, progress.position) for number, run, progress in found]
         starts = [TopicPartition(self.topic, one.number, self._start(consumer, one)) for one in added]
         consumer.incremental_assign(starts)
@@ -208,7 +209,7 @@ class Inbound(Route):
                 run.messages.append(message)
             if run.messages:
                 sent.append((partition, replace(run, after_stamp=self._stamp_before(partition))))
-        answers = self._post(IMPORT_PATH, [run for _, run in sent], list[Progress])
+        answers = self._post(routes.BRIDGE_IMPORT, [run for _, run in sent])
         self._succeeded(sum(progress.taken for progress in answers))
         for (partition, _), progress in zip(sent, answers, strict=True):
             if progress.diverged:

@@ -16,8 +16,9 @@ from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
 
-from shadowq.protocol.bridging import EXPORT_PATH, REQUEST_MESSAGES_MAX, Fetch
-from shadowq.protocol.commands import Exported, OutboxMessage
+from shadowq.admin import routes
+from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Fetch
+from shadowq.protocol.commands import OutboxMessage
 from shadowq.protocol.ids import message_id
 from shadowq_tools.bridge.kafka import TIMEOUT_S, BridgeError
 from shadowq_tools.bridge.records import to_record
@@ -97,7 +98,7 @@ class Outbound(Route):
 
     def _fetch(self, shard: int, delivered: int) -> list[OutboxMessage]:
         wanted = 0 if self._stop.is_set() else REQUEST_MESSAGES_MAX
-        return self._post(EXPORT_PATH, Fetch(delivered, wanted, shard), Exported).messages
+        return self._post(routes.BRIDGE_EXPORT, Fetch(delivered, wanted, shard)).messages
 
     def _write(self, producer: Producer, group: Any, batch: list[OutboxMessage], offset: int) -> None:
         refusals: list[KafkaError] = []

@@ -17,9 +17,10 @@ from typing import ClassVar, Final, TypeVar
 
 from confluent_kafka import KafkaException
 
-from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError, Record
-from shadowq.protocol import bridging
-from shadowq.protocol.commands import encode
+from shadowq.admin import routes
+from shadowq.admin.queues import BridgedQueue, BridgeQuery
+from shadowq.admin.route import Post
+from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError
 from shadowq.protocol.errors import ProtocolError
 from shadowq_tools.bridge import metrics
 from shadowq_tools.bridge.kafka import BridgeError, Kafka, reason_of
@@ -32,6 +33,7 @@ PAUSE_S_MAX: Final = 15.0
 """The pause after a failure doubles up to this. It is short again after a session that lasted longer."""
 _PASSING: Final = (BridgeError, ClusterError, KafkaException, ProtocolError)
 
+B = TypeVar("B")
 T = TypeVar("T")
 log = logging.getLogger(__name__)
 
@@ -59,7 +61,7 @@ class Route(ABC):
     def check(self) -> None:
         """Raises ClusterError or BridgeError unless both ends exist, and the bridge has its role."""
         self._queue_id = self._look_at_queue()["id"]
-        self._post(bridging.IMPORT_PATH, [], list[bridging.Progress])
+        self._post(routes.BRIDGE_IMPORT, [])
         self._kafka.topic(self.topic)
 
     def run(self) -> None:
@@ -95,12 +97,12 @@ class Route(ABC):
         metrics.MESSAGES.labels(*self._labels).inc(messages)
         metrics.UP.labels(*self._labels).set(1)
 
-    def _look_at_queue(self) -> Record:
-        return self._ask(lambda admin: admin.get(bridging.QUEUE_PATH, {"queue": self.queue}))
+    def _look_at_queue(self) -> BridgedQueue:
+        return self._ask(lambda admin: admin.call(routes.BRIDGE_QUEUE({"queue": self.queue})))
 
-    def _post(self, path: str, request: object, answer: type[T]) -> T:
-        query = {"queue": self.queue, "id": self._queue_id}
-        return bridging.decode(self._ask(lambda admin: admin.post_bytes(path, query, encode(request))), answer)
+    def _post(self, route: Post[BridgeQuery, B, T], body: B) -> T:
+        request = route({"queue": self.queue, "id": self._queue_id}, body)
+        return self._ask(lambda admin: admin.call(request))
 
     def _ask(self, question: Callable[[AdminClient], T]) -> T:
         """A first manager that is frozen or cut off would make every request wait. So it loses its place."""

@@ -9,10 +9,9 @@ from pathlib import Path
 from threading import Event
 from typing import Any, Final
 
+from shadowq.admin import routes
 from shadowq.logs import log_to_stderr
 from shadowq.protocol.addresses import Address, parse_address
-from shadowq.protocol.bridging import DIVERT_PATH, decode
-from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ConfigError
 from shadowq.terminal import MISUSED, fail
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result
@@ -105,7 +104,7 @@ def _divert(options: argparse.Namespace) -> int:
     if options.inbound or options.outbound:
         raise ConfigError("--divert runs no bridge: remove --in and --out")
     queue, target = options.divert
-    ids = decode(admin_client(options).post_bytes(DIVERT_PATH, {"queue": queue}, encode(target)), list[str])
+    ids = admin_client(options).call(routes.BRIDGE_DIVERT({"queue": queue}, target))
     text = f"{len(ids)} messages go to {target}. Kafka has all or none of a batch: see its records' sqs.message-id"
     print_result(options, {"message_ids": ids}, text if ids else f"no messages of {queue} wait for a bridge")
     return 0

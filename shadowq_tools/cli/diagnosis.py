@@ -220,10 +220,10 @@ def _shared_databases(look: Look) -> Iterator[Finding]:
 
 
 def _connections(look: Look) -> Iterator[Finding]:
-    bounds = (("open_files", "its limit (LimitNOFILE, ulimit -n)"), ("connections", "--connections-max"))
     for name, process in look.vitals.items():
-        for what, setting in bounds:
-            used, most = process.get(what, 0), process.get(f"{what}_max", 0)
+        files = process.get("open_files", 0), process.get("open_files_max", 0), "its limit (LimitNOFILE, ulimit -n)"
+        connections = process.get("connections", 0), process.get("connections_max", 0), "--connections-max"
+        for what, (used, most, setting) in (("open_files", files), ("connections", connections)):
             if 0 < most * USED_MAX < used:
                 problem = f"has {used} of at most {most} {what.replace('_', ' ')}: beyond that, nobody can connect"
                 remedy = f"Look for a client that leaks connections (ss -tn on that machine), or raise {setting}."
@@ -234,7 +234,7 @@ def _slow_disks(before: Look, now: Look) -> Iterator[Finding]:
     """Nearly all writes have to be slow. Where the processor is too busy many are, but some are fast."""
     for name, process in now.vitals.items():
         earlier = before.vitals.get(name, process)
-        writes, fast = (process[count] - earlier[count] for count in ("writes", "fast_writes"))
+        writes, fast = process["writes"] - earlier["writes"], process["fast_writes"] - earlier["fast_writes"]
         if writes >= WRITES_MIN and fast <= writes / 10:
             problem = f"its disk is slow: {writes - fast} of {writes} writes took longer than 0.25 s"
             remedy = f"Look for what else uses this disk, or give it a faster one. Until then: shadowq drain {name}"

@@ -11,7 +11,9 @@ import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final
 
-from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.checkup import Checkup
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.diagnosis import diagnose, diagnose_outage
@@ -36,7 +38,7 @@ def run_doctor(options: argparse.Namespace) -> int:
     admin = admin_client(options, tells_age=False)
     before, now = look_twice(admin, thorough=options.thorough)
     findings = diagnose_outage(now) if before is None else diagnose(before, now)
-    notes = [*left_out(now.status), *verdict_texts.age(now.status.get("answered_by", ""), now.status.get("etcd", {}))]
+    notes = [*left_out(now.status), *verdict_texts.age(now.status.get("answered_by", ""), now.status.get("etcd"))]
     well = f"nothing is wrong with {len(now.checkups)} managers, {len(now.nodes)} nodes and their queues"
     report = {"managers": sorted(now.checkups), "findings": [finding._asdict() for finding in findings]}
     text = "\n\n".join([*map(finding_text, findings), *notes, *[ONE_LOOK] * (before is None)]) if findings else well
@@ -62,7 +64,7 @@ def look(admin: AdminClient, queue: str = "") -> Look:
     """At one queue, or at all. Raises ClusterError if no manager answers."""
     with ThreadPoolExecutor(THREADS_MAX) as pool:
         direct = {address: pool.submit(client.checkup) for address, client in admin.each().items()}
-        status = admin.get("/admin/status", {"consumption": "1", "queue": queue})
+        status = admin.call(routes.STATUS({"consumption": "1", "queue": queue}))
         missing = {row["name"] for row in status["managers"]} - admin.heard()
         relayed = {name: pool.submit(admin.checkup, name) for name in sorted(missing)}
         (named, silent), (others, away) = _reports(direct), _reports(relayed)
@@ -74,7 +76,7 @@ def look(admin: AdminClient, queue: str = "") -> Look:
     return Look(time.time(), checkups, silent | away, status)
 
 
-def _reports(answers: dict[str, Future[Record]]) -> tuple[dict[str, Record], dict[str, str]]:
+def _reports(answers: dict[str, Future[Checkup]]) -> tuple[dict[str, Checkup], dict[str, str]]:
     """The reports by manager, and why the others gave none."""
     reports, failures = {}, {}
     for whom, answer in answers.items():

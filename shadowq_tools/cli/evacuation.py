@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from shadowq.client.admin import Record
+from shadowq.admin.placement import DrainState
 from shadowq.terminal import fail
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
@@ -42,14 +42,14 @@ def run_evacuate(options: argparse.Namespace) -> int:
     return 0
 
 
-def _describe(progress: Record) -> str:
+def _describe(progress: DrainState) -> str:
     return (
         f"primaries to move: {len(progress['primaries'])}, owners to move: {len(progress['owners'])}, "
         f"queues with a replica here: {len(progress['holding'])}, being copied: {progress['copying']}"
     )
 
 
-def _problem(progress: Record, unchanged_s: float) -> str:
+def _problem(progress: DrainState, unchanged_s: float) -> str:
     """Why the evacuation cannot go on, and what to do; "" if it can."""
     if not progress["evacuating"]:
         return "somebody has ended the evacuation meanwhile"

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
 
-from shadowq.client.admin import Record
+from shadowq.admin.checkup import Checkup, NodeCheckup, ProcessCheckup
+from shadowq.admin.status import Status
 
 
 class Finding(NamedTuple):
@@ -27,12 +28,12 @@ class Look:
     """
 
     unix_s: float
-    checkups: dict[str, Record]
+    checkups: dict[str, Checkup]
     silent: dict[str, str]
-    status: Record
+    status: Status
 
     @cached_property
-    def nodes(self) -> dict[str, list[Record]]:
+    def nodes(self) -> dict[str, list[NodeCheckup]]:
         """What each manager reports of each node."""
         found = defaultdict(list)
         for checkup in self.checkups.values():
@@ -52,7 +53,7 @@ class Look:
         return bool(self.silent) or not all([*links, *members])
 
     @cached_property
-    def vitals(self) -> dict[str, Record]:
+    def vitals(self) -> dict[str, ProcessCheckup]:
         """What each process says of itself: certificates, files and writes."""
         nodes = {row["name"]: row for rows in self.nodes.values() for row in rows if "certificates" in row}
-        return self.checkups | nodes
+        return {**self.checkups, **nodes}

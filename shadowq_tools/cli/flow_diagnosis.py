@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from distribution_manager.core.limits import OUTBOX_MESSAGES_MAX
-from shadowq.client.admin import Record
+from shadowq.admin.status import QueueStatus, ReplicaStatus
 from shadowq.protocol.commands import OUTSIDE
 from shadowq_tools.cli.findings import Finding, Look
 from shadowq_tools.local_cluster.status import first_names
@@ -20,26 +20,27 @@ def troubles(before: Look, now: Look) -> Iterator[Finding]:
     for queue in now.status["queues"]:
         if queue["name"] in earlier:
             yield from _subscribers(earlier[queue["name"]], queue)
-            shards = list(zip(_reports(earlier[queue["name"]]), _reports(queue), strict=False))
+            pairs = zip(_reports(earlier[queue["name"]]), _reports(queue), strict=False)
+            shards = [(first, second) for first, second in pairs if first and second]
             for check in (_outbox, _late_deletes):
                 yield from [finding for reports in shards for finding in check(queue, *reports)][:1]
 
 
-def own_limits(queue: Record) -> Iterator[Finding]:
-    if count := sum(report.get("limited", 0) for report in _reports(queue)):
+def own_limits(queue: QueueStatus) -> Iterator[Finding]:
+    if count := sum(report.get("limited", 0) for report in _reports(queue) if report):
         limits = ", ".join(f"{name}={value}" for name, value in queue["limits"].items())
         problem = f"{count} messages cannot be received now, and the queue has {limits}"
         yield Finding("queue-limit", queue["name"], problem, "If they wait too long, raise the limit.")
 
 
-def _reports(queue: Record) -> Iterator[Record]:
+def _reports(queue: QueueStatus) -> Iterator[ReplicaStatus | None]:
     """For each shard, the report of the replica that has applied most."""
     for shard in queue["shards"]:
-        reports: list[Record] = [replica for replica in shard["replicas"] if "outbox" in replica]
-        yield max(reports, key=lambda replica: replica["applied_seq"], default={})
+        reports = [replica for replica in shard["replicas"] if "outbox" in replica]
+        yield max(reports, key=lambda replica: replica["applied_seq"] or 0, default=None)
 
 
-def _outbox(queue: Record, before: Record, now: Record) -> Iterator[Finding]:
+def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> Iterator[Finding]:
     earlier, outbox = before.get("outbox"), now.get("outbox")
     if not (earlier and outbox):
         return
@@ -60,13 +61,13 @@ def _outbox(queue: Record, before: Record, now: Record) -> Iterator[Finding]:
         yield Finding("outbox", queue["name"], problem, remedy)
 
 
-def _subscribers(before: Record, queue: Record) -> Iterator[Finding]:
+def _subscribers(before: QueueStatus, queue: QueueStatus) -> Iterator[Finding]:
     if before.get("missing_subscribers") and (missing := queue.get("missing_subscribers")):
         problem = f"its CopyTo names queues that do not exist, so their copies are dropped: {first_names(missing)}"
         yield Finding("subscriber", queue["name"], problem, "Create them again, or take them out of CopyTo.")
 
 
-def _late_deletes(queue: Record, before: Record, now: Record) -> Iterator[Finding]:
+def _late_deletes(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> Iterator[Finding]:
     if before.get("late_deletes") and now.get("late_deletes"):
         problem = "work is done twice: consumers often delete a message only after another one has received it"
         remedy = "Raise the VisibilityTimeout, or let consumers extend it with ChangeMessageVisibility."

@@ -6,11 +6,11 @@ import argparse
 from typing import Any
 
 from distribution_manager.core.placement.placement import FAILOVER_SHARE
+from shadowq.admin import routes
+from shadowq.admin.placement import CandidateRow, Explanation, Latency, Measures, ShardQuery
 from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import table
-
-Report = dict[str, Any]
 
 
 def add_commands(commands: Any) -> None:
@@ -25,14 +25,16 @@ def add_commands(commands: Any) -> None:
 
 
 def run_latency(options: argparse.Namespace) -> int:
-    report = admin_client(options).get("/admin/latency")
+    report = admin_client(options).call(routes.LATENCY())
     print_result(options, report, latency_text(report, with_links=options.all))
     return 0
 
 
 def run_explain(options: argparse.Namespace) -> int:
-    query = {"queue": options.queue} | ({} if options.shard is None else {"shard": str(options.shard)})
-    report = admin_client(options).get("/admin/explain", query)
+    query: ShardQuery = {"queue": options.queue}
+    if options.shard is not None:
+        query["shard"] = str(options.shard)
+    report = admin_client(options).call(routes.EXPLAIN(query))
     print_result(options, report, explain_text(report))
     return 0
 
@@ -40,7 +42,7 @@ def run_explain(options: argparse.Namespace) -> int:
 # --- latency -------------------------------------------------------------------------------------------------------
 
 
-def latency_text(report: Report, *, with_links: bool) -> str:
+def latency_text(report: Latency, *, with_links: bool) -> str:
     regions = report["regions"]
     pairs = {tuple(pair["regions"]): pair for pair in report["pairs"]}
     cells = {
@@ -64,7 +66,7 @@ def latency_text(report: Report, *, with_links: bool) -> str:
     return "\n\n".join(blocks)
 
 
-def _measures(row: Report) -> list[str]:
+def _measures(row: Measures) -> list[str]:
     if "round_trip_ms" not in row:
         return ["not measured", "", "", "", ""]
     times = [_ms(row["round_trip_ms"]), _ms(row["jitter_ms"])]
@@ -78,7 +80,7 @@ def _ms(value: float | None) -> str:
 # --- explain -------------------------------------------------------------------------------------------------------
 
 
-def explain_text(report: Report) -> str:
+def explain_text(report: Explanation) -> str:
     clients = ", ".join(f"{region} {share:.0%}" for region, share in sorted(report["clients"].items()))
     lines = [f"clients, by {report['clients_from']}: {clients}"]
     if report["allowed_regions"]:
@@ -99,7 +101,7 @@ def explain_text(report: Report) -> str:
     return "\n\n".join(blocks)
 
 
-def _candidate(row: Report) -> list[str]:
+def _candidate(row: CandidateRow) -> list[str]:
     notes = [f"{node}: {why}" for node, why in row["unfit"].items()]
     if not row["preferred"]:
         notes.append("not the preferred region")

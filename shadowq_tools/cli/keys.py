@@ -12,7 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from shadowq.client.admin import ClusterError, Record
+from shadowq.admin.access import GrantRow, KeyRow, NewKey
+from shadowq.client.admin import ClusterError
 from shadowq.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
@@ -58,7 +59,7 @@ def _action(actions: Any, name: str, run: Callable[[argparse.Namespace], int], t
     return parser
 
 
-def _grant(text: str) -> Record | None:
+def _grant(text: str) -> GrantRow | None:
     if not text:
         return None
     actions, colon, queues = text.partition(":")
@@ -77,7 +78,7 @@ def run_create(options: argparse.Namespace) -> int:
         secrets.choice(string.ascii_uppercase + string.digits) for _ in range(ID_CHARACTERS)
     )
     secret = secrets.token_urlsafe(SECRET_BYTES)
-    key = {
+    key: NewKey = {
         "access_key_id": access_key_id,
         "user": options.user,
         "secret": secret,
@@ -109,7 +110,7 @@ def run_list(options: argparse.Namespace) -> int:
     return FAILED if found["unreadable"] else 0
 
 
-def _line(key: Record) -> str:
+def _line(key: KeyRow) -> str:
     grants = " ".join(f"{','.join(grant['actions'])}:{','.join(grant['queues'])}" for grant in key["grants"])
     account = f" account {key['account']}" if key["account"] else ""
     encrypted = "" if key["encrypted"] else " UNENCRYPTED"

@@ -12,8 +12,9 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.telemetry_settings import TelemetrySettings
 from shadowq.terminal import fail, notify, say
@@ -196,7 +197,7 @@ def _status_source(cluster: ChosenCluster, options: argparse.Namespace) -> Calla
 def _remote_status(admin: AdminClient) -> status.Report:
     with ThreadPoolExecutor(1) as pool:
         silent = pool.submit(admin.silent)
-        return {**admin.get(status.STATUS_PATH), "silent": silent.result()}
+        return cast("status.Report", admin.call(routes.STATUS())) | {"silent": silent.result()}
 
 
 def _wait_until_complete(look: Callable[[], status.Report], seconds: float) -> status.Report:

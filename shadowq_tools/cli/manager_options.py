@@ -19,7 +19,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.admin.status import Health
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.client.roll_call import ANSWER_S
 from shadowq.net.certificates import client_tls
 from shadowq.net.cluster_secret import ClusterSecret
@@ -225,9 +226,9 @@ def admin_client(options: argparse.Namespace, *, tells_age: bool = True) -> Admi
     ``tells_age``: says once on standard error if an answer is from a copy of etcd.
     """
 
-    def tell_age(health: Record) -> None:
+    def tell_age(health: Health) -> None:
         nonlocal tells_age
-        for text in verdict_texts.age(health.get("manager", ""), health.get("etcd", {})) if tells_age else ():
+        for text in verdict_texts.age(health.get("manager", ""), health.get("etcd")) if tells_age else ():
             tells_age = False
             notify(text)
 

@@ -11,9 +11,12 @@ import secrets
 import sys
 from collections import Counter
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, Literal
 
-from shadowq.client.admin import ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.log import LogOptions
+from shadowq.admin.messages import MessageRow, MessagesQuery, NewMessage
+from shadowq.client.admin import ClusterError
 from shadowq.logs import printable
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.terminal import notify, say
@@ -96,46 +99,51 @@ def _pair(text: str) -> tuple[str, str]:
     return name, value
 
 
-def _filters(options: argparse.Namespace) -> Record:
+def _filters(options: argparse.Namespace) -> MessagesQuery:
     """Empty values are passed on, and refused: a shell variable that is not set must not match everything."""
-    names = ("id", "body", "group", "source", "state", "since_ms", "until_ms")
-    query = {name: getattr(options, name) for name in names if getattr(options, name) is not None}
+    query: MessagesQuery = {"queue": options.queue}
+    for name in ("id", "body", "group", "source", "state", "since_ms", "until_ms"):
+        if getattr(options, name) is not None:
+            query[name] = getattr(options, name)
     if pairs := options.attribute:
         query["attributes"] = json.dumps({name: [text for of, text in pairs if of == name] for name, _ in pairs})
-    return query | ({"bodies": "1"} if "body" in query or "attributes" in query else {})
+    return query | {"bodies": "1"} if "body" in query or "attributes" in query else query
 
 
 # --- looking -------------------------------------------------------------------------------------------------------
 
 
-def _matches(options: argparse.Namespace, query: Record, limit: int) -> Iterator[Record]:
-    """Leaves the place at which to go on in ``query["cursor"]``: None at the queue's end."""
+def _matches(options: argparse.Namespace, query: MessagesQuery, limit: int) -> Iterator[MessageRow]:
+    """Leaves the place at which to go on in ``query["cursor"]``: empty at the queue's end."""
     client, examined, held = admin_client(options), 0, 0
     query.setdefault("cursor", "0")
     while limit and query["cursor"]:
         with ProgressBar() as bar:
             if examined:
                 bar.show(examined, held, f"{examined:,} examined")
-            page = client.get("/admin/messages", {**query, "queue": options.queue, "limit": min(limit, PAGE_MESSAGES)})
-        query["cursor"], examined, limit = page["cursor"], examined + page["examined"], limit - len(page["messages"])
-        held = page["held"]
+            page = client.call(routes.MESSAGES({**query, "limit": min(limit, PAGE_MESSAGES)}))
+        examined, limit = examined + page["examined"], limit - len(page["messages"])
+        query["cursor"], held = page["cursor"] or "", page["held"]
         yield from page["messages"]
 
 
 def run_list(options: argparse.Namespace) -> int:
-    query = _filters(options) | {"cursor": options.cursor} | ({"bodies": "1"} if options.bodies else {})
+    query = _filters(options) | {"cursor": options.cursor}
+    if options.bodies:
+        query["bodies"] = "1"
     messages = list(_matches(options, query, options.limit))
-    print_result(options, {"messages": messages, "cursor": query["cursor"]}, "\n".join(map(_line, messages)))
+    print_result(options, {"messages": messages, "cursor": query["cursor"] or None}, "\n".join(map(_line, messages)))
     if not options.json and (query["cursor"] or not messages):
         notify(f"there may be more: add --cursor {query['cursor']}" if messages else "no message matches")
     return 0
 
 
-def _line(message: Record) -> str:
+def _line(message: MessageRow) -> str:
     """Texts of clients are printed as JSON strings, so that they cannot steer the terminal."""
     parts = [message["id"], message["sent"], f"{message['state']:<9}", f"receives {message['receives']}"]
     parts += [f"{name} {message[name]}" for name in ("group", "source") if message[name]]
-    if why := message["failures"][-1]["error"] if message.get("failures") else message.get("reason"):
+    failures = message.get("failures")
+    if why := failures[-1]["error"] if failures else message.get("reason"):
         parts.append(f"failed {json.dumps(why[:BODY_CHARACTERS_SHOWN])}")
     return "  ".join([*parts, json.dumps(message["body"][:BODY_CHARACTERS_SHOWN])] if "body" in message else parts)
 
@@ -146,23 +154,24 @@ def run_export(options: argparse.Namespace) -> int:
     return 0
 
 
-def _fields(message: Record) -> Iterator[str]:
+def _fields(message: MessageRow) -> Iterator[str]:
     for name, value in message.items():
         if name == "failures":
-            for failure in value or ():
+            for failure in message["failures"] or ():
                 yield f"attempt {failure['attempt']:<3} {printable(failure['error'])}"
                 yield from (f"{'':<11} {printable(line)}" for line in failure["traceback"].splitlines())
         elif name == "attributes" and message.get("reason"):
-            yield f"{name:<11} {json.dumps({key: one for key, one in value.items() if key != FAILURE_ATTRIBUTE})}"
+            others = {key: one for key, one in message["attributes"].items() if key != FAILURE_ATTRIBUTE}
+            yield f"{name:<11} {json.dumps(others)}"
         elif value is not None:
             yield f"{name:<11} {json.dumps(value)}"
 
 
 def run_show(options: argparse.Namespace) -> int:
-    bodies = {"bodies": "1"} if options.bodies else {}
-    message = next(_matches(options, {"id": options.id} | bodies, 1), None)
-    query = {"message": options.id} | bodies
-    known = {message["shard"]: query | {"number": message["number"]}} if message else {}
+    bodies: Literal["0", "1"] = "1" if options.bodies else "0"
+    message = next(_matches(options, {"queue": options.queue, "id": options.id, "bodies": bodies}, 1), None)
+    query: LogOptions = {"message": options.id, "bodies": bodies}
+    known = {message["shard"]: query | {"number": str(message["number"])}} if message else {}
     records = list(all_logs(admin_client(options), options.queue, lambda shard: known.get(shard, query)))
     history = [record for record in records if record["type"] == "operation"]
     if gaps := [record for record in records if record["type"] == "failed" or record.get("begins", 0) > 1]:
@@ -181,7 +190,7 @@ def run_show(options: argparse.Namespace) -> int:
 
 def run_send(options: argparse.Namespace) -> int:
     body = _body_from_stdin() if options.body == "-" else options.body
-    message = {"body": body, "group": options.group, "attributes": dict(options.attribute)}
+    message = NewMessage(body, options.group, dict(options.attribute))
     job, client = options.resume or secrets.token_hex(8), admin_client(options)
     try:
         sent = client.send_message(options.queue, job, message, dry_run=options.dry_run)
@@ -203,11 +212,13 @@ def _body_from_stdin() -> str:
 
 def run_act(options: argparse.Namespace) -> int:
     query, client = _filters(options), admin_client(options)
-    if not (query or options.all):
+    if query.keys() == {"queue"} and not options.all:
         raise ClusterError(f"give a filter such as --id, or --all to {options.verb} every message of {options.queue}")
+    cursor: str | None
     job, _, cursor = (options.resume or f"{secrets.token_hex(8)}:0").partition(":")
-    query |= {"queue": options.queue, "act": options.verb, "job": job, "dry_run": int(options.dry_run)}
-    query |= {} if options.to is None else {"to": options.to}
+    query |= {"act": options.verb, "job": job, "dry_run": options.dry_run}
+    if options.to is not None:
+        query["to"] = options.to
     counts, held, told = Counter[str](), 0, {""}
     with ProgressBar() as bar:
         while cursor is not None:
@@ -218,7 +229,7 @@ def run_act(options: argparse.Namespace) -> int:
                     raise
                 again = f"Nothing is lost. To go on, repeat the command with --resume {job}:{cursor}"
                 raise ClusterError(f"{str(error) or 'interrupted'}. {again}") from error
-            counts.update({name: step[name] for name in ("examined", "done", *LEFT_OUT)})
+            counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
             cursor, held = step["cursor"], held or step["held"]
             if not step["examined"] and step["waiting"] not in told:
                 told.add(step["waiting"])

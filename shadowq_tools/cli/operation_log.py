@@ -5,10 +5,11 @@ from __future__ import annotations
 import argparse
 import heapq
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from shadowq.admin.log import LogLine, LogOptions, LogRange, ReplayLine, ReplayOptions
 from shadowq.client.admin import AdminClient, ClusterError, Record
 from shadowq.logs import printable
 from shadowq.terminal import notify, say
@@ -18,6 +19,10 @@ from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.cli.recent_requests import list_requests
 
 WHO_CHARACTERS: Final = 22
+
+
+class ShardLine(LogLine, total=False):
+    shard: int
 
 
 def add_commands(commands: Any) -> None:
@@ -60,14 +65,17 @@ def _command(commands: Any, name: str, run: Any, text: str) -> argparse.Argument
 
 
 def run_log(options: argparse.Namespace) -> int:
+    query = cast("LogOptions", _range(options))
     if options.queue is None or options.requests or options.errors:
-        return list_requests(options, _range(options))
-    query = _selection(options) | {name: "1" for name in ("follow", "bodies") if getattr(options, name)}
+        return list_requests(options)
+    for name in ("follow", "bodies"):
+        if getattr(options, name):
+            query[name] = "1"
     listed = False
     admin, one_log = admin_client(options), query.keys() & {"shard", "follow", "from", "to"}
     try:
         for record in (
-            admin.read_log(options.queue, query) if one_log else all_logs(admin, options.queue, lambda _: query)
+            _read(admin, options.queue, query) if one_log else all_logs(admin, options.queue, lambda _: query)
         ):
             if record["type"] == "operation" and _is_wanted(record, options):
                 listed = True
@@ -90,13 +98,17 @@ def run_log(options: argparse.Namespace) -> int:
     return 0
 
 
-def all_logs(admin: AdminClient, queue: str, query_of: Callable[[int], Record]) -> Iterator[Record]:
+def _read(admin: AdminClient, queue: str, query: LogOptions) -> Iterator[ShardLine]:
+    return cast("Iterator[ShardLine]", admin.read_log(queue, query))
+
+
+def all_logs(admin: AdminClient, queue: str, query_of: Callable[[int], LogOptions]) -> Iterator[ShardLine]:
     """The logs of all shards, merged by time. If there are several, each record names its ``shard``."""
 
-    def read(number: int) -> Iterator[Record]:
-        return admin.read_log(queue, query_of(number) | {"shard": number})
+    def read(number: int) -> Iterator[ShardLine]:
+        return _read(admin, queue, query_of(number) | {"shard": str(number)})
 
-    def named(number: int, records: Iterator[Record]) -> Iterator[Record]:
+    def named(number: int, records: Iterator[ShardLine]) -> Iterator[ShardLine]:
         return (record | {"shard": number} for record in records)
 
     home = read(0)
@@ -107,11 +119,11 @@ def all_logs(admin: AdminClient, queue: str, query_of: Callable[[int], Record]) 
     return heapq.merge(*(named(*log) for log in enumerate(logs)), key=lambda record: record.get("time_ms", 0))
 
 
-def _is_wanted(record: Record, options: argparse.Namespace) -> bool:
+def _is_wanted(record: LogLine, options: argparse.Namespace) -> bool:
     return options.request in (None, record.get("request_id")) and options.client in (None, record.get("client"))
 
 
-def operation_line(record: Record) -> str:
+def operation_line(record: ShardLine) -> str:
     """One line for people. Bodies are printed as JSON strings, so that they have no line breaks."""
     key, region = record["key"], record["region"]
     who = "shadowq" if key is None else f"{key or 'anonymous'} {region}"
@@ -123,7 +135,7 @@ def operation_line(record: Record) -> str:
     return printable(f"{head}  {what}  -> {record['result']}{reason}{origin}")
 
 
-def _detail(record: Record) -> str:  # noqa: PLR0911 (a table)
+def _detail(record: Mapping[str, Any]) -> str:  # noqa: PLR0911 (a table)
     match record["operation"]:
         case "send" | "accept":
             return ", ".join(_message(message) for message in record["messages"])
@@ -166,12 +178,14 @@ def _message(message: Record) -> str:
 
 
 def run_replay(options: argparse.Namespace) -> int:
-    query = _selection(options) | {"rate": str(options.rate)}
-    query |= {"id": options.resume} if options.resume else {}
-    query |= {"dry_run": "1"} if options.dry_run else {}
+    query = cast("ReplayOptions", _range(options)) | {"rate": str(options.rate)}
+    if options.resume:
+        query["id"] = options.resume
+    if options.dry_run:
+        query["dry_run"] = "1"
     bar = ProgressBar()
-    start: Record = {}
-    progress: Record = {}
+    start: ReplayLine | None = None
+    progress: ReplayLine = {"type": "progress"}
     # a manager counts only its own messages, so the counts are complete only if one manager did the whole replay
     counts_complete = not options.resume
     try:
@@ -183,7 +197,7 @@ def run_replay(options: argparse.Namespace) -> int:
                 start = start or record
             else:
                 progress = record
-                if "messages" in record:
+                if start and "messages" in record:
                     entries = start["to"] - start["from"] + 1
                     bar.show(record["next"] - start["from"], entries, f"{record['messages']} messages")
             if record["type"] == "failed":
@@ -193,6 +207,7 @@ def run_replay(options: argparse.Namespace) -> int:
         reason = str(error) or "interrupted"
         raise ClusterError(f"{reason}{_how_to_resume(options, start, progress)}") from error
     bar.end()
+    assert start is not None, "a replay begins with its range"
     text = f"every message of the entries up to {start['to']} is in {options.into}"
     if counts_complete:
         verb = "would be put into" if options.dry_run else "are in"
@@ -204,12 +219,7 @@ def run_replay(options: argparse.Namespace) -> int:
     return 0
 
 
-def _selection(options: argparse.Namespace) -> dict[str, str]:
-    """Which entries of which log."""
-    return _range(options) | ({} if options.shard is None else {"shard": str(options.shard)})
-
-
-def _how_to_resume(options: argparse.Namespace, start: Record, progress: Record) -> str:
+def _how_to_resume(options: argparse.Namespace, start: ReplayLine | None, progress: ReplayLine) -> str:
     if not start or options.dry_run:
         return ""
     first = progress.get("next", start["from"])
@@ -224,11 +234,15 @@ def _how_to_resume(options: argparse.Namespace, start: Record, progress: Record)
 # --- arguments -----------------------------------------------------------------------------------------------------
 
 
-def _range(options: argparse.Namespace) -> Record:
-    """The query parameters of the range. Raises ClusterError if the range must be empty."""
+def _range(options: argparse.Namespace) -> LogRange:
+    """Which entries of which log. Raises ClusterError if the range must be empty."""
     if None not in (options.first, options.last) and options.first > options.last:
         raise ClusterError(f"--from {options.first} comes after --to {options.last}: swap them")
     if None not in (options.since, options.until) and options.since > options.until:
         raise ClusterError("--since is later than --until: swap them")
-    found = {"from": options.first, "to": options.last, "since_ms": options.since, "until_ms": options.until}
-    return {name: value for name, value in found.items() if value is not None}
+    given = {"from": options.first, "to": options.last, "since_ms": options.since, "until_ms": options.until}
+    query: LogRange = {} if options.shard is None else {"shard": str(options.shard)}
+    for name in ("from", "to", "since_ms", "until_ms"):
+        if given[name] is not None:
+            query[name] = str(given[name])
+    return query

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from distribution_manager.core.cluster.records import ROLES, token_digest
+from shadowq.admin.access import NewOperator
 from shadowq.client.admin import ClusterError
 from shadowq.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
@@ -55,7 +56,11 @@ def _action(actions: Any, name: str, run: Callable[[argparse.Namespace], int], t
 def run_add(options: argparse.Namespace) -> int:
     """Prints the token alone, so that it can go into a file."""
     token = TOKEN_PREFIX + secrets.token_urlsafe(TOKEN_BYTES)
-    record = {"role": options.role, "token_sha256": token_digest(token), "created_ms": time.time_ns() // 1_000_000}
+    record: NewOperator = {
+        "role": options.role,
+        "token_sha256": token_digest(token),
+        "created_ms": time.time_ns() // 1_000_000,
+    }
     admin_client(options).add_operator(options.name, record)
     print_result(options, {"name": options.name, "role": options.role, "token": token}, token)
     notify(f"this is the only time that the token is shown: {options.name} gives a file with it as --secret-file")

@@ -6,13 +6,15 @@ import argparse
 import asyncio
 import contextlib
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from distribution_manager.config import ManagerConfig
-from shadowq.net.name_resolution import Resolver
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import add_settings, read_settings
 from shadowq.terminal import fail
+
+if TYPE_CHECKING:
+    from shadowq.net.name_resolution import Resolver
 
 ETCD_WAIT_S: Final = 5.0
 ETCD_POLL_S: Final = 0.1
@@ -48,6 +50,8 @@ async def _reach_etcd(config: ManagerConfig) -> None:
 
     A running manager waits for etcd for ever. At the start, a wrong address is more likely, and people should see it.
     """
+    from shadowq.net.name_resolution import Resolver  # noqa: PLC0415 - slow, and other commands do not need it
+
     resolver = Resolver(tuple(map(str, config.dns_server)))
     try:
         async with asyncio.timeout(ETCD_WAIT_S):

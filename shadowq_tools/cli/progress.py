@@ -9,10 +9,10 @@ from __future__ import annotations
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterator
-from typing import Final, Self
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, Literal, Self, TypeVar
 
-from shadowq.client.admin import Record
+from shadowq.admin.placement import DrainState
 from shadowq.terminal import notify, redraw
 
 POLL_S: Final = 0.5
@@ -24,6 +24,8 @@ STALLED_S: Final = 60.0
 """Without progress for this long, a command says what is left, and fails. The managers go on."""
 BAR_CHARACTERS: Final = 20
 MOVES_GO_ON: Final = "the managers go on. Repeat the command to watch them, or add --undo to stop them"
+
+T = TypeVar("T")
 
 
 class ProgressBar:
@@ -56,9 +58,7 @@ class ProgressBar:
             redraw(line[: shutil.get_terminal_size().columns - 1])
 
 
-def polls(
-    report: Record, look: Callable[[], Record], left: Callable[[Record], object], pause_s: float
-) -> Iterator[tuple[Record, float]]:
+def polls(report: T, look: Callable[[], T], left: Callable[[T], object], pause_s: float) -> Iterator[tuple[T, float]]:
     """Yields a report at each poll, without end, and for how many seconds ``left(report)`` has been the same.
 
     ``report``: the first one. ``look`` asks for the next one.
@@ -74,8 +74,11 @@ def polls(
 
 
 def watch_moves(
-    begun: Record, look: Callable[[], Record], done: str, describe: Callable[[Record], str]
-) -> Iterator[tuple[Record, float]]:
+    begun: DrainState,
+    look: Callable[[], DrainState],
+    done: Literal["drained", "evacuated"],
+    describe: Callable[[DrainState], str],
+) -> Iterator[tuple[DrainState, float]]:
     """Watches how queues move away from a node or region, as ``polls`` does. Ends once ``progress[done]`` lasts.
 
     ``describe`` says the progress in words. People see it on standard error.
@@ -94,5 +97,5 @@ def watch_moves(
                 return
 
 
-def _left(progress: Record) -> list[list[str]]:
+def _left(progress: DrainState) -> list[Sequence[str]]:
     return [progress["primaries"], progress["owners"], progress.get("holding", [])]  # release 0.1 has no ``holding``

@@ -6,7 +6,9 @@ import argparse
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
-from shadowq.client.admin import ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.placement import DrainState, RebalanceStep
+from shadowq.client.admin import ClusterError
 from shadowq.terminal import fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
@@ -34,7 +36,8 @@ def add_commands(commands: Any) -> None:
 
 def run_promote(options: argparse.Namespace) -> int:
     result = admin_client(options).promote(options.queue, options.to, shard=options.shard)
-    text = "{primary} is primary, {owner} owner, in epoch {epoch}, after {took_ms} ms".format_map(result)
+    text = f"{result['primary']} is primary, {result['owner']} owner, in epoch {result['epoch']}"
+    text += f", after {result['took_ms']} ms"
     print_result(options, result, text)
     return 0
 
@@ -53,11 +56,11 @@ def run_drain(options: argparse.Namespace) -> int:
     return _print_whether_safe(options, progress)
 
 
-def _describe(progress: Record) -> str:
+def _describe(progress: DrainState) -> str:
     return f"primaries to move: {len(progress['primaries'])}, owners to move: {len(progress['owners'])}"
 
 
-def _print_whether_safe(options: argparse.Namespace, progress: Record) -> int:
+def _print_whether_safe(options: argparse.Namespace, progress: DrainState) -> int:
     """Whether a drained node or region can be stopped. Returns the exit status."""
     name = options.name
     if progress["safe"]:
@@ -74,14 +77,14 @@ def _print_whether_safe(options: argparse.Namespace, progress: Record) -> int:
 
 def run_rebalance(options: argparse.Namespace) -> int:
     admin = admin_client(options)
-    steps = admin.get("/admin/rebalance")["steps"]
+    steps = admin.call(routes.REBALANCE())["steps"]
     if options.dry_run or not steps:
         lines = [f"{step['queue']}: from {step['node']} to {step['to']}: {step['why']}" for step in steps]
         summary = f"queues that would be moved: {len(steps)}" if steps else "primaries and owners are spread already"
         print_result(options, {"steps": steps}, "\n".join([*lines, summary]))
         return 0
 
-    def move(step: dict[str, str]) -> str:
+    def move(step: RebalanceStep) -> str:
         """Returns the error, or ""."""
         try:
             result = admin.promote(step["queue"], step["region"], cause="balance")

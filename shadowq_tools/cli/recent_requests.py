@@ -7,7 +7,9 @@ import json
 import re
 
 from distribution_manager.request_log import HUNG_UP
-from shadowq.client.admin import ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.traffic import RequestRow, RequestsQuery
+from shadowq.client.admin import ClusterError
 from shadowq.logs import printable
 from shadowq.terminal import notify, say
 from shadowq_tools.cli.manager_options import admin_client
@@ -16,17 +18,22 @@ X_RAY_ID = re.compile(r"\b1-([0-9a-f]{8})-([0-9a-f]{24})\b")
 """A trace id as consumers see it, in AWSTraceHeader."""
 
 
-def list_requests(options: argparse.Namespace, times: Record) -> int:
-    """``times``: the query parameters of --since and --until. Raises ClusterError, also if an id is not found."""
+def list_requests(options: argparse.Namespace) -> int:
+    """Raises ClusterError, also if an id is not found."""
     if options.follow or options.bodies or options.first or options.last or options.shard is not None:
         raise ClusterError(
             "--follow, --bodies, --from, --to and --shard are for a queue's operations: "
             "name a queue, without --requests and --errors"
         )
-    query = {name: value for name in ("queue", "request", "client") if (value := getattr(options, name))}
+    query: RequestsQuery = {"errors": options.errors}
+    query |= {"queue": options.queue or "", "request": options.request or "", "client": options.client or ""}
+    if options.since is not None:
+        query["since_ms"] = options.since
+    if options.until is not None:
+        query["until_ms"] = options.until
     if x_ray := X_RAY_ID.search(query.get("request", "")):
         query["request"] = "".join(x_ray.groups())
-    found = admin_client(options).get("/admin/requests", times | query | {"errors": int(options.errors)})
+    found = admin_client(options).call(routes.REQUESTS(query))
     for record in found["requests"]:
         say(json.dumps(record) if options.json else printable(_line(record)))
     for notice in found["notices"]:
@@ -41,7 +48,7 @@ def list_requests(options: argparse.Namespace, times: Record) -> int:
     return 0
 
 
-def _line(record: Record) -> str:
+def _line(record: RequestRow) -> str:
     client = record.get("client", "?") + (f" for {record['forwarded_for']}" if "forwarded_for" in record else "")
     what = f"{record.get('operation', '?')} {record.get('queue', '')}".rstrip()
     result = "hung up" if record["status"] == HUNG_UP else "ok"

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from distribution_manager.admin.recovery_messages import Plan, QueueRow
+from shadowq.admin.recovery import Plan, QueueRow
 from shadowq.now import utc_text
 from shadowq.terminal import fail, notify, say
 from shadowq_tools import recovery

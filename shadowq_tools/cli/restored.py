@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from typing import Any
 
-from shadowq.client.admin import AdminClient, Record
+from shadowq.admin import routes
+from shadowq.admin.rollbacks import RolledBackShard, UnlistedQueue
+from shadowq.client.admin import AdminClient
 from shadowq.terminal import fail, notify
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
@@ -52,7 +54,7 @@ def run_restored(options: argparse.Namespace) -> int:
         return fail("--without belongs to --accept")
     if options.accept:
         return _accept(options, admin)
-    report, unlisted = admin.get("/admin/restored"), admin.unlisted()
+    report, unlisted = admin.call(routes.ROLLED_BACK()), admin.unlisted()
     waiting = report["queues"]
     others = [row for row in verdict_texts.troubles(report) if row["cause"] != "set-back" and row["state"] != "full"]
     blocks = verdict_texts.paragraphs({"verdicts": others})
@@ -97,7 +99,7 @@ def _accept(options: argparse.Namespace, admin: AdminClient) -> int:
 def _put_back(options: argparse.Namespace, admin: AdminClient) -> int:
     wanted, name = options.put_back, options.name
     unlisted = admin.unlisted()
-    chosen: dict[str, Record] = {}
+    chosen: dict[str, UnlistedQueue] = {}
     for text in wanted:
         matches = list(_matching(unlisted, text))
         if not matches:
@@ -116,26 +118,26 @@ def _put_back(options: argparse.Namespace, admin: AdminClient) -> int:
     return 0
 
 
-def _matching(unlisted: list[Record], text: str) -> Iterator[Record]:
+def _matching(unlisted: list[UnlistedQueue], text: str) -> Iterator[UnlistedQueue]:
     for queue in unlisted:
         named = text in {queue["name"], queue["id"]}
         if named or ("*" in text and not _note(queue) and fnmatchcase(queue["name"], text)):
             yield queue
 
 
-def _waiting(queues: list[Record]) -> str:
+def _waiting(queues: list[RolledBackShard]) -> str:
     rows = [
         (queue["queue"], queue["lacks_from"], queue["lacks_until"], ", ".join(queue["away"]) or "-") for queue in queues
     ]
     return table(WAITING, rows)
 
 
-def _unlisted(queue: Record) -> tuple[object, ...]:
+def _unlisted(queue: UnlistedQueue) -> tuple[object, ...]:
     found = f"{queue['holders']} of {queue['replicas']}"
     return queue["name"], queue["id"], queue["messages"], queue["last_entry"], found, _note(queue) or "-"
 
 
-def _note(queue: Record) -> str:
+def _note(queue: UnlistedQueue) -> str:
     """What speaks against putting it back as it was."""
     if queue["sealed"]:
         return "was being deleted"

@@ -16,7 +16,7 @@ from distribution_manager.core.cluster.shard_layout import (
     SHARD_SIZE,
     SHARDS,
 )
-from shadowq.client.admin import Record
+from shadowq.admin.queues import QueueShards
 from shadowq.terminal import fail
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
@@ -59,13 +59,13 @@ def run_shards(options: argparse.Namespace) -> int:
     return 0
 
 
-def _is_reached(report: Record) -> bool:
+def _is_reached(report: QueueShards) -> bool:
     fewest = int(report["attributes"][SHARDS])
     most = int(report["attributes"].get(MAX_SHARDS, fewest))
     return fewest <= [row["state"] for row in report["shards"]].count("open") <= most
 
 
-def _text(report: Record) -> str:
+def _text(report: QueueShards) -> str:
     rows = [["?" if row[name] is None else row[name] for name in _COLUMNS] for row in report["shards"]]
     header = [name.upper().replace("_", " ") for name in _COLUMNS]
     lines = [table(header, rows, numbers_from=_COLUMNS.index("messages")), ""]

@@ -14,9 +14,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
-from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.status import EtcdState, ProcessRow, WithVerdicts
+from shadowq.admin.traffic import Activity, ManagerActivity, QueueActivity
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.logs import printable
 from shadowq.protocol.limits import MIB
 from shadowq.terminal import fail
@@ -33,13 +36,18 @@ STALE_S: Final = 7.0
 NAME_CHARACTERS_MIN: Final = 16
 TROUBLES_MAX: Final = 3
 """The worst verdicts, above the tables."""
-ORDERS: Final[dict[str, Callable[[Record], float]]] = {
+ORDERS: Final[dict[str, Callable[[QueueActivity], float]]] = {
     "operations": lambda queue: queue["per_second"]["operations"],
     "depth": lambda queue: queue["depth"] or 0,
     "age": lambda queue: queue["oldest_s"] or 0,
 }
 """The first letter of each is its key."""
 RATES: Final = {"operations": "OPS/s", "failed": "FAIL/s", "sent": "SENT/s", "received": "RECV/s"}
+
+
+class Report(Activity, WithVerdicts, total=False):
+    answered_by: str
+    etcd: EtcdState
 
 
 def add_commands(commands: Any) -> None:
@@ -73,9 +81,10 @@ class _Feed:
         self._ask(admin)
 
     def _ask(self, admin: AdminClient) -> None:
-        activity = admin.get("/admin/activity", timeout_s=ANSWER_S_MAX)
-        regions = admin.get("/admin/regions", timeout_s=ANSWER_S_MAX)
-        self.report = activity | {key: regions[key] for key in ("answered_by", "etcd", "verdicts") if key in regions}
+        activity = admin.call(routes.ACTIVITY(), timeout_s=ANSWER_S_MAX)
+        regions = admin.call(routes.REGIONS(), timeout_s=ANSWER_S_MAX)
+        more = {key: regions[key] for key in ("answered_by", "etcd", "verdicts") if key in regions}
+        self.report = cast("Report", {**activity, **more})
         self._answered_s, self._problem = time.monotonic(), ""
 
     def follow(self) -> None:
@@ -115,7 +124,7 @@ def _show(screen: curses.window, feed: _Feed, order: str) -> None:
         key = screen.getch()
 
 
-def render(report: Record, order: str, width: int = sys.maxsize) -> str:
+def render(report: Report, order: str, width: int = sys.maxsize) -> str:
     """``width``: long names of queues are shortened, so that their numbers fit."""
     rates = [manager["per_second"] for manager in report["managers"] if "per_second" in manager]
     operations, failed, sent, received = (
@@ -130,7 +139,7 @@ def render(report: Record, order: str, width: int = sys.maxsize) -> str:
         f"{report['queue_count']:,} queues; per second: {operations} operations, {failed} failed, "
         f"{sent} bytes in, {received} out",
         *map(verdict_texts.problem, verdict_texts.troubles(report)[:TROUBLES_MAX]),
-        *verdict_texts.age(report.get("answered_by", ""), report.get("etcd", {})),
+        *verdict_texts.age(report.get("answered_by", ""), report.get("etcd")),
         table(["MANAGER", "STATE", "CPU", "SHARDS", *RATES.values()], managers, numbers_from=2),
         table(["NODE", "STATE", "CPU", "MEMORY", "DISK FREE"], list(map(_node, report["nodes"])), numbers_from=2),
         _queues(sorted(report["queues"], key=ORDERS[order], reverse=True), width),
@@ -138,14 +147,14 @@ def render(report: Record, order: str, width: int = sys.maxsize) -> str:
     return "\n\n".join(blocks)
 
 
-def _node(row: Record) -> list[str]:
+def _node(row: ProcessRow) -> list[str]:
     state = "draining" if row["draining"] and row["state"] == "up" else row["state"]
     state = f"short of {row['short_of']}" if row.get("short_of") else state
     memory = f"{row['memory_bytes'] // MIB} MiB" if "memory_bytes" in row else "-"
     return [row["name"], state, _percent(row.get("cpu")), memory, _percent(row.get("disk_free"))]
 
 
-def _queues(queues: list[Record], width: int) -> str:
+def _queues(queues: list[QueueActivity], width: int) -> str:
     header = [*RATES.values(), "SEND ms", "DEPTH", "FLIGHT", "AGE"]
     numbers = [
         [*_rates(row), *(_number(row[name]) for name in ("send_ms", "depth", "in_flight")), _age(row["oldest_s"])]
@@ -162,7 +171,7 @@ def _shortened(name: str, room: int) -> str:
     return name if len(name) <= room else f"{name[: (room - 1) // 2]}~{name[-(room // 2) :]}"
 
 
-def _rates(row: Record) -> list[str]:
+def _rates(row: QueueActivity | ManagerActivity) -> list[str]:
     return [_number(row.get("per_second", {}).get(counter)) for counter in RATES]
 
 

@@ -6,7 +6,8 @@ import argparse
 from contextlib import suppress
 from typing import Any, Final
 
-from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.admin.status import UpgradeState
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.versions import NEWEST
 from shadowq.terminal import fail
 from shadowq_tools.cli.arguments import add_local_command, print_result
@@ -50,7 +51,6 @@ def _of_this_release(admin: AdminClient) -> AdminClient:
 
 
 def _finish(options: argparse.Namespace, admin: AdminClient) -> int:
-    report: Record = {}
     bar = ProgressBar()
     options.goes_on = "the upgrade may be finished for some queues only. That is safe: repeat the command"
     for report, unchanged_s in polls(admin.finish_upgrade(), admin.finish_upgrade, _shards_behind, PAUSE_S):
@@ -71,5 +71,5 @@ def _finish(options: argparse.Namespace, admin: AdminClient) -> int:
     return 0
 
 
-def _shards_behind(report: Record) -> int:
+def _shards_behind(report: UpgradeState) -> int:
     return int(report["shards_behind"])

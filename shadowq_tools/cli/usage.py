@@ -17,6 +17,8 @@ from msgspec.structs import astuple
 
 from distribution_manager.usage.counts import COUNTERS, NAMES, OTHER, Counts, summed
 from distribution_manager.usage.ledger import HOUR_MS, HOURS_KEPT, Hour, decode_hour
+from shadowq.admin import routes
+from shadowq.admin.traffic import UsageQuery
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.now import utc_text
 from shadowq.terminal import notify, say
@@ -66,8 +68,8 @@ def run_usage(options: argparse.Namespace) -> int:
 
 def _read(admin: AdminClient, since_ms: int, until_ms: int | None) -> Iterator[Hour]:
     first = _hour_from(since_ms)
-    query = {} if until_ms is None else {"to": _hour_from(until_ms)}
-    page = admin.get("/admin/usage", query | {"from": first})
+    query: UsageQuery = {} if until_ms is None else {"to": str(_hour_from(until_ms))}
+    page = admin.call(routes.USAGE(query | {"from": str(first)}))
     if page["from"] > first:
         first = page["from"]
         notify(f"usage is kept for {HOURS_KEPT // 24} days: this report begins at {utc_text(first * HOUR_MS)}")
@@ -79,7 +81,7 @@ def _read(admin: AdminClient, since_ms: int, until_ms: int | None) -> Iterator[H
             if page["next"] >= page["to"]:
                 return
             bar.show(page["next"] - first, page["to"] - first, utc_text(page["next"] * HOUR_MS))
-            page = admin.get("/admin/usage", {"from": page["next"], "to": page["to"]})
+            page = admin.call(routes.USAGE({"from": str(page["next"]), "to": str(page["to"])}))
 
 
 def _hour_from(unix_ms: int) -> int:

@@ -12,12 +12,16 @@ import argparse
 import math
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
 from distribution_manager.core.cluster.quorum import quorum
-from shadowq.client.admin import ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.checkup import NodeCheckup
+from shadowq.admin.placement import LinkRow
+from shadowq.admin.status import Availability
+from shadowq.client.admin import ClusterError
 from shadowq.terminal import FAILED
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
@@ -26,7 +30,7 @@ from shadowq_tools.cli.doctor import finding_text, look_twice
 from shadowq_tools.cli.findings import Look
 from shadowq_tools.cli.flow_diagnosis import own_limits, troubles
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
-from shadowq_tools.local_cluster.status import table
+from shadowq_tools.local_cluster.status import ShardOfQueue, shard_of, table
 
 NEAR_MS: Final = 10.0
 """Nothing is to be gained where a send takes less."""
@@ -75,8 +79,8 @@ def add_commands(commands: Any) -> None:
 def run_why(options: argparse.Namespace) -> int:
     admin, name = admin_client(options, tells_age=False), options.queue
     with ThreadPoolExecutor(2) as pool:
-        explained = pool.submit(admin.get, "/admin/explain", {"queue": name, "shard": options.shard})
-        latencies = pool.submit(admin.get, "/admin/latency")
+        explained = pool.submit(admin.call, routes.EXPLAIN({"queue": name, "shard": str(options.shard)}))
+        latencies = pool.submit(admin.call, routes.LATENCY())
         before, now = look_twice(admin, name)
     age = verdict_texts.age(now.status.get("answered_by", ""), now.status["etcd"])
     if not (queues := now.status["queues"]):
@@ -86,7 +90,8 @@ def run_why(options: argparse.Namespace) -> int:
     clients, queue = explained.result()["clients"], queues[0]
     writes = write_times(_nodes(before or now), _nodes(now))
     number = options.shard if len(queue["shards"]) > 1 else None
-    found = explain(queue | queue["shards"][options.shard], latencies.result()["ways"], writes, clients, number)
+    shard = shard_of(queue, options.shard)
+    found = explain(shard, latencies.result()["ways"], writes, clients, number)
     reached, own = limits(now), [*(troubles(before, now) if before else ()), *own_limits(queue)]
     blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
     if queue.get("verdict") != queue["shards"][options.shard].get("verdict"):
@@ -97,11 +102,11 @@ def run_why(options: argparse.Namespace) -> int:
     return 0 if found.decides else FAILED
 
 
-def _nodes(look: Look) -> list[Record]:
-    return [row for name, row in look.vitals.items() if name in look.nodes]
+def _nodes(look: Look) -> list[NodeCheckup]:
+    return [cast("NodeCheckup", row) for name, row in look.vitals.items() if name in look.nodes]
 
 
-def write_times(before: Iterable[Record], now: Iterable[Record]) -> dict[str, float]:
+def write_times(before: Iterable[NodeCheckup], now: Iterable[NodeCheckup]) -> dict[str, float]:
     """The mean time of a write to each node's disk in ms: between two looks, or else since its process started."""
     counted = {node["name"]: (node.get("writes", 0), node.get("write_seconds", 0.0)) for node in before}
     found = {}
@@ -116,7 +121,11 @@ def write_times(before: Iterable[Record], now: Iterable[Record]) -> dict[str, fl
 
 
 def explain(
-    queue: Record, ways: list[Record], writes: dict[str, float], clients: dict[str, float], shard: int | None = None
+    queue: ShardOfQueue,
+    ways: list[LinkRow],
+    writes: dict[str, float],
+    clients: dict[str, float],
+    shard: int | None = None,
 ) -> Why:
     """``queue``: its status. ``ways``: all links that are measured. ``clients``: the share of each region."""
     owner = queue["owner"] or ""
@@ -131,7 +140,7 @@ def explain(
                 states[replica["node"]]
                 if replica["node"] in to_nodes or states[replica["node"]] != "up"
                 else "unmeasured",
-                to_nodes.get(replica["node"], {}).get("round_trip_ms", 0.0),
+                to_nodes[replica["node"]].get("round_trip_ms", 0.0) if replica["node"] in to_nodes else 0.0,
                 writes.get(replica["node"]),
             )
             for replica in queue["replicas"]
@@ -146,13 +155,13 @@ def explain(
             to_owner[way["region"]] = min(known_ms, way["round_trip_ms"])
     needed = quorum(len(replicas))
     well = [replica for replica in replicas if replica.state == "up"]
-    verdict = queue.get("verdict", {"state": "available"})
+    verdict = queue.get("verdict") or Availability(state="available", cause="", reason="", advice="")
     decides = well[needed - 1] if owner and len(well) >= needed and verdict["state"] != "unavailable" else None
     asynchronous = queue.get("asynchronous", False)
     if decides is not None and asynchronous:
         decides = min(well, key=lambda replica: replica.round_trip_ms)
     found = Why(queue["name"], owner, to_owner, clients, replicas, decides, "", asynchronous, shard)
-    trouble = verdict_texts.paragraphs({"verdicts": [verdict | {"count": 1, "queues": [queue["name"]]}]})
+    trouble = verdict_texts.paragraphs({"verdicts": [{**verdict, "count": 1, "queues": [queue["name"]]}]})
     return msgspec.structs.replace(found, advice=trouble[0] if trouble else _advice(found, home))
 
 

@@ -23,7 +23,8 @@ from distribution_manager.core.cluster.records import (
     encode_record,
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
-from shadowq.client.admin import ClusterError, Record
+from shadowq.admin.access import CreatedKey, KeyList, NewKey
+from shadowq.client.admin import ClusterError
 from shadowq.protocol.addresses import parse_dns_servers, parse_peers
 from shadowq.protocol.errors import ConfigError
 from shadowq.text_files import read_text
@@ -42,7 +43,7 @@ class KeysInEtcd:
         self._settings = _local_etcd(options) if options.etcd is None else _named_etcd(options)
         self._encryption_file: str | None = options.key_encryption_file
 
-    def create_access_key(self, key: Record) -> Record:
+    def create_access_key(self, key: NewKey) -> CreatedKey:
         try:
             record = msgspec.convert(key, AccessKeyRecord)
             check_record(record)
@@ -59,8 +60,8 @@ class KeysInEtcd:
             raise ClusterError(f"another key has the id {record.access_key_id}: try again")
         return {"encrypted": bool(record.sealed)}
 
-    def access_keys(self) -> Record:
-        found: Record = {"keys": [], "unreadable": []}
+    def access_keys(self) -> KeyList:
+        found: KeyList = {"keys": [], "unreadable": []}
         for item in self._ask(lambda etcd: etcd.list_prefix(access_key_key(""))).items:
             try:
                 found["keys"].append(shown(decode_record(AccessKeyRecord, item.key, item.value)))

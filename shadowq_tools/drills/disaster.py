@@ -15,7 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from shadowq.client.admin import ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.status import Status
+from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Disaster
 from shadowq_tools import recovery
 from shadowq_tools.drills.faults import kill_everything
@@ -30,7 +32,7 @@ from shadowq_tools.drills.surroundings import round_trips
 from shadowq_tools.local_cluster.cluster import READY_TIMEOUT_S, LocalCluster
 from shadowq_tools.local_cluster.distances import parse_distances
 from shadowq_tools.local_cluster.etcd_leader import make_leader
-from shadowq_tools.local_cluster.status import STATUS_PATH, missing
+from shadowq_tools.local_cluster.status import missing, no_answer
 
 LOST: Final = ("us-east-1", "eu-west-1")
 SURVIVOR: Final = "ap-southeast-1"
@@ -68,7 +70,7 @@ class ScratchCluster(LocalCluster):
     def wait_whole(self) -> None:
         """After the timeout, planning says what is missing."""
         deadline_s = time.monotonic() + READY_TIMEOUT_S
-        while missing(self.admin.get(STATUS_PATH)) and time.monotonic() < deadline_s:
+        while missing(self.admin.call(routes.STATUS())) and time.monotonic() < deadline_s:
             time.sleep(POLL_S)
 
     def destroy(self, names: list[str]) -> None:
@@ -110,7 +112,7 @@ class DisasterDrill(Drill):
         self._bring_back()
 
     def _look_again(self) -> None:
-        status, facts = self._admin.get(STATUS_PATH, {"all": "1"}), self._facts
+        status, facts = self._admin.call(routes.STATUS({"all": "1"})), self._facts
         if others := {queue["name"] for queue in status["queues"]} - {canary.name for canary in facts.canaries}:
             facts.other_queues = len(others)
             raise ClusterError(f"somebody has created the queue {min(others)} in its cluster")
@@ -172,10 +174,10 @@ class DisasterDrill(Drill):
         self._disaster.whole_s = self._now_s()
         self._note("The cluster is whole again: all replicas are up to date, and all clients are served.")
 
-    def _watch(self) -> Record:
+    def _watch(self) -> Status:
         """No limit protects this cluster."""
         self._pause(POLL_S)
-        return {}
+        return no_answer()
 
     def _pause(self, seconds: float) -> None:
         if self._interrupted(seconds):

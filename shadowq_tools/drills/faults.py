@@ -7,12 +7,13 @@ before the fault.
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import Final
 
+from shadowq.admin.status import QueueStatus
 from shadowq.client.admin import ClusterError
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.processes import ProcessState
-from shadowq_tools.local_cluster.status import STATUS_PATH, STATUS_TIMEOUT_S
+from shadowq_tools.local_cluster.status import STATUS_TIMEOUT_S
 
 SETTLE_TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.1
@@ -21,14 +22,14 @@ Digests = dict[str, dict[str, tuple[int, str]]]
 """Shard -> node -> (last applied seq, digest of the state)."""
 
 
-def queue_status(cluster: LocalCluster, queue: str) -> dict[str, Any]:
+def queue_status(cluster: LocalCluster, queue: str) -> QueueStatus:
     """The queue in the status report of any manager that runs. Raises ClusterError if none knows it."""
     for name in cluster.names:
         if cluster.member(name).kind == "manager" and cluster.state_of(name) is ProcessState.UP:
-            report = cluster.ask(name, f"{STATUS_PATH}?queue={queue}", STATUS_TIMEOUT_S)
-            for found in (report or {}).get("queues", []):
+            report = cluster.status_at(name, {"queue": queue}, STATUS_TIMEOUT_S)
+            for found in report.get("queues", []) if report else ():
                 if found["name"] == queue:
-                    return dict(found)
+                    return found
     raise ClusterError(f"no manager knows the queue {queue}: look into {cluster.data_dir}/logs")
 
 

@@ -9,13 +9,15 @@ from __future__ import annotations
 import time
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Final
+from typing import Final, Unpack
 
-from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.status import QueueStatus, Status, StatusQuery
+from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError
 from shadowq.drill_report import Comparison, EtcdMember, ReplicaState, Roles
 from shadowq_tools.drills.journal import Journal
 from shadowq_tools.drills.surroundings import etcd_members
-from shadowq_tools.local_cluster.status import STATUS_PATH, STATUS_TIMEOUT_S
+from shadowq_tools.local_cluster.status import STATUS_TIMEOUT_S
 
 POLL_S: Final = 0.5
 COMPARE_TIMEOUT_S: Final = 15.0
@@ -26,12 +28,12 @@ class Observer:
         self._clients = admin.each()
         self._journal = journal
 
-    def status(self, **query: str) -> Record | None:
+    def status(self, **query: Unpack[StatusQuery]) -> Status | None:
         """None if no manager answers. With ``queue``, the answer costs the cluster little."""
         for client in self._asked():
             with suppress(ClusterError):
-                return client.get(
-                    STATUS_PATH, query or {"all": "1"}, timeout_s=STATUS_TIMEOUT_S if query else TIMEOUT_S
+                return client.call(
+                    routes.STATUS(query or {"all": "1"}), timeout_s=STATUS_TIMEOUT_S if query else TIMEOUT_S
                 )
         return None
 
@@ -51,13 +53,13 @@ class Observer:
         addresses = sorted(self._clients, key=lambda address: journal.managers[address] in returned)
         return [self._clients[address] for address in addresses if journal.managers[address] not in away]
 
-    def processes(self) -> Record | None:
+    def processes(self) -> Status | None:
         """The status of all processes, without that of all queues."""
         return self.status(queue=self._journal.facts.canaries[0].name)
 
     def roles(self, queue: str) -> Roles | None:
         found = self._queue(queue=queue)
-        return Roles(found["primary"], found["owner"]) if found.get("owner") else None
+        return Roles(found["primary"], found["owner"]) if found and found["owner"] else None
 
     def compare(self, queues: Collection[str]) -> list[Comparison]:
         """Waits until the replicas of each queue are at the same place in its log, and compares their digests."""
@@ -69,13 +71,14 @@ class Observer:
         return found
 
     def _compare(self, queue: str) -> Comparison:
+        found = self._queue(queue=queue, digest="1")
         replicas = [
             ReplicaState(row["node"], row["applied_seq"], row.get("messages"), row.get("digest", ""))
-            for row in self._queue(queue=queue, digest="1").get("replicas", [])
+            for row in (found["replicas"] if found else ())
         ]
         settled = len({one.applied_seq for one in replicas}) == 1 and all(one.digest for one in replicas)
         return Comparison(queue, len({one.digest for one in replicas}) == 1 if settled else None, replicas)
 
-    def _queue(self, **query: str) -> Record:
+    def _queue(self, **query: Unpack[StatusQuery]) -> QueueStatus | None:
         status = self.status(**query)
-        return status["queues"][0] if status and status["queues"] else {}
+        return status["queues"][0] if status and status["queues"] else None

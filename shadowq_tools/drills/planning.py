@@ -12,11 +12,13 @@ import socket
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 from msgspec.structs import replace
 
-from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.status import Status
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.drill_report import Facts, Process
 from shadowq.version import VERSION
 from shadowq_tools.drills.canaries import Canaries, choose_canaries
@@ -27,14 +29,14 @@ from shadowq_tools.drills.safety import etcd_refusals, refusals
 from shadowq_tools.drills.scenario import EACH_REGION, VERBS, Step
 from shadowq_tools.drills.surroundings import round_trips
 from shadowq_tools.local_cluster.cluster import LocalCluster
-from shadowq_tools.local_cluster.status import STATUS_PATH, STATUS_TIMEOUT_S
+from shadowq_tools.local_cluster.status import STATUS_TIMEOUT_S, Report
 
 REGIONS_MIN: Final = 3
 
 
 def plan(setup: Setup, admin: AdminClient, region: str) -> Journal:
     """``region``: for steps that name none. Raises ClusterError."""
-    status: Record = admin.get(STATUS_PATH, {"all": "1"}) | {"silent": admin.silent()}
+    status = cast("Report", admin.call(routes.STATUS({"all": "1"}))) | {"silent": admin.silent()}
     regions = sorted({node["region"] for node in status["nodes"]})
     if len(regions) < REGIONS_MIN:
         raise ClusterError(f"a failover needs nodes in {REGIONS_MIN} regions, and the cluster has {len(regions)}")
@@ -42,7 +44,7 @@ def plan(setup: Setup, admin: AdminClient, region: str) -> Journal:
     facts = _facts(setup, status, regions, steps)
     for refusal in refusals(status, steps, facts.id):
         raise ClusterError(refusal)
-    asked = {address: one.get("/healthz", timeout_s=STATUS_TIMEOUT_S) for address, one in admin.each().items()}
+    asked = {address: one.call(routes.HEALTH(), timeout_s=STATUS_TIMEOUT_S) for address, one in admin.each().items()}
     journal = Journal(setup, steps, {address: health["manager"] for address, health in asked.items()}, facts)
     facts.round_trips, facts.etcd_members = round_trips(admin, regions), Observer(admin, journal).etcd()
     if facts.local:
@@ -57,7 +59,7 @@ def plan(setup: Setup, admin: AdminClient, region: str) -> Journal:
         if step.target != "primary" and all(health["region"] == step.region for health in asked.values()):
             raise ClusterError(f"the drill could ask nobody without {step.region}: add another region's --manager")
         injector(journal, step).check()
-    admin.get(STATUS_PATH, {"queue": facts.canaries[0].name, "digest": "1"})  # refused if our role is too low
+    admin.call(routes.STATUS({"queue": facts.canaries[0].name, "digest": "1"}))  # refused if our role is too low
     Canaries(journal).check_endpoints()
     return journal
 
@@ -95,7 +97,7 @@ def _check_etcd_regions(setup: Setup, facts: Facts) -> None:
         raise ClusterError(f"the site file has a region for {unknown[0]!r}, but etcd's members are {', '.join(names)}")
 
 
-def _facts(setup: Setup, status: Record, regions: list[str], steps: list[Step]) -> Facts:
+def _facts(setup: Setup, status: Status, regions: list[str], steps: list[Step]) -> Facts:
     endpoints = {row["region"]: row["endpoint"] for row in status["managers"]}
     if unknown := sorted(setup.site.endpoints.keys() - endpoints.keys()):
         raise ClusterError(f"the site file has an endpoint for {unknown[0]}, where no manager runs")

@@ -14,8 +14,9 @@ from typing import Final
 
 import msgspec
 
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
-from shadowq.drill_report import DRILLS_PATH, PUBLISH_SECONDS, Facts, Published, Report
+from shadowq.drill_report import PUBLISH_SECONDS, Facts, Published, Report
 from shadowq_tools.drills.report.signature import REPORT_FILE
 
 LOOK_SECONDS: Final = 1.0
@@ -29,8 +30,8 @@ def published(admin: AdminClient, facts: Facts, folder: Path, say: Callable[[str
     ended = threading.Event()
 
     def publish(report: Report | None) -> None:
-        body = msgspec.json.encode(Published(str(folder.absolute()), facts, report))
-        admin.post_bytes(DRILLS_PATH, {}, body, timeout_s=MANAGER_SECONDS_MAX)
+        request = routes.PUBLISH_DRILL({}, Published(str(folder.absolute()), facts, report))
+        admin.call(request, timeout_s=MANAGER_SECONDS_MAX)
 
     def follow() -> None:
         events, due_s = 0, 0.0

@@ -16,7 +16,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.admin.status import QueueStatus, Status
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.drill_report import Event, Fault, Report
 from shadowq_tools.drills.canaries import Canaries, CanaryLoad
 from shadowq_tools.drills.history import History, read_history
@@ -160,7 +161,7 @@ class Drill:
     def _keep_away(self, how: Injector, taken: Taken, fault: Fault) -> None:
         names = " and ".join(taken.processes)
 
-        def is_away(status: Record) -> bool:
+        def is_away(status: Status) -> bool:
             how.poll(taken)
             return processes_up(status).isdisjoint(taken.processes)
 
@@ -213,14 +214,14 @@ class Drill:
         canaries = {canary.name for canary in self._facts.canaries}
         marks: dict[str, int] = {}
 
-        def caught_up(queue: Record) -> bool:
+        def caught_up(queue: QueueStatus) -> bool:
             applied = [int(replica["applied_seq"] or 0) for replica in queue["replicas"]]
             return min(applied) >= marks.setdefault(queue["name"], max(applied))
 
         def etcd_is_back() -> bool:
             return not etcd_lost or etcd_lost <= {member.name for member in self._observer.etcd() if member.answers}
 
-        def is_whole(_: Record) -> bool:
+        def is_whole(_: Status) -> bool:
             if not self._served_since(returned_s) or (status := self._observer.status()) is None:
                 return False
             behind = [queue for queue in status["queues"] if queue["name"] in canaries and not caught_up(queue)]
@@ -236,14 +237,14 @@ class Drill:
         while self._now_s() < until_s:
             self._watch()
 
-    def _watch_until(self, holds: Callable[[Record], bool], failure: str) -> None:
+    def _watch_until(self, holds: Callable[[Status], bool], failure: str) -> None:
         wait_s = self._scenario.limits.wait_s
         deadline_s = self._now_s() + wait_s
         while not holds(self._watch()):
             if self._now_s() > deadline_s:
                 raise ClusterError(f"{failure} within {wait_s:g} s")
 
-    def _watch(self) -> Record:
+    def _watch(self) -> Status:
         """Waits a moment, and returns the status of the processes. Raises ClusterError if the drill must stop."""
         assert self._load is not None
         faults = [fault for fault in self._facts.faults if not fault.complete]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
-from shadowq.client.admin import Record
+from shadowq.admin.status import QueueStatus, Status
 from shadowq.drill_report import EtcdMember
 from shadowq_tools.drills.scenario import Step
 from shadowq_tools.local_cluster.status import first_names, missing
@@ -19,7 +19,7 @@ OTHER_PROCESS_AWAY_S_MAX: Final = 3.0
 """A link that is only dialled again is back sooner."""
 
 
-def refusals(status: Record, steps: Iterable[Step], drill: str) -> Iterator[str]:
+def refusals(status: Status, steps: Iterable[Step], drill: str) -> Iterator[str]:
     """Why these steps would hurt now."""
     names = [queue["name"] for queue in status["queues"] if queue["name"].startswith(CANARY_PREFIX)]
     if foreign := [name for name in names if not name.startswith(f"{CANARY_PREFIX}{drill}-")]:
@@ -46,14 +46,14 @@ def etcd_refusals(members: Collection[EtcdMember], steps: Iterable[Step]) -> Ite
             yield f"etcd would have no quorum without {step.region}: spread its members over three regions"
 
 
-def _loses_quorum(queue: Record, nodes: Collection[str]) -> bool:
+def _loses_quorum(queue: QueueStatus, nodes: Collection[str]) -> bool:
     return any(
         2 * sum(replica["node"] in nodes for replica in shard["replicas"]) >= len(shard["replicas"]) > 0
         for shard in queue["shards"]
     )
 
 
-def processes_up(status: Record) -> set[str]:
+def processes_up(status: Status) -> set[str]:
     return {row["name"] for row in (*status["nodes"], *status["managers"]) if row["state"] == "up"}
 
 
@@ -64,7 +64,7 @@ class LimitWatch:
         self._outage_s = outage_s
         self._since_s: dict[str, float] = {}
 
-    def broken(self, now_s: float, status: Record | None, needed: set[str], unserved_s: Mapping[str, float]) -> str:
+    def broken(self, now_s: float, status: Status | None, needed: set[str], unserved_s: Mapping[str, float]) -> str:
         """Why the drill must stop; "" if it may go on.
 
         ``status`` None: no manager answers. ``needed``: the processes that must be up. ``unserved_s``: for each region
@@ -79,7 +79,7 @@ class LimitWatch:
             return f"clients in {first_names(regions)} were not served for more than {self._outage_s:g} s"
         return ""
 
-    def _troubles(self, status: Record | None, needed: set[str]) -> Iterator[tuple[str, float]]:
+    def _troubles(self, status: Status | None, needed: set[str]) -> Iterator[tuple[str, float]]:
         """Each with the seconds that it may last."""
         if status is None:
             yield "no manager answered the drill", self._outage_s

@@ -11,10 +11,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from itertools import combinations
-from typing import Final
+from typing import Final, cast
 from urllib.parse import urlsplit
 
-from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.admin import routes
+from shadowq.admin.checkup import EtcdMemberRow, EtcdRoster
+from shadowq.admin.status import Status
+from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.drill_report import EtcdMember, RoundTrip
 from shadowq_tools.local_cluster.status import STATUS_TIMEOUT_S
 
@@ -26,14 +29,15 @@ def round_trips(admin: AdminClient, regions: Iterable[str]) -> list[RoundTrip]:
     measured: dict[tuple[str, ...], list[float]] = defaultdict(list)
     for client in admin.each().values():
         with suppress(ClusterError):
-            for pair in client.get("/admin/latency", timeout_s=STATUS_TIMEOUT_S)["pairs"]:
+            for pair in client.call(routes.LATENCY(), timeout_s=STATUS_TIMEOUT_S)["pairs"]:
                 measured[tuple(pair["regions"])] += [round(pair["round_trip_ms"], 1)] if pair["links"] else []
     return [RoundTrip(pair, min(measured[pair], default=None)) for pair in combinations(sorted(regions), 2)]
 
 
-def etcd_members(manager: AdminClient, status: Record, stated: Mapping[str, str]) -> list[EtcdMember]:
+def etcd_members(manager: AdminClient, status: Status, stated: Mapping[str, str]) -> list[EtcdMember]:
     """``stated``: regions by the members' names. Raises ClusterError."""
-    rows = manager.get("/admin/checkup", {"only": "etcd"}, timeout_s=CHECKUP_TIMEOUT_S).get("etcd_members", [])
+    answer = manager.call(routes.CHECKUP({"only": "etcd"}), timeout_s=CHECKUP_TIMEOUT_S)
+    rows = cast("EtcdRoster", answer).get("etcd_members", [])
     return [
         EtcdMember(row["name"], stated.get(row["name"]) or _region(row, status), row["answers"], row["leader"])
         for row in sorted(rows, key=lambda row: row["name"])
@@ -47,7 +51,7 @@ def lost_members(before: list[EtcdMember], during: list[EtcdMember]) -> list[str
     return lost if lost or (before and during and not silent) else None
 
 
-def _region(member: Record, status: Record) -> str:
+def _region(member: EtcdMemberRow, status: Status) -> str:
     processes, hosts = [*status["nodes"], *status["managers"]], set(map(_host, member["urls"])) - {None}
     named = {one["region"] for one in processes if member["name"] == f"etcd-{one['region']}"}
     beside = {one["region"] for one in processes if _host(one.get("address") or one.get("endpoint", "")) in hosts}

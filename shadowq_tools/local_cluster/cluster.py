@@ -22,8 +22,10 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, cast
 
+from shadowq.admin import routes
+from shadowq.admin.status import Status, StatusQuery
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.private_files import make_private_directory
 from shadowq.protocol.limits import MIB
@@ -62,7 +64,7 @@ LOADING_BYTES_MIN: Final = 32 * MIB
 REGISTRATION_TIMEOUT_S: Final = 10.0
 STOP_TIMEOUT_S: Final = 10.0
 KILL_TIMEOUT_S: Final = 10.0
-PROCESSES_PATH: Final = "/admin/status?queue=."
+ONLY_PROCESSES: Final[StatusQuery] = {"queue": "."}
 """The status without queues: none has this name."""
 STOP_ORDER: Final = ("manager", "node", "etcd", "relay")
 """Managers use nodes and etcd, so they stop first."""
@@ -186,6 +188,10 @@ class LocalCluster:
         """The HTTP API of this node or manager only."""
         return self._client([self.member(name)], f"look into {self.log_path(name)}")
 
+    def status_at(self, manager: str, query: StatusQuery, timeout_s: float = probes.PROBE_TIMEOUT_S) -> Status | None:
+        """None if the manager does not answer."""
+        return cast("Status | None", self.ask(manager, routes.STATUS(query).target, timeout_s))
+
     def ask(self, name: str, path: str, timeout_s: float = probes.PROBE_TIMEOUT_S) -> Any:
         """The JSON object at ``path`` of a node or manager, or None if it does not answer with one."""
         try:
@@ -200,12 +206,12 @@ class LocalCluster:
     def is_upgraded(self) -> bool:
         """Whether all managers work at the newest version. A new cluster goes over to it soon after its start."""
         managers = (name for name in self.names if self.member(name).kind == "manager")
-        return all(self.client(name).get("/admin/status")["cluster_version"] == NEWEST for name in managers)
+        return all(self.client(name).call(routes.STATUS())["cluster_version"] == NEWEST for name in managers)
 
     def _is_linked(self, manager: str, node: str) -> bool:
         """Whether the manager has a link to the node."""
-        report = self.ask(manager, PROCESSES_PATH) or {"nodes": []}
-        return any(row["name"] == node and row["state"] == "up" for row in report["nodes"])
+        report = self.status_at(manager, ONLY_PROCESSES)
+        return report is not None and any(row["name"] == node and row["state"] == "up" for row in report["nodes"])
 
     # starting and stopping
 
@@ -313,7 +319,7 @@ class LocalCluster:
 
     def _processes_seen(self, region: str) -> dict[str, str]:
         """The region's nodes and managers that the cluster knows, each with its state."""
-        report = self.admin.get(PROCESSES_PATH)
+        report = self.admin.call(routes.STATUS(ONLY_PROCESSES))
         return {row["name"]: row["state"] for row in [*report["nodes"], *report["managers"]] if row["region"] == region}
 
     def launch(self, name: str) -> None:
@@ -384,7 +390,7 @@ class LocalCluster:
                 time.sleep(POLL_S)
 
     def _may_lack_nodes(self, manager: str) -> bool:
-        report = self.ask(manager, PROCESSES_PATH)
+        report = self.status_at(manager, ONLY_PROCESSES)
         return report is None or ("nodes" in report and len(report["nodes"]) < len(self.regions))
 
     @staticmethod

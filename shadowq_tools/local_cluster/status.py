@@ -8,8 +8,9 @@ is null. A manager in a dark region is not asked: it would report all others as 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final, TypedDict, cast
 
+from shadowq.admin.status import EtcdState, ProcessRow, QueueStatus, ReplicaStatus, ShardStatus, Status
 from shadowq.logs import printable
 from shadowq.protocol.limits import LAG_MAX
 from shadowq_tools import verdict_texts
@@ -18,13 +19,40 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.processes import ProcessState
 from shadowq_tools.local_cluster.state import Member
 
-STATUS_PATH: Final = "/admin/status"
 STATUS_TIMEOUT_S: Final = 5.0
 QUEUES_NAMED_MAX: Final = 5
 DARK: Final = "dark"
 UP_TO_DATE: Final = "all replicas are up to date"
 
-Report = dict[str, Any]
+
+class LocalEtcd(EtcdState):
+    pid: int | None
+
+
+class AddedRoundTrip(TypedDict):
+    regions: list[str]
+    round_trip_ms: float
+
+
+class Report(Status, total=False):
+    """A manager's status, and what the command adds. ``silent``: the addresses at which no manager answers."""
+
+    helpers: list[ProcessRow]
+    round_trips: list[AddedRoundTrip]
+    silent: list[str]
+    source: str | None
+
+
+class ShardOfQueue(QueueStatus, ShardStatus):
+    """A queue, with the replicas and the verdict of one of its shards."""
+
+
+def shard_of(queue: QueueStatus, number: int) -> ShardOfQueue:
+    return {**queue, **queue["shards"][number]}
+
+
+def no_answer() -> Status:
+    return {"managers": [], "nodes": [], "etcd": {"endpoint": "", "state": "unknown"}, "unreadable": [], "queues": []}
 
 
 def collect(cluster: LocalCluster) -> Report:
@@ -43,8 +71,8 @@ def collect(cluster: LocalCluster) -> Report:
     return {
         "managers": _merge(report.get("managers", []), managers),
         "nodes": _merge(report.get("nodes", []), nodes),
-        "etcd": report.get("etcd", {}) | _etcd(etcd),
-        "helpers": [{"name": each.name, "region": each.region} | _local(cluster, each) for each in helpers],
+        "etcd": cast("LocalEtcd", {**report.get("etcd", {}), **_etcd(etcd)}),
+        "helpers": [_local(cluster, each) for each in helpers],
         "round_trips": [{"regions": list(pair), "round_trip_ms": ms} for pair, ms in distances.items()],
         "unreadable": report.get("unreadable", []),
         "set_back": report.get("set_back", []),
@@ -59,13 +87,20 @@ def collect(cluster: LocalCluster) -> Report:
 
 def is_running(report: Report) -> bool:
     """Whether any process of the cluster runs."""
-    parts = [*report["managers"], *report["nodes"], report["etcd"], *report.get("helpers", [])]
-    return any(part["state"] != ProcessState.STOPPED for part in parts)
+    return any(part["state"] != ProcessState.STOPPED for part in _parts(report))
+
+
+def _parts(report: Report) -> list[ProcessRow]:
+    return [*report["managers"], *report["nodes"], _etcd_row(report), *report.get("helpers", [])]
+
+
+def _etcd_row(report: Status) -> ProcessRow:
+    return cast("ProcessRow", {"name": "etcd", "region": "", **report["etcd"]})
 
 
 def render(report: Report) -> str:
     """The report as tables for people."""
-    parts = [("etcd", "", report["etcd"].get("endpoint", ""), report["etcd"])]
+    parts = [("etcd", "", report["etcd"].get("endpoint", ""), _etcd_row(report))]
     parts += [(one["name"], one["region"], one.get("endpoint", ""), one) for one in report.get("helpers", [])]
     parts += [(node["name"], node["region"], node.get("address", ""), node) for node in report["nodes"]]
     parts += [
@@ -109,14 +144,14 @@ def render(report: Report) -> str:
     return "\n\n".join(blocks)
 
 
-def left_out(report: Report) -> list[str]:
+def left_out(report: Status) -> list[str]:
     """A sentence if the report does not have all queues."""
     count = report.get("queues_left_out")
     text = "more queues are neither named nor counted here: they are well, or have the same trouble as one that is"
     return [f"{count} {text}"] if count else []
 
 
-def _state(part: Report) -> str:
+def _state(part: ProcessRow) -> str:
     if part.get("given_up") and part["state"] == "unreachable":
         return "given up by a recovery"
     state = f"{part['state']}, draining" if part.get("draining") else str(part["state"])
@@ -128,11 +163,11 @@ def running_managers(cluster: LocalCluster) -> list[Member]:
     return [one for one in managers if cluster.state_of(one.name) is ProcessState.UP and one.region not in dark]
 
 
-def _ask_manager(cluster: LocalCluster) -> tuple[str | None, Report]:
+def _ask_manager(cluster: LocalCluster) -> tuple[str | None, Status]:
     """An answer without etcd is the last choice."""
-    found: tuple[str | None, Report] = None, {}
+    found: tuple[str | None, Status] = None, no_answer()
     for member in running_managers(cluster):
-        report = cluster.ask(member.name, STATUS_PATH, STATUS_TIMEOUT_S)
+        report = cluster.status_at(member.name, {}, STATUS_TIMEOUT_S)
         if report is not None:
             found = member.name, report
             if not report.get("etcd", {}).get("age_s"):
@@ -140,33 +175,31 @@ def _ask_manager(cluster: LocalCluster) -> tuple[str | None, Report]:
     return found
 
 
-def _local(cluster: LocalCluster, member: Member) -> Report:
+def _local(cluster: LocalCluster, member: Member) -> ProcessRow:
     """What the stored state and the kernel know about a member."""
-    entry: Report = {"name": member.name, "region": member.region}
+    entry = cast("ProcessRow", {"name": member.name, "region": member.region})
     client, link = (f"{ports.LOOPBACK}:{member.ports.get(name)}" for name in ("client", "link"))
     match member.kind:
-        case "etcd":
-            entry = {"endpoint": f"http://{client}"}
         case "node":
             entry["address"] = link
-        case "manager":
+        case "manager" | "etcd":
             entry["endpoint"] = f"http://{client}"
     state = cluster.state_of(member.name)
     dark = state is ProcessState.UP and member.region in cluster.dark
     return entry | {"pid": cluster.pids[member.name], "state": DARK if dark else str(state)}
 
 
-def _etcd(members: Sequence[Report]) -> Report:
+def _etcd(members: Sequence[ProcessRow]) -> LocalEtcd:
     """etcd as a whole. It is up if most of its members are."""
     if len(members) == 1:
-        return members[0]
+        return {"endpoint": members[0]["endpoint"], "pid": members[0]["pid"], "state": members[0]["state"]}
     up = [member for member in members if member["state"] == ProcessState.UP]
     stopped = all(member["state"] == ProcessState.STOPPED for member in members)
     state = "up" if 2 * len(up) > len(members) else "stopped" if stopped else "without a quorum"
     return {"endpoint": (up or members)[0]["endpoint"], "pid": None, "state": state}
 
 
-def _merge(reported: Sequence[Report], local: Sequence[Report]) -> list[Report]:
+def _merge(reported: Sequence[ProcessRow], local: Sequence[ProcessRow]) -> list[ProcessRow]:
     """Combines a manager's report with local knowledge. Local knowledge wins, with one exception: the manager decides
     whether a process that runs is "up" or "unreachable".
     """
@@ -179,16 +212,12 @@ def _merge(reported: Sequence[Report], local: Sequence[Report]) -> list[Report]:
     return [*merged, *by_name.values()]
 
 
-def _queues(queues: Sequence[Report]) -> list[tuple[str, ...]]:
+def _queues(queues: Sequence[QueueStatus]) -> list[tuple[str, ...]]:
     """A row for each shard. Those after the first are called NAME/NUMBER."""
-    shards = [
-        queue | shard | {"name": queue["name"] + (f"/{number}" if number else ""), "shards": [shard]}
-        for queue in queues
-        for number, shard in enumerate(queue["shards"])
-    ]
+    shards = [(number, shard_of(queue, number)) for queue in queues for number in range(len(queue["shards"]))]
     return [
         (
-            shard["name"],
+            shard["name"] + (f"/{number}" if number else ""),
             shard["primary"],
             _shadows(shard),
             str(shard["owner"] or "-"),
@@ -196,16 +225,16 @@ def _queues(queues: Sequence[Report]) -> list[tuple[str, ...]]:
             " ".join(f"{replica['node']}={_position(replica)}" for replica in shard["replicas"]),
             shard.get("verdict", {}).get("state", "unknown"),
         )
-        for shard in shards
+        for number, shard in shards
     ]
 
 
-def missing(report: Report) -> str:
+def missing(status: Status) -> str:
     """Why no process may be stopped now; "" if one may."""
+    report = cast("Report", status)
     if report.get("silent"):
         return f"no manager answers at {first_names(report['silent'])}"
-    parts = [*report["managers"], *report["nodes"], {"name": "etcd", **report["etcd"]}, *report.get("helpers", [])]
-    away = [part["name"] for part in parts if part["state"] != ProcessState.UP]
+    away = [part["name"] for part in _parts(report) if part["state"] != ProcessState.UP]
     if away:
         return f"not up: {first_names(away)}"
     if not report["nodes"]:
@@ -214,7 +243,7 @@ def missing(report: Report) -> str:
     return f"not up to date: {first_names(waiting)}" if waiting else ""
 
 
-def _waiting(report: Report) -> list[str]:
+def _waiting(report: Status) -> list[str]:
     """The queues that wait for an operator's decision, or have a replica that is not up to date."""
     behind = [queue["name"] for queue in report["queues"] if not all(map(_is_complete, queue["shards"]))]
     return list(dict.fromkeys([*report.get("set_back", []), *behind]))
@@ -230,7 +259,7 @@ def _summary(report: Report) -> str:
     return f"NOT up to date: {first_names(waiting)}. Stop no other node until all replicas are"
 
 
-def _is_complete(shard: Report) -> bool:
+def _is_complete(shard: ShardStatus) -> bool:
     """A replica without a position is complete if nothing was ever written to the queue."""
     positions = [replica["applied_seq"] for replica in shard["replicas"]]
     if shard.get("missing") or shard.get("without_vote") or (None in positions and any(positions)):
@@ -248,20 +277,19 @@ def first_names(names: Sequence[str]) -> str:
     return ", ".join(names[:QUEUES_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def _position(replica: Report) -> str:
+def _position(replica: ReplicaStatus) -> str:
     """``-``: its node is unreachable, or nothing was ever written to the queue."""
     return "-" if replica["applied_seq"] is None else f"{replica['applied_seq']}({replica['lag']})"
 
 
-def _shadows(queue: Report) -> str:
-    text = ",".join(queue["shadows"])
-    for shard in queue["shards"]:
-        if shard.get("learner"):
-            text += f" +{shard['learner']}"
-        if shard.get("missing"):
-            text += f" ({shard['missing']} missing)"
-        if shard.get("without_vote"):
-            text += f" (no vote yet: {','.join(shard['without_vote'])})"
+def _shadows(shard: ShardStatus) -> str:
+    text = ",".join(shard["shadows"])
+    if shard.get("learner"):
+        text += f" +{shard['learner']}"
+    if shard.get("missing"):
+        text += f" ({shard['missing']} missing)"
+    if shard.get("without_vote"):
+        text += f" (no vote yet: {','.join(shard['without_vote'])})"
     return text
 
 

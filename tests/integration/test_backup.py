@@ -16,7 +16,7 @@ import pytest
 from botocore.exceptions import ClientError
 from msgspec.structs import replace
 
-from distribution_manager.admin.backup_messages import LOAD_PATH, PUBLISH_PATH
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient
 from shadowq.protocol.commands import Accept, Settle, decode_entry
 from shadowq_tools.backup import shard_copier
@@ -228,7 +228,7 @@ def test_a_dead_letter_in_an_outbox_is_there_once_after_an_interrupted_restore(
     cluster: LocalCluster, queues: Queues, place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(path: str, body: bytes) -> None:
-        if path == PUBLISH_PATH and b"jobs-2" not in body:
+        if path == routes.RESTORE_PUBLISH.path and b"jobs-2" not in body:
             until(lambda: "jobs-2" in queues.names())
             raise KeyboardInterrupt
 
@@ -367,7 +367,7 @@ def test_processes_die_during_restores_and_backups(
 ) -> None:
     def kill_at_second_step(name: str, steps: list[str], path: str, _: bytes) -> None:
         steps.append(path)
-        if path == LOAD_PATH and steps.count(path) == 2:
+        if path == routes.RESTORE_LOAD.path and steps.count(path) == 2:
             cluster.kill(name)
 
     queues.create("q")

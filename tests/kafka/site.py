@@ -13,7 +13,7 @@ from urllib.request import urlopen
 import boto3
 from prometheus_client.parser import text_string_to_metric_families
 
-from shadowq.protocol.bridging import QUEUE_PATH
+from shadowq.admin import routes
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import free_ports
 from tests.kafka.brokers import WAIT_S, Broker
@@ -88,7 +88,7 @@ class Site:
         assert not self.sqs.send_message_batch(QueueUrl=self.url(queue), Entries=entries).get("Failed")
 
     def state(self, queue: str) -> dict[str, Any]:
-        return self.cluster.admin.get(QUEUE_PATH, {"queue": queue})
+        return self.cluster.admin.get(routes.BRIDGE_QUEUE.path, {"queue": queue})
 
     def take(self, queue: str, count: int) -> list[dict[str, Any]]:
         """Receives and deletes so many messages."""

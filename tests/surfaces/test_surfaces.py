@@ -62,7 +62,7 @@ def test_a_recorded_surface_is_that_of_its_release(release: Release, tmp_path: P
 
 REMOVALS = {
     "option shadowq keys list --etcd-ca": ("shadowq/deprecated.py", '"--etcd-ca":', '"--other":'),
-    "route manager POST /admin/replay": ("distribution_manager/admin/api.py", '"/admin/replay"', '"/admin/other"'),
+    "route manager POST /admin/replay": ("shadowq/admin/routes.py", '"/admin/replay"', '"/admin/other"'),
     "json manager GET /admin/status .nodes[].pid": ("shadowq/deprecated.py", '"pid"', '"other"'),
     "metric node shadowq_node_links gauge": ("shadow_nodes/server.py", '"links": (', '"other": ('),
     "terraform terraform variable package": ("terraform/variables.tf", 'variable "package"', 'variable "other"'),

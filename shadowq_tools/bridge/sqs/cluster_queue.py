@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from shadowq.admin import routes
+from shadowq.admin.queues import BridgeQuery
+from shadowq.admin.route import Request
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol import transfers
-from shadowq.protocol.bridging import QUEUE_PATH, decode
-from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.protocol.transfers import Deliver, Message, Outcome, Poll, Receipts
@@ -28,7 +28,7 @@ class ClusterQueue:
     def __init__(self, name: str, admin: AdminClient) -> None:
         self.name = name
         self._admin = admin
-        self._query = {"queue": name}
+        self._query: BridgeQuery = {"queue": name}
 
     def __str__(self) -> str:
         return f"queue {self.name}"
@@ -38,36 +38,29 @@ class ClusterQueue:
         self.send("", [])
 
     def depth(self) -> int:
-        timeout_s = DEPTH_SILENCE_S_MAX
-        return int(self._ask(lambda admin: admin.get(QUEUE_PATH, self._query, timeout_s=timeout_s), timeout_s)["held"])
+        return self._call(routes.BRIDGE_QUEUE(self._query), DEPTH_SILENCE_S_MAX)["held"]
 
     def receive(self, visibility_s: int, wait_s: int) -> list[Message]:
-        return self._post(transfers.RECEIVE_PATH, Poll(visibility_s, wait_s), list[Message])
+        return self._call(routes.BRIDGE_RECEIVE(self._query, Poll(visibility_s, wait_s)))
 
     def next_batch(self, pending: list[Message]) -> list[Message]:
         return transfers.first_batch(pending, transfers.TRANSFER_MESSAGES_MAX, transfers.TRANSFER_BYTES_MAX)
 
     def send(self, source: str, batch: list[Message]) -> list[Outcome]:
         request = Deliver(source, [replace(message, receipt="") for message in batch])
-        return self._post(transfers.SEND_PATH, request, list[Outcome])
+        return self._call(routes.BRIDGE_SEND(self._query, request))
 
     def delete(self, receipts: list[str]) -> None:
-        self._post(transfers.RECEIPTS_PATH, Receipts(receipts), list[str])
+        self._call(routes.BRIDGE_RECEIPTS(self._query, Receipts(receipts)))
 
     def change_visibility(self, receipts: list[str], visibility_s: int) -> list[str]:
-        return self._post(transfers.RECEIPTS_PATH, Receipts(receipts, visibility_s), list[str])
+        return self._call(routes.BRIDGE_RECEIPTS(self._query, Receipts(receipts, visibility_s)))
 
-    def _post(self, path: str, request: object, answer: type[T]) -> T:
-        def post(admin: AdminClient) -> T:
-            return decode(admin.post_bytes(path, self._query, encode(request), timeout_s=SILENCE_S_MAX), answer)
-
-        return self._ask(post, SILENCE_S_MAX)
-
-    def _ask(self, question: Callable[[AdminClient], T], timeout_s: float) -> T:
+    def _call(self, request: Request[T], timeout_s: float = SILENCE_S_MAX) -> T:
         """A first manager that is silent loses its place: once, however many threads have waited for it."""
         admin, began_s = self._admin, time.monotonic()
         try:
-            return question(admin)
+            return admin.call(request, timeout_s=timeout_s)
         except (ClusterError, ProtocolError) as error:
             raise EndError(str(error)) from error
         finally:

@@ -11,11 +11,12 @@ import pytest
 from aiohttp import web
 
 from shadow_nodes.joining import Joining
+from shadowq.admin import routes
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.addresses import Address
-from shadowq.protocol.joining import JOIN_PATH, Announcement, Identity
+from shadowq.protocol.joining import Announcement, Identity
 from shadowq.protocol.node_messages import TakeIncarnation
 from tests.unit.shadow_nodes.node_harness import DecidedStore, until
 
@@ -27,7 +28,7 @@ NODE = Announcement(
 @asynccontextmanager
 async def manager_that(answer: Callable[[web.Request], Awaitable[web.Response]]) -> AsyncIterator[Address]:
     app = web.Application()
-    app.router.add_post(JOIN_PATH, answer)
+    app.router.add_post(routes.JOIN.path, answer)
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
     try:

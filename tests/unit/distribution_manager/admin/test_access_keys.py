@@ -12,6 +12,7 @@ from aiohttp.test_utils import TestServer
 
 from distribution_manager.access.secret_encryption import SecretCipher
 from distribution_manager.admin.access_keys import AccessKeysApi
+from distribution_manager.admin.server import add_routes
 from distribution_manager.core.cluster.records import AccessKeyRecord, encode_record
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.client.admin import AdminClient, ClusterError
@@ -34,7 +35,7 @@ async def manager() -> AsyncIterator[MemoryManager]:
 
 async def serve(api: AccessKeysApi) -> TestServer:
     app = web.Application()
-    api.add_to(app)
+    add_routes(app, api)
     server = TestServer(app)
     await server.start_server()
     return server

@@ -47,7 +47,7 @@ async def client(manager: MemoryManager) -> AsyncIterator[Any]:
         PeerHttp(Resolver(), secret, None),
         queues=manager.queues,
         health=ManagerHealth(manager.core),
-    ).add_to(app)
+    ).mount(app)
     async with TestClient(TestServer(app), headers={"Authorization": f"Bearer {SECRET}"}) as made:
         yield made
 

@@ -8,9 +8,11 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from distribution_manager.admin import drills_api
+from distribution_manager.admin.server import add_routes
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster
-from shadowq.drill_report import DRILLS_PATH, Published, Report
+from shadowq.admin import routes
+from shadowq.drill_report import Published, Report
 from tests.unit.shadowq_tools.drills.made_up_drill import facts
 
 
@@ -18,12 +20,12 @@ async def test_reports_stay_and_the_oldest_drill_goes(monkeypatch: pytest.Monkey
     monkeypatch.setattr(drills_api, "DRILLS_MAX", 2)
     app, etcd = web.Application(), MemoryCoordination(MemoryCluster())
     await etcd.start()
-    drills_api.DrillsApi(etcd).add_to(app)
+    add_routes(app, drills_api.DrillsApi(etcd))
 
     async def states_after(drill: str, report: Report | None = None) -> dict[str, str]:
         published = Published("folder", msgspec.structs.replace(facts(), id=drill), report)
-        await client.post(DRILLS_PATH, data=msgspec.json.encode(published))
-        return {line["id"]: line["state"] for line in (await (await client.get(DRILLS_PATH)).json())["drills"]}
+        await client.post(routes.DRILLS.path, data=msgspec.json.encode(published))
+        return {line["id"]: line["state"] for line in (await (await client.get(routes.DRILLS.path)).json())["drills"]}
 
     async with TestClient(TestServer(app)) as client:
         assert await states_after("a") == {"a": "running"}

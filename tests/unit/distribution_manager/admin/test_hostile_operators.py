@@ -17,6 +17,7 @@ from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.log_reader import Extent, LogReader
 from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.server import add_routes
 from distribution_manager.core.cluster.records import ROLES, token_digest
 from shadowq.logs import LineLimit
 from shadowq.net import link_listener
@@ -63,8 +64,8 @@ async def wire() -> AsyncIterator[Wire]:
     app, secret = web.Application(), ClusterSecret(SECRET)
     peers, health = PeerHttp(Resolver(), secret, None), ManagerHealth(manager.core)
     admin = AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health)
-    admin.add_to(app)
-    AccessKeysApi(manager, None).add_to(app)
+    admin.mount(app)
+    add_routes(app, AccessKeysApi(manager, None))
     runner = link_listener.BoundedRunner(app, admin.operators.admit_connection)
     with ExitStack() as stack:
         made = Wire(await runner.start("127.0.0.1", 0, None), stack)

@@ -50,7 +50,7 @@ async def shell(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> AsyncIter
     secret = ClusterSecret(SECRET)
     peers = PeerHttp(Resolver(), secret, None)
     health = ManagerHealth(manager.core)
-    AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health).add_to(app)
+    AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health).mount(app)
     async with TestServer(app) as server:
         yield Shell(f"{server.host}:{server.port}", tmp_path, capsys)
     await manager.close()

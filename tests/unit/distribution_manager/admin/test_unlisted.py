@@ -10,8 +10,10 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.unlisted import UNLISTED_PATH, UnlistedApi
+from distribution_manager.admin.server import add_routes
+from distribution_manager.admin.unlisted import UnlistedApi
 from distribution_manager.core.cluster.records import QueueMetadata, ReplicaId, ShardPlace, encode_record
+from shadowq.admin import routes
 from shadowq.protocol.commands import QueueRecord, ReplicaSet
 from shadowq.protocol.node_messages import Inspected, Inspection, LoggedQueue, Position, Token
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
@@ -46,18 +48,18 @@ async def manager() -> AsyncIterator[MemoryManager]:
 @pytest.fixture
 async def client(manager: MemoryManager) -> AsyncIterator[Any]:
     app = web.Application()
-    UnlistedApi(manager, cast("Inspector", Nodes())).add_to(app)
+    add_routes(app, UnlistedApi(manager, cast("Inspector", Nodes())))
     async with TestClient(TestServer(app)) as made:
         yield made
 
 
 async def put_back(client: Any, queue: QueueMetadata, **query: str) -> tuple[int, Any]:
-    async with client.post(UNLISTED_PATH, params={"id": queue.queue_id, **query}) as response:
+    async with client.post(routes.UNLISTED.path, params={"id": queue.queue_id, **query}) as response:
         return response.status, await response.json()
 
 
 async def test_a_queue_is_put_back_once(manager: MemoryManager, client: Any) -> None:
-    async with client.get(UNLISTED_PATH) as response:
+    async with client.get(routes.UNLISTED.path) as response:
         described = (await response.json())["queues"]
     assert [(one["name"], one["messages"], one["holders"], one["replicas"]) for one in described] == [
         ("half", 5, 1, 2),

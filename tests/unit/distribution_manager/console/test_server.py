@@ -17,9 +17,10 @@ from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
 from distribution_manager.config import ManagerConfig
-from distribution_manager.console.server import POLICY, SERVED, Console
+from distribution_manager.console.server import POLICY, Console
 from distribution_manager.core.cluster.records import ROLES, OperatorRecord, encode_record, operator_key, token_digest
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
+from shadowq.admin import routes
 from shadowq.net.certificates import Certificates
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
@@ -66,7 +67,7 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
     manager, secret, app = await start_memory_manager(), ClusterSecret(SECRET), web.Application()
     manager.start()
     peers, health = PeerHttp(Resolver(), secret, None), ManagerHealth(manager.core)
-    AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health).add_to(app)
+    AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health).mount(app)
     make_certificate(tmp_path, "IP:127.0.0.1")
     files = {"console_tls_cert": tmp_path / "tls.crt", "console_tls_key": tmp_path / "tls.key"}
     console = Console(config(console_urls=(OTHER_CONSOLE,), **files), manager, secret, app)
@@ -83,7 +84,7 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
 
 
 async def test_a_stranger_is_told_nothing(site: Site) -> None:
-    served = [f"{method} /admin/{path}" for method, paths in SERVED.items() for path in paths]
+    served = [f"{route.method} {route.path}" for route in routes.TABLE.values() if route.console]
     closed = [*served, "GET /metrics", "GET /healthz", "GET /link", "GET /..%2fconsole", "POST /session"]
     for line in ["GET /", "GET /app.js", *closed]:
         response = await site.ask("", line)

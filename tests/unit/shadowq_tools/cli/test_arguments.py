@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from shadowq.admin.messages import NewMessage
 from shadowq.logs import printable_handler
 from shadowq.terminal import notify, say
 from shadowq_tools import cli
@@ -119,8 +120,8 @@ def test_a_body_on_standard_input(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], encoding: str
 ) -> None:
     class Admin:
-        def send_message(self, queue: str, job: str, message: dict[str, Any], *, dry_run: bool) -> dict[str, Any]:
-            return message | {"id": "1"}
+        def send_message(self, queue: str, job: str, message: NewMessage, *, dry_run: bool) -> dict[str, Any]:
+            return {"body": message.body, "id": "1"}
 
     monkeypatch.setattr(messages, "admin_client", lambda _: Admin())
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("café\r\n".encode(encoding))))

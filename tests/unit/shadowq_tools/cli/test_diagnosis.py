@@ -204,7 +204,7 @@ def test_a_manager_without_links_to_others(look: Look) -> None:
 def test_managers_that_cannot_be_reached_are_asked_through_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """m-b answers only m-a, m-c nobody. Nothing is known of x."""
 
-    def get(client: AdminClient, path: str, query: dict[str, str] | None = None) -> Any:
+    def get(client: AdminClient, path: str, query: dict[str, str] | None = None, **_: float) -> Any:
         name = (query or {}).get("manager", "m-a")
         if path == "/admin/status":
             return healthy().status

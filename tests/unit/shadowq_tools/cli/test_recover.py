@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from distribution_manager.admin.recovery_messages import QueueRow
+from shadowq.admin.recovery import QueueRow
 from shadowq_tools.cli.recover import _tables
 
 

@@ -67,7 +67,7 @@ class Restored:
     def restored(self, *, accept: bool = False, without: Sequence[str] = ()) -> list[dict[str, Any]]:
         return [waiting(f"q{place}", accept and able) for place, able in enumerate(self._waiting)]
 
-    def get(self, path: str) -> dict[str, Any]:
+    def call(self, _: object) -> dict[str, Any]:
         return {"queues": self.restored()}
 
     def unlisted(self) -> list[dict[str, Any]]:

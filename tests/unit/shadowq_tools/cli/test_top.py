@@ -26,6 +26,6 @@ OUTAGE = [
 def test_verdicts_and_age_are_shown(regions: Record, expected: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     activity = {"managers": [], "nodes": [], "queues": [], "queue_count": 1}
     answers = {"/admin/activity": activity, "/admin/regions": regions}
-    monkeypatch.setattr(AdminClient, "get", lambda _, path, timeout_s: answers[path])
+    monkeypatch.setattr(AdminClient, "get", lambda _, path, query, timeout_s: answers[path])
     report = top._Feed(AdminClient(["http://127.0.0.1:1"])).report
     assert top.render(report, "depth").split("\n\n")[1:-3] == expected

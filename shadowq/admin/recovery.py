@@ -1,15 +1,11 @@
 """What ``shadowq recover`` exchanges with a manager, as JSON. Every request may be retried."""
 
-from __future__ import annotations
-
-from typing import Final, Literal
+from typing import Literal, NotRequired, TypedDict
 
 import msgspec
 
-RECOVERY_PATH: Final = "/admin/recovery"
-"""GET answers a Plan. POST ``?without=NODE,...`` carries it out, and answers an Attempt."""
-HISTORY_PATH: Final = "/admin/recovery/history"
-EXPORT_PATH: Final = "/admin/recovery/export"
+from shadowq.admin.messages import MessageRow
+from shadowq.protocol.browsing import Number
 
 
 class QueueRow(msgspec.Struct, frozen=True):
@@ -93,3 +89,34 @@ class History(msgspec.Struct, frozen=True):
     """The last recovery of each queue that has lost its quorum, and still exists."""
 
     queues: list[QueueRow]
+
+
+class ExportQuery(TypedDict):
+    """Without ``shard``, it lists the shards. With a shard's ``shard``, ``version`` and ``since``, it gives a page."""
+
+    node: str
+    bodies: Literal["1"]
+    shard: NotRequired[str]
+    version: NotRequired[Number]
+    since: NotRequired[Number]
+    place: NotRequired[str]
+
+
+class ExportedShard(TypedDict):
+    shard: str
+    version: int
+    since: int
+    queue: str
+
+
+class ExportedMessage(MessageRow):
+    deduplication_id: str | None
+    on_its_way_to: str | None
+
+
+class ExportPage(TypedDict, total=False):
+    """Either ``shards``, or ``messages`` with the ``place`` of the next page."""
+
+    shards: list[ExportedShard]
+    messages: list[ExportedMessage]
+    place: str | None

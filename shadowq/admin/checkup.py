@@ -1,0 +1,87 @@
+"""What one manager sees of itself and of the other processes: the facts that ``shadowq doctor`` judges."""
+
+from typing import NotRequired, TypedDict
+
+
+class CheckupQuery(TypedDict, total=False):
+    """``manager``: relay the report of this one. ``only=etcd``: answer an EtcdRoster."""
+
+    manager: str
+    only: str
+
+
+class Vitals(TypedDict, total=False):
+    """What only a process itself knows."""
+
+    certificates: dict[str, float]
+    files_refused: int
+    writes: int
+    write_seconds: float
+    fast_writes: int
+    database_server: str
+    open_files: int
+    open_files_max: int
+    connections: int
+    connections_max: int
+
+
+class PeerCheckup(TypedDict):
+    """``breaks``: how often the link broke in the last ten minutes."""
+
+    name: str
+    linked: bool
+    breaks: int
+
+
+class ManagerCheckup(PeerCheckup):
+    """Another manager. ``breaks``: how often the link to it broke in the last ten minutes."""
+
+    address: str
+
+
+class ProcessCheckup(Vitals):
+    region: str
+    clock_off_ms: int | None
+
+
+class NodeCheckup(PeerCheckup, ProcessCheckup):
+    """``writes``: to its disk since it started. They took ``write_seconds`` in all; ``fast_writes`` took at most
+    0.25 s.
+    """
+
+
+class RefusedClient(TypedDict):
+    """Requests that got status 403 in the last minute."""
+
+    client: str
+    code: str
+    requests: int
+
+
+class Checkup(ProcessCheckup):
+    """``etcd``: whether each endpoint has a leader. ``certificates``: when each file expires, in Unix seconds.
+
+    ``clock_off_ms``: how far its clock is ahead of most others. ``full_queues``: sends refused in the last minute.
+    """
+
+    manager: str
+    version: str
+    etcd: dict[str, bool]
+    etcd_full: bool | None
+    not_serving: NotRequired[str]
+    refused: list[RefusedClient]
+    full_queues: NotRequired[dict[str, int]]
+    usage_problem: NotRequired[str]
+    managers: list[ManagerCheckup]
+    nodes: list[NodeCheckup]
+
+
+class EtcdMemberRow(TypedDict):
+    name: str
+    urls: list[str]
+    answers: bool
+    leader: bool
+
+
+class EtcdRoster(TypedDict):
+    etcd_members: NotRequired[list[EtcdMemberRow]]

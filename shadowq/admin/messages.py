@@ -1,0 +1,107 @@
+"""Messages as operators list, send and repair them."""
+
+from typing import Annotated, Final, Literal, NotRequired, Required, TypedDict
+
+import msgspec
+
+from shadowq.protocol.browsing import Number
+
+PAGE_MESSAGES_MAX: Final = 1_000
+
+
+class MessageFilter(TypedDict, total=False):
+    """``until_ms`` cannot be 0, which would match every message."""
+
+    id: str
+    group: str
+    source: str
+    state: Literal["waiting", "delayed", "blocked", "in-flight"]
+    since_ms: Number
+    until_ms: Annotated[int, msgspec.Meta(ge=1, le=1 << 62)]
+    body: str
+    attributes: str
+    bodies: Literal["0", "1"]
+
+
+class MessagesQuery(MessageFilter, total=False):
+    """The filters ``body`` and ``attributes`` (JSON: a list of values for each name) need ``bodies=1``.
+
+    ``cursor``: from the previous answer. A POST needs ``job``, a random string that makes it idempotent. ``to``: the
+    target of a copy or move.
+    """
+
+    queue: Required[str]
+    cursor: str
+    limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_MESSAGES_MAX)]
+    act: Literal["copy", "delete", "move", "redrive", "release"]
+    job: Annotated[str, msgspec.Meta(max_length=64)]
+    to: str
+    dry_run: bool
+
+
+class FailureRow(TypedDict):
+    attempt: int
+    error: str
+    traceback: str
+
+
+class AttributeValue(TypedDict):
+    """A binary value is in base64."""
+
+    type: str
+    value: str
+
+
+class MessageRow(TypedDict):
+    """The optional fields come with ``bodies=1``. ``source``: the queue whose dead letter it is."""
+
+    id: str
+    number: int
+    shard: int
+    state: str
+    until: str | None
+    sent: str
+    receives: int
+    group: str | None
+    source: str | None
+    body: NotRequired[str]
+    attributes: NotRequired[dict[str, AttributeValue]]
+    progress: NotRequired[str | None]
+    reason: NotRequired[str | None]
+    failures: NotRequired[list[FailureRow] | None]
+
+
+class MessagesPage(TypedDict):
+    """``cursor`` is null at the end. ``held``: all messages of the queue."""
+
+    messages: list[MessageRow]
+    examined: int
+    held: int
+    cursor: str | None
+
+
+class ActStep(TypedDict):
+    """Repeat the request with ``cursor`` until that is null. ``done``: matches acted on. ``waiting``: why it is
+    stalled.
+    """
+
+    cursor: str | None
+    held: int
+    examined: int
+    done: int
+    in_flight: int
+    gone: int
+    without_source: int
+    waiting: str
+
+
+class NewMessage(msgspec.Struct, forbid_unknown_fields=True):
+    body: Annotated[str, msgspec.Meta(min_length=1)]
+    group: str = ""
+    attributes: dict[str, str] = {}
+
+
+class SentMessage(TypedDict):
+    """A dry run gives no id."""
+
+    id: NotRequired[str]

@@ -1,0 +1,130 @@
+"""Queues, their settings and their shards."""
+
+from collections.abc import Sequence
+from typing import Annotated, NotRequired, TypedDict
+
+import msgspec
+
+from shadowq.admin.status import Availability
+
+
+class QueueQuery(TypedDict):
+    queue: str
+
+
+class QueuesQuery(TypedDict, total=False):
+    """``search``: a part of the name. ``page`` counts from 0. ``queues``: only these, separated by commas."""
+
+    search: str
+    page: Annotated[int, msgspec.Meta(ge=0)]
+    queues: str
+
+
+class QueueSummary(TypedDict):
+    """Counts that no owner or replica reports are null."""
+
+    name: str
+    verdict: NotRequired[Availability]
+    shards: int
+    primary: str
+    shadows: Sequence[str]
+    owner: str | None
+    depth: int | None
+    in_flight: int | None
+    oldest_s: float | None
+    dead_letter_queue: str | None
+    attributes: dict[str, str]
+
+
+class QueuesPage(TypedDict):
+    queues: list[QueueSummary]
+    matches: int
+
+
+class NewQueue(msgspec.Struct, forbid_unknown_fields=True):
+    """``attributes``: as for CreateQueue. The other two make its RedrivePolicy."""
+
+    attributes: dict[str, str] = {}
+    dead_letter_queue: str = ""
+    receives_max: int = 10
+
+
+class SettingsQuery(QueueQuery):
+    """``bodies=1``: add the messages of schedules."""
+
+    bodies: NotRequired[str]
+
+
+class ScheduleRow(TypedDict):
+    name: str
+    cron: str
+    time_zone: str
+    group: str | None
+    paused: bool
+    next_ms: int | None
+    body: NotRequired[str]
+    attributes: NotRequired[dict[str, str]]
+
+
+class SubscriberRow(TypedDict):
+    name: str
+    filter: dict[str, list[str]]
+
+
+class QueueDetails(TypedDict):
+    schedules: list[ScheduleRow]
+    subscribers: list[SubscriberRow]
+    keeps_originals: bool
+    tags: dict[str, str]
+    policy: str | None
+    dead_letter_sources: list[str]
+    dead_letter_source_count: int
+
+
+class ShardAttributes(TypedDict, total=False):
+    Shards: str
+    MaxShards: str
+    ShardMessageRate: str
+    MaxMessagesPerShard: str
+    MaxBytesPerShard: str
+    OnFull: str
+    Acknowledge: str
+
+
+class SetShardsQuery(QueueQuery, ShardAttributes):
+    """Queue attributes. An empty value removes one."""
+
+
+class ShardRow(TypedDict):
+    """The counts of a shard that does not answer are null."""
+
+    shard: int
+    state: str
+    region: str | None
+    owner: str | None
+    primary: str | None
+    messages: int | None
+    bytes: int | None
+    in_flight: int | None
+
+
+class QueueShards(TypedDict):
+    queue: str
+    attributes: dict[str, str]
+    shards: list[ShardRow]
+
+
+class BridgeQuery(QueueQuery):
+    """``id``: refuse the request if the queue has another one, because it was created again."""
+
+    id: NotRequired[str]
+
+
+class BridgedQueue(TypedDict):
+    """``waiting``: to go out. ``ready`` leaves out what limits or FIFO order hold back."""
+
+    id: str
+    held: int
+    waiting: int
+    ready: int
+    ready_shards: list[int]

@@ -1,0 +1,215 @@
+"""The state of a cluster's processes and queues."""
+
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
+
+from shadowq.protocol.verdicts import State
+
+
+class StatusQuery(TypedDict, total=False):
+    """``queue``: only this one. ``all=1``: leave out no queue. ``digest=1``: add the digest of each replica's state.
+
+    ``consumption=1``: add how the consumers are doing.
+    """
+
+    queue: str
+    all: str
+    digest: str
+    consumption: str
+
+
+class EtcdState(TypedDict):
+    """``age_s``: how old the manager's copy of etcd is; 0 while etcd answers."""
+
+    endpoint: str
+    state: str
+    healthy: NotRequired[bool]
+    age_s: NotRequired[int]
+
+
+class Health(TypedDict, total=False):
+    """``links``: to nodes and other managers."""
+
+    status: str
+    version: str
+    manager: str
+    region: str
+    etcd: EtcdState
+    ready: bool
+    links: int
+
+
+class ProcessRow(TypedDict):
+    """A manager, which has an ``endpoint``, or a node, which has an ``address`` and reports its load while it is up.
+
+    ``state``: "up" or "unreachable". ``cpu`` and ``disk_free`` are fractions. ``given_up``: by a recovery.
+    """
+
+    name: str
+    region: str
+    state: str
+    version: NotRequired[str]
+    draining: NotRequired[bool]
+    pid: NotRequired[int | None]
+    endpoint: NotRequired[str]
+    address: NotRequired[str]
+    given_up: NotRequired[bool]
+    round_trip_ms: NotRequired[float]
+    disk_free: NotRequired[float]
+    memory_bytes: NotRequired[int]
+    short_of: NotRequired[str]
+    cpu: NotRequired[float]
+
+
+class Processes(TypedDict):
+    managers: list[ProcessRow]
+    nodes: list[ProcessRow]
+    etcd: EtcdState
+
+
+class Availability(TypedDict):
+    """Whether a queue or shard can be used. ``cause`` is for programs; ``reason`` and ``advice`` are for people."""
+
+    state: State
+    cause: str
+    reason: str
+    advice: str
+
+
+class VerdictRow(Availability):
+    """``count`` queues have this verdict. ``queues`` names the first of them."""
+
+    count: int
+    queues: list[str]
+
+
+class WithVerdicts(TypedDict):
+    """Managers before release 0.3 give none."""
+
+    verdicts: NotRequired[list[VerdictRow]]
+
+
+class OutboxStatus(TypedDict):
+    """Messages on their way to other queues. ``first``: the number of the first one."""
+
+    messages: int
+    first: int
+    targets: list[str]
+
+
+class ReplicaStatus(TypedDict):
+    """``state``: "up", "empty", "quarantined" or "unreachable". ``lag`` counts log entries.
+
+    With ``consumption=1``: ``deliveries`` is the highest receive count in flight, ``waited`` the oldest message's age
+    as a fraction of the retention period, and ``limited`` the number of messages that the queue's limits block.
+    """
+
+    node: str
+    state: str
+    applied_seq: int | None
+    commit_seq: int | None
+    lag: int | None
+    messages: NotRequired[int]
+    epoch: NotRequired[int]
+    digest: NotRequired[str]
+    deliveries: NotRequired[int]
+    waited: NotRequired[float]
+    late_deletes: NotRequired[bool]
+    limited: NotRequired[int]
+    outbox: NotRequired[OutboxStatus | None]
+
+
+class ReplicaSetStatus(TypedDict):
+    verdict: NotRequired[Availability]
+    primary: str
+    shadows: Sequence[str]
+    owner: str | None
+    epoch: int
+    replicas: list[ReplicaStatus]
+
+
+class ShardStatus(ReplicaSetStatus):
+    """``missing``: how many replicas it lacks. ``without_vote``: nodes whose new stores are being filled."""
+
+    shard: str
+    version: int
+    learner: str | None
+    outside: list[str]
+    missing: int
+    without_vote: NotRequired[list[str]]
+
+
+class QueueStatus(ReplicaSetStatus):
+    """Its primary, shadows, owner, epoch and replicas are those of its first shard."""
+
+    name: str
+    id: str
+    shadow_factor: int
+    asynchronous: NotRequired[bool]
+    shards: list[ShardStatus]
+    missing_dead_letter_queue: NotRequired[str | None]
+    missing_subscribers: NotRequired[list[str]]
+    limits: NotRequired[dict[str, str]]
+
+
+class UnreadableKey(TypedDict):
+    """A key in etcd whose value cannot be read."""
+
+    key: str
+    reason: str
+
+
+class Status(Processes, WithVerdicts):
+    """``set_back``: queues that wait because disks were rolled back. ``unlisted``: queues that nodes hold but etcd
+    lacks.
+    """
+
+    unreadable: list[UnreadableKey]
+    set_back: NotRequired[list[str]]
+    unlisted: NotRequired[int]
+    cluster_version: NotRequired[int]
+    answered_by: NotRequired[str | None]
+    queues: list[QueueStatus]
+    queues_left_out: NotRequired[int]
+
+
+class DrainRow(TypedDict):
+    name: str
+    since_ms: int
+    evacuate: bool
+
+
+class PromotionRow(TypedDict):
+    queue: str
+    at_ms: int
+    primary: str
+    cause: str
+    shard: NotRequired[int]
+
+
+class ShardCounts(WithVerdicts, total=False):
+    primaries: dict[str, int]
+    shadows: dict[str, int]
+    owned: dict[str, int]
+    without_quorum: int
+    promotions: list[PromotionRow]
+
+
+class Regions(Processes, ShardCounts):
+    """``primaries`` and ``shadows`` count shards by node, and ``owned`` by manager."""
+
+    answered_by: str
+    queue_count: int
+    drains: list[DrainRow]
+
+
+class UpgradeState(TypedDict):
+    """``version``: the cluster's. ``newest``: the highest that this manager supports. ``refused``: incompatible
+    processes.
+    """
+
+    version: int
+    newest: int
+    obstacles: list[str]
+    shards_behind: int
+    refused: NotRequired[list[str]]

@@ -1,0 +1,68 @@
+"""The table of admin routes, and what has to agree with it though mypy cannot see that."""
+
+from __future__ import annotations
+
+import re
+from typing import get_args
+
+import pytest
+
+from distribution_manager.console.server import STATIC
+from distribution_manager.core.cluster.records import ROLES, AccessKeyRecord, OperatorRecord
+from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES
+from shadowq.admin import routes
+from shadowq.admin.access import NewKey, NewOperator
+from shadowq.admin.queues import ShardAttributes
+from shadowq.admin.recovery import Plan
+from shadowq.admin.route import OperatorRole
+from shadowq.protocol.errors import ProtocolError
+from tests.releases import REPOSITORY
+from tools.reference import admin_api
+
+ALL = routes.TABLE.values()
+
+
+def test_the_reference_is_current() -> None:
+    stale = [path for path, text in admin_api.pages().items() if (REPOSITORY / path).read_text("utf-8") != text]
+    assert not stale, "run make reference"
+
+
+def test_no_two_routes_share_method_and_path() -> None:
+    assert len({(route.method, route.path) for route in ALL}) == len(ALL)
+
+
+def test_the_role_look_neither_changes_anything_nor_sees_bodies() -> None:
+    for route in ALL:
+        if route.method == "POST":
+            assert route.role in {"operate", "administer"}, route.path
+        elif "bodies" in route.types.query.__annotations__:
+            assert route.needed_role({"bodies": "1"}) == "read", route.path
+        assert route.role_with.keys() <= route.types.query.__annotations__.keys()
+
+
+def test_the_console_is_served_exactly_the_routes_that_its_pages_use() -> None:
+    scripts = "".join(path.read_text("utf-8") for path in STATIC.rglob("*.js") if path.parent.name != "vendor")
+    calls = re.findall(r'(?<![.\w])(get|getLines|useLive|post)\("([^"]+)"', scripts)
+    used = {("POST" if function == "post" else "GET", f"/admin/{path}") for function, path in calls}
+    used.add(("POST", "/admin/evacuate"))  # chosen in a form
+    assert used == {(route.method, route.path) for route in ALL if route.console}
+
+
+def test_the_types_agree_with_the_records_of_the_manager() -> None:
+    assert get_args(OperatorRole) == ROLES
+    assert tuple(ShardAttributes.__annotations__) == SHARD_ATTRIBUTES
+    assert {*NewKey.__annotations__, "sealed", "format"} == set(AccessKeyRecord.__struct_fields__)
+    assert {*NewOperator.__annotations__, "sign_outs", "format"} == set(OperatorRecord.__struct_fields__)
+
+
+def test_an_answer_of_another_release_passes_as_it_is() -> None:
+    assert routes.STATUS.decode_answer(b'{"nodes": null, "new": 1}') == {"nodes": None, "new": 1}
+    plan = routes.RECOVERY_PLAN.decode_answer(b'{"manager": "m", "etcd_serves": true, "new": 1}')
+    assert plan == Plan(manager="m", etcd_serves=True)
+    with pytest.raises(ProtocolError):
+        routes.STATUS.decode_answer(b"[]")
+
+
+def test_an_empty_filter_is_sent_so_that_the_manager_can_refuse_it() -> None:
+    request = routes.ACT_ON_MESSAGES({"queue": "a&b", "id": "", "dry_run": True})
+    assert request.target == "/admin/messages?queue=a%26b&id=&dry_run=1"
