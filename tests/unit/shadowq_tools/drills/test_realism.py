@@ -74,9 +74,9 @@ def test_where_members_are() -> None:
     }
     urls = {"1": "https://one.example:2379", "2": "http://shared:2379", "3": "http://[", "4": "", "etcd-d": ""}
     rows = [{"name": name, "urls": [url], "answers": True, "leader": False} for name, url in urls.items()]
-    manager = mock.Mock(**{"get.return_value": {"etcd_members": rows}})
+    manager = mock.Mock(**{"call.return_value": {"etcd_members": rows}})
     assert [member.region for member in etcd_members(manager, status, {"4": "b"})] == ["a", "", "", "b", "d"]
-    manager.get.return_value = {"manager": "of release 0.2"}
+    manager.call.return_value = {"manager": "of release 0.2"}
     assert etcd_members(manager, status, {}) == []
 
 
