@@ -30,7 +30,7 @@ from shadowq.protocol.errors import ProtocolError
 
 KEY_BYTES_MAX: Final = 64 * 1024
 """Of a new key's record. Every manager holds all of them."""
-_NO_ANSWER: Final = "etcd did not answer: repeat the command"
+_NO_ANSWER: Final = "etcd did not answer: retry the command"
 
 
 class AccessKeysApi:

@@ -54,7 +54,7 @@ class BridgeApi:
         if queue is None:
             raise NoSuchQueueError(query["queue"])
         if query.get("id", queue.queue_id) != queue.queue_id:
-            raise RefusalError(409, f"queue {queue.name} was made anew")
+            raise RefusalError(409, f"queue {queue.name} was recreated")
         if for_sqs and not self._queues.knows_retries:
             raise RefusalError(409, "a bridge for SQS needs cluster version 3: run shadowq upgrade --finish")
         return queue

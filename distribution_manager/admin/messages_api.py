@@ -88,7 +88,7 @@ class MessagesApi:
         query = call.query
         new, queue = routes.SEND_MESSAGE.decode_body(call.body), await self._queue(query["queue"])
         if "job" not in query:
-            raise InvalidMessageError("give the parameter job: a random text, the same if you repeat the request")
+            raise InvalidMessageError("give the parameter job: a random string, the same if you retry the request")
         if queue.fifo and not new.group:
             raise InvalidMessageError("a message for a FIFO queue needs a group")
         attributes: list[Attribute] = [(name, "String", text) for name, text in sorted(new.attributes.items())]

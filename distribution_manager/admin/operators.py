@@ -52,7 +52,7 @@ AUDITED_CHARACTERS_MAX: Final = 65 * 1024
 """Of a request's body in the log: more than any request that is carried out can grant."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _NO_OPERATORS: Final = " (its etcd has no operators, so no token works: only the cluster's secret, with --secret-file)"
-_NO_ANSWER: Final = "etcd did not answer: repeat the command"
+_NO_ANSWER: Final = "etcd did not answer: retry the command"
 
 log = logging.getLogger(__name__)
 

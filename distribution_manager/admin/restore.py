@@ -154,7 +154,7 @@ class RestoreApi:
             except NotEnoughRegionsError:
                 continue
         raise RejectedError(
-            f"queue {queue.name} needs nodes with room in {quorum(wanted)} of its regions: "
+            f"queue {queue.name} needs nodes with free space in {quorum(wanted)} of its regions: "
             "start more nodes, or drop its ShadowFactor and its regions with --anywhere"
         )
 

@@ -71,7 +71,7 @@ class UnlistedApi:
         name = queue.metadata.name
         outcome = await self._driver.transact(queue.put_back())
         if outcome is None:
-            raise RefusalError(503, f"etcd did not answer: see whether {name} is there, and repeat the command if not")
+            raise RefusalError(503, f"etcd did not answer: see whether {name} is there, and retry the command if not")
         if not outcome.succeeded and queue_key(name) in outcome.found:
             raise RefusalError(409, f"there is another queue {name}: choose another name for this one, with --as")
         if not outcome.succeeded:

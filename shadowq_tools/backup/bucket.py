@@ -16,7 +16,7 @@ from shadowq_tools.backup.errors import BackupError
 CONNECT_SECONDS_MAX = 10
 SILENCE_SECONDS_MAX = 30
 _CORRECT_CREDENTIALS = "correct the credentials"
-_GIVE_ROOM = "give the bucket more room or quota, at least until shadowq backup prune has run"
+_GIVE_ROOM = "give the bucket more space or quota, at least until shadowq backup prune has run"
 """Pruning has to write its lock."""
 _ADVICE = {
     "InvalidAccessKeyId": _CORRECT_CREDENTIALS,
@@ -27,7 +27,7 @@ _ADVICE = {
     "XMinioStorageFull": _GIVE_ROOM,
 }
 _CHECK_ACCESS = "check that the credentials may list the bucket, and get, put and delete its objects"
-_CHECK_TRUST = "check --s3-endpoint, or name the authority of its certificate in AWS_CA_BUNDLE"
+_CHECK_TRUST = "check --s3-endpoint, or name the CA of its certificate in AWS_CA_BUNDLE"
 
 
 class BucketTarget:

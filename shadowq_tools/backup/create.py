@@ -61,7 +61,7 @@ def create(
             if former is not None and (lost := _lost_queues(former, catalog)):
                 raise BackupError(
                     f"the cluster lacks {len(lost):,} of the queues of backup {newest}, such as {min(lost)}: restore "
-                    "that first, or give this cluster another place. If they are not wanted any more, add --full once"
+                    "that first, or give this cluster another repository. If they are not needed, add --full once"
                 )
             manifest = _Backup(admin, writer, work, former, survivors=survivors).make(newest + 1, catalog)
         except DamagedError as error:

@@ -65,7 +65,7 @@ class Lock:
     def check(self) -> None:
         """Raises BackupError if others may soon take the lock for ended."""
         if any(now - then > LEASE_SECONDS / 2 for now, then in zip(_clocks(), self._renewed, strict=True)):
-            raise BackupError(f"the lock on {self._target} was not renewed in time: repeat the command")
+            raise BackupError(f"the lock on {self._target} was not renewed in time: retry the command")
 
     def _renew(self) -> None:
         while not self._released.wait(RENEW_SECONDS):

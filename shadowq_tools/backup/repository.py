@@ -144,7 +144,9 @@ class Repository:
         """Of all backups, the oldest first. ``needed``: it is an error if there is none."""
         numbers = sorted(int(found[1]) for name in self.target.find("backups/") if (found := _MANIFEST.fullmatch(name)))
         if needed and not numbers:
-            raise BackupError(f"{self.target} has no backups: correct the place, or run shadowq backup create")
+            raise BackupError(
+                f"{self.target} has no backups: check the repository's location, or run shadowq backup create"
+            )
         return numbers
 
     def manifest(self, number: int) -> Manifest:

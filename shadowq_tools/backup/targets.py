@@ -19,7 +19,7 @@ from shadowq_tools.backup.errors import BackupError
 
 PARTIAL = "partial-"
 """Files that are being written. A killed process leaves them behind."""
-MAKE_ROOM = "make room there, for example with shadowq backup prune"
+MAKE_ROOM = "free space there, for example with shadowq backup prune"
 
 
 class Target(Protocol):

@@ -109,7 +109,7 @@ class Inbound(Route):
                 self._read(consumer, partitions)
                 topic = self._kafka.topic(self.topic)
                 if topic.id != first.id:
-                    raise BridgeError("the topic was made anew, and will be read from its beginning")
+                    raise BridgeError("the topic was recreated, and will be read from its beginning")
                 while any(one.waiting for one in partitions):
                     self._deliver(partitions)
                 self._end_step(consumer, partitions)
@@ -142,7 +142,7 @@ class Inbound(Route):
     def _truncated(self, partition: _Partition, sign: str) -> ConfigError:
         return ConfigError(
             f"queue {self.queue} has partition {partition.number} of {self.topic} up to offset "
-            f"{partition.position - 1}, but {sign}. The partition was truncated, or the topic was made anew. To "
+            f"{partition.position - 1}, but {sign}. The partition was truncated, or the topic was recreated. To "
             f"deliver all that it has now, use --generation {self._rules.generation + 1} from now on. That applies to "
             "all routes of a bridge, so give this one a bridge of its own"
         )
@@ -161,7 +161,7 @@ class Inbound(Route):
         """Holds as many records as the queue has room for. Waits only for the first."""
         queue = self._look_at_queue()
         if queue["id"] != self._queue_id:
-            raise BridgeError("the queue was made anew or restored, and will get the records that it lacks")
+            raise BridgeError("the queue was recreated or restored, and will get the records that it lacks")
         room = min(self._rules.depth_max - queue["held"], REQUEST_MESSAGES_MAX)
         metrics.HELD_BACK.labels(*self._labels).set(room <= 0)
         if room <= 0:

@@ -83,7 +83,7 @@ class Outbound(Route):
             elif time.monotonic() - shard.given_s > STUCK_S:
                 raise BridgeError(
                     "the queue gives out no messages, most likely because dead letters or copies wait before them: "
-                    "check that its dead-letter queue and its subscribers exist and have room"
+                    "check that its dead-letter queue and its subscribers exist and are not full"
                 )
 
     def _deliver(self, number: int, shard: _Shard) -> None:

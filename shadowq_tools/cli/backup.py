@@ -35,7 +35,7 @@ def add_commands(commands: Any) -> None:
 
     new = add_local_command(actions, "create", run_create, "back the running cluster up; only changes are written")
     _add_place(new)
-    new.add_argument("--full", action="store_true", help="copy everything anew, and mend damaged objects")
+    new.add_argument("--full", action="store_true", help="copy everything again, and repair damaged objects")
     new.add_argument(
         "--survivors", action="store_true", help="before shadowq recover: copy what the reachable replicas have"
     )
@@ -97,7 +97,7 @@ def _add_place(command: argparse.ArgumentParser, *, required: bool = True) -> No
 
 def _repository(options: argparse.Namespace) -> Repository:
     if not options.place or options.key_file is None:
-        raise BackupError("name the place of the backups, and their key with --key-file")
+        raise BackupError("name the backup repository, and its key with --key-file")
     keys = read_spellings(options.key_file)
     if not options.place.startswith("s3://"):
         if "://" in options.place or options.s3_endpoint:

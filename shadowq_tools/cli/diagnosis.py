@@ -32,7 +32,7 @@ USED_MAX: Final = 0.8
 """The share of its open files, or of its connections, that a process may use."""
 REFUSALS_MAX: Final = 10
 """With one error code, in a minute."""
-BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise look at its disk, its processor and the network."
+BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise look at its disk, its CPU and the network."
 THROTTLED: Final = "RequestThrottled"
 REFUSALS: Final = {
     "SignatureDoesNotMatch": "Give these clients the right secret of their access key, or set their clocks right.",
@@ -86,7 +86,7 @@ def _cut_off_managers(look: Look) -> Iterator[Finding]:
     reasons = {name: checkup.get("not_serving") for name, checkup in sorted(look.checkups.items())}
     for name, reason in reasons.items():
         if reason and not all(reasons.values()):
-            yield Finding("cut-off", name, f"turns its clients away: {reason}", "Point them to another manager.")
+            yield Finding("cut-off", name, f"refuses its clients: {reason}", "Point them to another manager.")
 
 
 def _etcd(look: Look) -> Iterator[Finding]:
@@ -111,7 +111,7 @@ def _full_etcd(look: Look) -> Iterator[Finding]:
     if any(checkup["etcd_full"] for checkup in look.checkups.values()):
         problem = "it has reached its quota and takes no writes: no queue can be created, and not all can fail over"
         remedy = (
-            "Restart no manager. Make room with etcdctl compact and etcdctl defrag, or raise quota-backend-bytes. "
+            "Restart no manager. Free space with etcdctl compact and etcdctl defrag, or raise quota-backend-bytes. "
             "Then: etcdctl alarm disarm"
         )
         yield Finding("etcd-full", "etcd", problem, remedy)
@@ -121,7 +121,7 @@ def _unsaved_usage(look: Look) -> Iterator[Finding]:
     """An etcd that is away or full has a finding of its own."""
     for manager, checkup in sorted(look.checkups.items()):
         if checkup.get("usage_problem") and any(checkup["etcd"].values()) and not checkup["etcd_full"]:
-            remedy = "Mend that before you restart this manager: the counts wait in its memory. See docs/usage.md."
+            remedy = "Fix that before you restart this manager: the counts wait in its memory. See docs/usage.md."
             yield Finding("usage", manager, f"usage is not saved: {checkup['usage_problem']}", remedy)
 
 
@@ -260,7 +260,9 @@ def _decisions(look: Look) -> Iterator[Finding]:
     for item in look.status["unreadable"]:
         yield Finding("etcd-key", item["key"], item["reason"], "A manager's log has the commands that put it right.")
     if look.status.get("set_back") and "verdicts" not in look.status:  # a manager of release 0.2
-        problem = f"{first_names(look.status['set_back'])}: these queues wait, since most of their disks were set back"
+        problem = (
+            f"{first_names(look.status['set_back'])}: these queues wait, since most of their disks were rolled back"
+        )
         yield Finding("set-back", "queues", problem, "Bring newer disks back, or decide: shadowq restored")
     if look.status.get("unlisted"):
         problem = f"nodes hold {look.status['unlisted']} queues that etcd lacks"
@@ -298,13 +300,13 @@ def _replicas(look: Look) -> Iterator[Finding]:
                 elif (replica["lag"] or 0) >= LAG_MAX:
                     behind[replica["node"]].append(queue["name"])
     if lacking:
-        back = f"Bring the nodes back that are away ({first_names(sorted(away))}), or start one"
+        back = f"Bring the unreachable nodes back ({first_names(sorted(away))}), or start one"
         remedy = f"{back if away else 'Start a node with an empty store'} in a region where these queues have none."
         verb = "lack" if len(set(lacking)) > 1 else "lacks"
         yield Finding("replica-away", "queues", f"{_queues(lacking)} {verb} a replica", remedy)
     for node, queues in aside.items():
         remedy = "Its log says why. Copy its data directory before you do anything: docs/operating.md says what to do."
-        yield Finding("quarantined", node, f"has set its replica of {_queues(queues)} aside", remedy)
+        yield Finding("quarantined", node, f"has quarantined its replica of {_queues(queues)}", remedy)
     for node, queues in behind.items():
         yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", BEHIND_REMEDY)
 
@@ -335,7 +337,7 @@ def _consumers(look: Look) -> Iterator[Finding]:
             deliveries = min((replica["deliveries"] for replica in reports), default=0)
             if deliveries >= DELIVERIES_MAX:
                 problem = f"consumers seem to fail at a message: it was received {deliveries} times, and never deleted"
-                remedy = f"To see which one: shadowq log {queue['name']} --since 15m. A RedrivePolicy puts it aside."
+                remedy = f"To see which one: shadowq log {queue['name']} --since 15m. A RedrivePolicy dead-letters it."
                 yield Finding("poison", queue["name"], problem, remedy)
             if min((replica["waited"] for replica in reports), default=0) >= WAITED_MAX:
                 waiting.append(queue["name"])
@@ -351,7 +353,7 @@ def _dead_letter_queues(look: Look) -> Iterator[Finding]:
         if missing := queue.get("missing_dead_letter_queue"):
             sources[missing].append(queue["name"])
     for name, queues in sources.items():
-        problem = f"this dead-letter queue of {_queues(queues)} does not exist: failed messages cannot be put aside"
+        problem = f"this dead-letter queue of {_queues(queues)} does not exist: failed messages cannot be dead-lettered"
         yield Finding("dead-letter-queue", name, problem, "Create it again, or change the RedrivePolicy.")
 
 

@@ -50,9 +50,7 @@ def add_commands(commands: Any) -> None:
     text = "try a failover under load, and get a signed report"
     actions = commands.add_parser("drill", help=text, description=text).add_subparsers(metavar="ACTION", required=True)
 
-    run = add_local_command(
-        actions, "run", partial(_with_files, run_drill), "take processes away, give them back, and report"
-    )
+    run = add_local_command(actions, "run", partial(_with_files, run_drill), "inject faults, undo them, and report")
     run.epilog = f"Needs the role administer. Exit status: 0 if it has passed; 1 if it was refused; else {ATTENTION}."
     run.add_argument(
         "scenario",
@@ -89,7 +87,7 @@ def add_commands(commands: Any) -> None:
         "--signer", type=_fingerprint, metavar="FINGERPRINT", help="of the key to trust (default: your own)"
     )
 
-    repair = _action(actions, "repair", run_repair, "give back what a drill has left away, and delete its queues")
+    repair = _action(actions, "repair", run_repair, "undo the faults that a drill has left, and delete its queues")
     repair.add_argument("folder", type=Path, metavar="FOLDER")
     repair.add_argument("--wait", action="store_true", help="if the drill still runs, wait for its end")
 

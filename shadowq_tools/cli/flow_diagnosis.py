@@ -51,7 +51,8 @@ def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> It
         yield Finding("bridge", queue["name"], problem, f"Start the bridge again, or look into its log. {for_good}")
     elif stuck or min(earlier["messages"], outbox["messages"]) > OUTBOX_MESSAGES_MAX / 2:
         problem = (
-            f"{outbox['messages']} copies, notices or dead letters {'are stuck' if stuck else 'pile up'} on their way "
+            f"{outbox['messages']} copies, completion events or dead letters "
+            f"{'are stuck' if stuck else 'pile up'} on their way "
             f"to {first_names(outbox['targets'])}. At {OUTBOX_MESSAGES_MAX}, sends may be refused"
         )
         remedy = (

@@ -97,7 +97,7 @@ def add_place_options(command: argparse._ActionsContainer) -> None:
     command.add_argument("--manager", metavar="HOST:PORT,...", default="", help="link addresses of its managers")
     command.add_argument("--secret-file", type=Path, metavar="FILE", help="with --manager: the managers' secret")
     command.add_argument(
-        "--tls-ca", type=Path, metavar="FILE", help="with --manager: the authority of the managers' link certificates"
+        "--tls-ca", type=Path, metavar="FILE", help="with --manager: the CA of the managers' link certificates"
     )
     command.add_argument("--tls-cert", type=Path, metavar="FILE", help="with --tls-ca: our certificate chain")
     command.add_argument("--tls-key", type=Path, metavar="FILE", help="the key of --tls-cert")
@@ -159,7 +159,7 @@ class ChosenCluster:
     def _tls_hint(self) -> str:
         """A manager that misses TLS or our certificate only closes the connection."""
         if "tls_ca" not in self.settings:
-            return ". If they use TLS, name their authority with --tls-ca"
+            return ". If they use TLS, name their CA with --tls-ca"
         return "" if "tls_cert" in self.settings else ". They want a certificate, too: add --tls-cert and --tls-key"
 
     def _secret(self) -> ClusterSecret | None:
@@ -182,7 +182,7 @@ class ChosenCluster:
             raise ClusterError(f"{pair[0].source} is alone: --tls-cert goes with --tls-key")
         if ca is None:
             if cert is not None:
-                raise ClusterError(f"{cert.source} needs --tls-ca, the authority of the managers' certificates")
+                raise ClusterError(f"{cert.source} needs --tls-ca, the CA of the managers' certificates")
             return None
         try:
             return client_tls(*(setting.value for setting in (ca, cert, key) if setting is not None))

@@ -60,7 +60,7 @@ def add_commands(commands: Any) -> None:
     send.add_argument("--group", default="", metavar="ID", help="its MessageGroupId")
     send.add_argument("--attribute", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="repeatable")
     send.add_argument("--dry-run", action="store_true", help="only check the message")
-    send.add_argument("--resume", metavar="JOB", help="repeat a send that has failed: the message arrives once")
+    send.add_argument("--resume", metavar="JOB", help="retry a failed send: the message arrives once")
 
     for verb, (_, text) in ACTS.items():
         act = _with_filters(_command(verbs, verb, run_act, text))

@@ -16,7 +16,7 @@ from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_resu
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import table
 
-WAITING = ("QUEUE", "MAY LACK CHANGES SINCE", "UNTIL", "NODES AWAY")
+WAITING = ("QUEUE", "MAY LACK CHANGES SINCE", "UNTIL", "UNREACHABLE NODES")
 UNLISTED = ("QUEUE THAT ETCD LACKS", "ID", "MESSAGES", "LAST ENTRY", "REPLICAS FOUND", "NOTE")
 
 
@@ -30,7 +30,7 @@ def add_commands(commands: Any) -> None:
     )
     decision = restored.add_mutually_exclusive_group()
     decision.add_argument(
-        "--accept", action="store_true", help="let queues whose disks were set back go on without what they lack"
+        "--accept", action="store_true", help="unblock queues whose disks were rolled back, and accept their loss"
     )
     decision.add_argument(
         "--put-back",
@@ -40,7 +40,7 @@ def add_commands(commands: Any) -> None:
         help="put these queues back into etcd: names or ids; 'a*' are all that begin with a and have no note",
     )
     restored.add_argument(
-        "--without", nargs="+", default=[], metavar="NODE", help="with --accept: nodes that are away, and stay away"
+        "--without", nargs="+", default=[], metavar="NODE", help="with --accept: nodes that will not return"
     )
     restored.add_argument("--as", dest="name", default="", metavar="NAME", help="the new name of the queue put back")
     add_manager_options(restored)
@@ -86,7 +86,7 @@ def _accept(options: argparse.Namespace, admin: AdminClient) -> int:
     print_result(options, {"waiting": queues}, text)
     if not set(away) <= set(without):
         notify(
-            f"not accepted: {', '.join(left)}. Nodes that are away may have what these queues lack: start them. "
+            f"not accepted: {', '.join(left)}. Unreachable nodes may have what these queues lack: start them. "
             f"If they will never return: shadowq restored --accept --without {' '.join(away)}"
         )
         return ATTENTION

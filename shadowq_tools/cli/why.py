@@ -190,9 +190,9 @@ def _advice(why: Why, home: str) -> str:
         ),
         (
             decides.round_trip_ms,
-            f"the way to {decides.node}, since {away} is away: bring it back"
+            f"the way to {decides.node}, since {away} is unreachable: bring it back"
             if away and not why.asynchronous
-            else f"the way to {decides.node} in {decides.region}. shadowq explain {named} compares other places",
+            else f"the way to {decides.node} in {decides.region}. shadowq explain {named} compares other placements",
         ),
     )
     return f"the longest part is {part}" if longest_ms >= NEAR_MS else "nothing stands out: every part is short"

@@ -83,7 +83,7 @@ def load_journal(folder: Path) -> Journal | None:
     except FileNotFoundError:
         return None
     except msgspec.MsgspecError as error:
-        raise ClusterError(f"{path} cannot be read ({error}): shadowq doctor says what is away") from error
+        raise ClusterError(f"{path} cannot be read ({error}): shadowq doctor says what is down") from error
 
 
 @contextmanager

@@ -121,7 +121,7 @@ def render(report: Report) -> str:
         blocks.append(table(("ETCD KEY TO CORRECT", "WHY IT CANNOT BE READ"), found))
     if report.get("set_back"):  # managers of release 0.1 do not report it
         blocks.append(
-            "queues that wait for newer disks or for your decision, since disks were set back: "
+            "queues that wait for newer disks or for your decision, since disks were rolled back: "
             f"{', '.join(report['set_back'])}\n"
             "To see what they may lack: shadowq restored. To let them go on without it: shadowq restored --accept"
         )
@@ -147,7 +147,7 @@ def render(report: Report) -> str:
 def left_out(report: Status) -> list[str]:
     """A sentence if the report does not have all queues."""
     count = report.get("queues_left_out")
-    text = "more queues are neither named nor counted here: they are well, or have the same trouble as one that is"
+    text = "more queues are neither named nor counted here: they are healthy, or have the same trouble as one that is"
     return [f"{count} {text}"] if count else []
 
 

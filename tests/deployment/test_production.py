@@ -206,7 +206,7 @@ def test_every_port_refuses_strangers(desk: Desk) -> None:
         ("--context lvie", "choose one of local, live"),
         (f"--manager q1.example.org:1 {TLS}", "start one, or correct --manager"),
         (f"{MANAGERS} {TLS}", "name the managers' secret with --secret-file"),
-        (MANAGERS, "name their authority with --tls-ca"),
+        (MANAGERS, "name their CA with --tls-ca"),
         (f"{MANAGERS} --tls-ca ca.crt", "--tls-cert and --tls-key"),
         ("--tls-ca etcd-ca.crt", "--tls-ca"),
     ],

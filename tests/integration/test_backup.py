@@ -310,7 +310,7 @@ def test_a_full_target_is_left_as_it_was(queues: Queues, place: Place) -> None:
             os.posix_fallocate(other.fileno(), 0, space.f_bavail * space.f_frsize - 65536)
         queues.send("a", "fits")
         queues.create("b", secrets.token_hex(100_000))
-        assert "(No space left on device): make room" in place.backup("create", status=1)
+        assert "(No space left on device): free space" in place.backup("create", status=1)
         (place.path / "other").unlink()
         assert place.files() == files
 

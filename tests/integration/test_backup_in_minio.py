@@ -183,7 +183,7 @@ def test_a_full_bucket_is_left_as_it_was(minio: Minio, queues: Queues, place: Pl
         minio.mc("quota", "set", f"it/{BUCKET}", "--size", "1MiB")
     wait_for(is_full, 200)
     before = minio.objects()
-    assert "more room or quota" in place.backup("create", status=1)
+    assert "more space or quota" in place.backup("create", status=1)
     assert (minio.objects(), place.backup("check")["intact"]) == (before, [1])
 
     (disk / "other").unlink(missing_ok=True)

@@ -89,7 +89,7 @@ def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
     shard["missing"] = 1
     shard["replicas"][1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
     (lacking,) = diagnose(look, look)
-    assert "that are away (n-b)" in lacking.remedy
+    assert "unreachable nodes back (n-b)" in lacking.remedy
 
 
 def test_nodes_that_a_recovery_has_given_up_are_not_asked_back(look: Look) -> None:

@@ -101,6 +101,6 @@ def test_queues_are_left_out_while_a_node_is_away(
     admin.restored = lambda **_: [waiting("q0", True), waiting("q1", False, "b", "a")]  # type: ignore[method-assign]
     monkeypatch.setattr(restored, "admin_client", lambda _: admin)
     assert cli.main(["restored", "--accept"]) == ATTENTION
-    assert "q1. Nodes that are away" in (text := capsys.readouterr().err)
+    assert "q1. Unreachable nodes" in (text := capsys.readouterr().err)
     assert "--without a b" in text
     assert cli.main(["restored", "--without", "a"]) == 1

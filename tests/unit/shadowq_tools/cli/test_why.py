@@ -53,7 +53,7 @@ def look(
         (look(clients="c", shard=2), "n-b", "the way to n-b in b. shadowq explain q --shard 2 "),
         (look(asynchronous=True), "n-a", "nothing stands out"),
         (look(asynchronous=True, away="bc"), None, "cannot be used"),
-        (look(away="b"), "n-c", "the way to n-c, since n-b is away: bring it back"),
+        (look(away="b"), "n-c", "the way to n-c, since n-b is unreachable: bring it back"),
         (look(writes={"n-a": 70.0, "n-b": 0.5}), "n-a", "the disk of n-a"),
         (look(away="bc"), None, "queue q cannot be used: no quorum\n    Bring them back."),
         (look(new="b"), "n-c", "the way to n-c in c"),

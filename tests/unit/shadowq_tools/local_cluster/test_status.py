@@ -41,9 +41,9 @@ def test_queues_that_wait_for_a_decision_are_named_with_the_command() -> None:
         "source": "m1",
     }
     text = status.render(report)
-    assert "since disks were set back: orders, invoices\n" in text
+    assert "since disks were rolled back: orders, invoices\n" in text
     assert "shadowq restored --accept" in text
-    assert "set back" not in status.render(report | {"set_back": []})
+    assert "rolled back" not in status.render(report | {"set_back": []})
 
 
 def test_any_manager_shows_the_status_of_its_cluster(
