@@ -283,5 +283,7 @@ BRIDGE_RECEIPTS = Post[queues.BridgeQuery, transfers.Receipts, list[str]](
     audit="each minute",
 )
 
-TABLE: Final[dict[str, Route[Any, Any, Any]]] = {name: one for name, one in globals().items() if isinstance(one, Route)}
+TABLE: Final[dict[str, Route[Any, Any, Any]]] = {
+    name: one for name, one in dict(globals()).items() if isinstance(one, Route)
+}
 """All of the above, by name."""
