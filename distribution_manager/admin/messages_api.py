@@ -22,6 +22,7 @@ from distribution_manager.queues.message_rules import Attribute, check_attribute
 from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.messages import (
+    PAGE_MESSAGES_MAX,
     ActStep,
     AttributeValue,
     FailureRow,
@@ -37,7 +38,7 @@ from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import derived_id, message_id
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, Phase
 
-PAGE_MESSAGES_DEFAULT = 100
+PAGE_MESSAGES_DEFAULT = PAGE_MESSAGES_MAX // 10
 SENDER_ID = "shadowq-operator"
 STATES = {"waiting": Phase.READY, "delayed": Phase.DELAYED, "blocked": Phase.BLOCKED, "in-flight": Phase.IN_FLIGHT}
 _STATE_OF = {phase: state for state, phase in STATES.items()}
