@@ -16,8 +16,9 @@ from typing import Any, Final
 
 from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
 
-from shadowq.protocol.bridging import EXPORT_PATH, REQUEST_MESSAGES_MAX, Fetch
-from shadowq.protocol.commands import Exported, OutboxMessage
+from shadowq.admin import routes
+from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Fetch
+from shadowq.protocol.commands import OutboxMessage
 from shadowq.protocol.ids import message_id
 from shadowq_tools.bridge.kafka import TIMEOUT_S, BridgeError
 from shadowq_tools.bridge.records import to_record
@@ -82,7 +83,7 @@ class Outbound(Route):
             elif time.monotonic() - shard.given_s > STUCK_S:
                 raise BridgeError(
                     "the queue gives out no messages, most likely because dead letters or copies wait before them: "
-                    "check that its dead-letter queue and its subscribers exist and have room"
+                    "check that its dead-letter queue and its subscribers exist and are not full"
                 )
 
     def _deliver(self, number: int, shard: _Shard) -> None:
@@ -97,7 +98,7 @@ class Outbound(Route):
 
     def _fetch(self, shard: int, delivered: int) -> list[OutboxMessage]:
         wanted = 0 if self._stop.is_set() else REQUEST_MESSAGES_MAX
-        return self._post(EXPORT_PATH, Fetch(delivered, wanted, shard), Exported).messages
+        return self._post(routes.BRIDGE_EXPORT, Fetch(delivered, wanted, shard)).messages
 
     def _write(self, producer: Producer, group: Any, batch: list[OutboxMessage], offset: int) -> None:
         refusals: list[KafkaError] = []
