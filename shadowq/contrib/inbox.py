@@ -1,30 +1,36 @@
 """Waits for messages of several queues at once.
 
-Model: each subscription has a thread that makes long polls, while its consumer has room and has taken all earlier
-messages. Subscriptions take turns. An outage is logged and waited out: the consumer keeps what it is working on.
-Invariant: every message in the inbox has a lease. It is either taken or given back.
+Model: an idle subscription has one long poll. While receives come back full, it has more and more at once, as far as
+its consumer has room: so the prefetch stays full at a distance. These do not wait, and need no hang-up.
+Subscriptions take turns. An outage is logged and waited out: the consumer keeps what it is working on.
+Invariants: every message in the inbox has a lease. It is either taken or given back. A consumer of one queue holds no
+more than it has room for. With several, each queue adds one batch at most.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from queue import Empty, Queue
 from typing import Final
 
 from shadowq.contrib.connections import HangUp
 from shadowq.contrib.leases import Leases
 from shadowq.contrib.managers import NoSuchQueueError, UnavailableError
-from shadowq.contrib.queues import Delivery, Queues
+from shadowq.contrib.queues import BATCH_MAX, Delivery, Queues
 from shadowq.contrib.threads import in_parallel
 
 POLL_S: Final = 10
+RECEIVES_MAX: Final = 16
+"""At once, for one subscription."""
 RETRY_S: Final = 1.0
 HANG_UP_S: Final = 2.0
-"""How long a consumer waits for its long polls to end."""
+"""How long a consumer waits for its receives to end."""
 
 log = logging.getLogger(__name__)
 
@@ -33,6 +39,7 @@ log = logging.getLogger(__name__)
 class Subscription:
     """``room``: how many more messages the consumer can take. ``create``: makes the queue if it is missing.
 
+    Subscriptions with the same ``room`` share it. ``in_order``: whether to make only one receive at a time.
     ``lingers``: when it is cancelled, its last poll goes on, and gives back what it gets. A poll that is hung up just
     as it takes a message hides that for one lease. Consumers of replies would often meet this: they cancel after each.
     """
@@ -42,12 +49,27 @@ class Subscription:
     create: Callable[[], object]
     deliver: Callable[[Delivery], object]
     lingers: bool = False
+    in_order: Callable[[], bool] = lambda: False
     cancelled: bool = False
+    failing: bool = False
+    width: int = 1
+    """How many receives may be under way. 1: a long poll."""
+    asked: list[int] = field(default_factory=list)
+    """The size of each receive that is under way."""
+    orders: Queue[int] = field(default_factory=Queue)
+    """The receives that no thread has begun yet. 0 ends a thread."""
+    threads: int = 0
+    received_s: float = 0
     delivering: int = 0
     """Messages that have left ``waiting``, and that ``room`` may not count yet."""
     waiting: deque[Delivery] = field(default_factory=deque)
     error: Exception | None = None
     hang_up: HangUp = field(default_factory=HangUp)
+
+    @property
+    def coming(self) -> int:
+        """What will need room soon. A long poll may bring nothing for hours."""
+        return len(self.waiting) + (sum(self.asked) if self.width > 1 or len(self.asked) > 1 else 0)
 
 
 class Inbox:
@@ -59,28 +81,27 @@ class Inbox:
         self._queues = queues
         self._leases = leases
         self._changed = threading.Condition()
-        self._pollers: dict[Subscription, threading.Thread] = {}
+        self._subscriptions: list[Subscription] = []
 
     def subscribe(self, subscription: Subscription) -> None:
-        poller = threading.Thread(target=self._poll, args=[subscription], name="shadowq-poll", daemon=True)
         with self._changed:
-            self._pollers[subscription] = poller
-        poller.start()
+            self._add_thread(subscription)
+            self._subscriptions.append(subscription)
+            self.look_again()
 
     def cancel(self, subscription: Subscription) -> None:
         with self._changed:
-            poller = self._pollers.get(subscription)
-            if poller is None:
-                return
             subscription.cancelled = True
             self._give_back(subscription)
-            self._changed.notify_all()
-        if not subscription.lingers:
-            subscription.hang_up()
-            poller.join(HANG_UP_S)
+            for _ in range(subscription.threads):
+                subscription.orders.put(0)
+            if not subscription.lingers:
+                subscription.hang_up()
+                self._changed.wait_for(lambda: not subscription.asked, HANG_UP_S)
 
     def close(self) -> None:
-        subscriptions = list(self._pollers)
+        with self._changed:
+            subscriptions = list(self._subscriptions)
         for subscription in subscriptions:
             subscription.lingers = False
         in_parallel(self.cancel, subscriptions)
@@ -88,6 +109,9 @@ class Inbox:
     def look_again(self) -> None:
         """To be called when a consumer has more room."""
         with self._changed:
+            for subscription in self._subscriptions:
+                while count := self._next_count(subscription):
+                    self._ask(subscription, count)
             self._changed.notify_all()
             if self._next() is not None:
                 self.on_ready()
@@ -98,7 +122,8 @@ class Inbox:
             subscription = self._changed.wait_for(self._next, timeout_s)
             if subscription is None:
                 return False
-            self._pollers[subscription] = self._pollers.pop(subscription)  # its next turn is after the others
+            self._subscriptions.remove(subscription)
+            self._subscriptions.append(subscription)  # its next turn is after the others
             error, subscription.error = subscription.error, None
             if error is not None:
                 raise error
@@ -113,57 +138,96 @@ class Inbox:
         return True
 
     def _next(self) -> Subscription | None:
-        active = (one for one in self._pollers if not one.cancelled)
+        active = (one for one in self._subscriptions if not one.cancelled)
         return next((one for one in active if one.error or (one.waiting and one.room() > 0)), None)
 
     def _give_back(self, subscription: Subscription) -> None:
         while subscription.waiting:
             self._leases.give_back(subscription.waiting.popleft())
 
-    def _poll(self, subscription: Subscription) -> None:
-        failing = False
-        while count := self._wait_for_room(subscription):
-            try:
-                deliveries = self._leases.hold(self._receive(subscription, count))
-            except UnavailableError as error:
-                if not failing:
-                    log.warning("cannot receive from %s, and will keep trying: %s", subscription.queue, error)
-                failing, deliveries = True, []
-            except Exception as error:
-                failing, deliveries, subscription.error = True, [], error
-            else:
-                if failing:
-                    log.info("receiving from %s again", subscription.queue)
-                failing = False
-            with self._changed:
-                subscription.waiting.extend(deliveries)
-                self.look_again()
-            if failing:
-                subscription.hang_up.wanted.wait(RETRY_S)
+    def _next_count(self, subscription: Subscription) -> int:
+        """How many messages to ask for now. The more are coming, the larger a receive must be to be worth its call."""
+        if subscription.cancelled or len(subscription.asked) >= subscription.width:
+            return 0
+        if not subscription.asked and not subscription.waiting:  # whatever other queues bring, or they could starve it
+            return min(max(subscription.room() - subscription.delivering, 0), BATCH_MAX)
+        if subscription.width == 1:
+            return 0
+        free, worthwhile = subscription.room(), min(subscription.coming, BATCH_MAX)
+        for one in self._subscriptions:
+            if one.room == subscription.room:
+                free -= one.coming + one.delivering
+            if free < worthwhile:
+                return 0
+        return min(free, BATCH_MAX)
 
-    def _receive(self, subscription: Subscription, count: int) -> list[Delivery]:
-        try:
-            return self._queues.receive(subscription.queue, count, self._leases.lease_s, POLL_S, subscription.hang_up)
-        except NoSuchQueueError:
-            if not subscription.cancelled:
-                subscription.create()
-            return []
+    def _ask(self, subscription: Subscription, count: int) -> None:
+        subscription.asked.append(count)
+        subscription.orders.put(count)
+        if subscription.threads < len(subscription.asked):
+            with contextlib.suppress(RuntimeError):  # no more threads can be started: the others do it
+                self._add_thread(subscription)
 
-    def _wait_for_room(self, subscription: Subscription) -> int:
+    def _add_thread(self, subscription: Subscription) -> None:
+        threading.Thread(target=self._run, args=[subscription], name="shadowq-poll", daemon=True).start()
+        subscription.threads += 1
+
+    def _run(self, subscription: Subscription) -> None:
+        while count := self._next_order(subscription):
+            self._poll(subscription, count)
+        with self._changed:
+            subscription.threads -= 1
+            if not subscription.threads:
+                self._subscriptions.remove(subscription)
+
+    def _next_order(self, subscription: Subscription) -> int:
         """0: the subscription is cancelled.
 
         The polls of several queues can together bring more than there is room for. Such messages go back after one
         lease, or they would wait behind a long task while other workers are idle.
         """
-        keep_until_s = time.monotonic() + self._leases.lease_s
-        with self._changed:
-            while True:
-                cancelled, room = subscription.cancelled, subscription.room()
-                if cancelled or (room <= 0 and time.monotonic() >= keep_until_s):
+        while True:
+            with contextlib.suppress(Empty):
+                return subscription.orders.get(timeout=self._leases.lease_s)
+            with self._changed:
+                if subscription.room() <= 0 and time.monotonic() >= subscription.received_s + self._leases.lease_s:
                     self._give_back(subscription)
-                if cancelled:
-                    del self._pollers[subscription]
-                    return 0
-                if room > subscription.delivering and not subscription.waiting:
-                    return room - subscription.delivering
-                self._changed.wait(self._leases.lease_s)
+                self.look_again()
+
+    def _poll(self, subscription: Subscription, count: int) -> None:
+        if subscription.failing:
+            subscription.hang_up.wanted.wait(RETRY_S)
+        deliveries, failing = [], True
+        try:
+            deliveries, failing = self._leases.hold(self._receive(subscription, count)), False
+        except UnavailableError as error:
+            if not subscription.failing:
+                log.warning("cannot receive from %s, and will keep trying: %s", subscription.queue, error)
+        except Exception as error:
+            subscription.error = error
+        with self._changed:
+            if subscription.failing and not failing and not subscription.cancelled:
+                log.info("receiving from %s again", subscription.queue)
+            subscription.failing, subscription.received_s = failing, time.monotonic()
+            subscription.asked.remove(count)
+            subscription.waiting.extend(deliveries)
+            if not deliveries or subscription.in_order():
+                subscription.width = 1
+            elif len(deliveries) == count:
+                subscription.width = min(2 * subscription.width, RECEIVES_MAX)
+            if subscription.cancelled:
+                self._give_back(subscription)
+            self.look_again()
+
+    def _receive(self, subscription: Subscription, count: int) -> list[Delivery]:
+        with self._changed:
+            if subscription.cancelled:
+                return []
+            alone = subscription.width == len(subscription.asked) == 1
+        wait_s, hang_up = (POLL_S, subscription.hang_up) if alone else (0, None)
+        try:
+            return self._queues.receive(subscription.queue, count, self._leases.lease_s, wait_s, hang_up)
+        except NoSuchQueueError:
+            if not subscription.cancelled:
+                subscription.create()
+            return []

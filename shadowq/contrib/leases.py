@@ -24,6 +24,10 @@ LEASE_S_RANGE: Final = range(2, 3601)
 HEARTBEATS_PER_LEASE: Final = 4
 """One interval is also the timeout of an attempt. So a lease outlasts two silent managers."""
 RETRY_S: Final = 0.2
+ROUND_S_MIN: Final = 0.02
+"""So a busy consumer's acknowledgements fill their batches. An idle one's leave at once, as do all on ``flush``."""
+CALLS_MAX: Final = 32
+"""At once, for one queue. More than an inbox has receives, so that acknowledgements do not fall behind."""
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +58,8 @@ class Leases:
         self._lost: set[Delivery] = set()
         self._ending: dict[Delivery, _Step] = {}
         self._queues_with_thread: set[str] = set()
+        self._queues_with_news: set[str] = set()
+        self._queues_in_a_hurry: set[str] = set()
 
     def hold(self, deliveries: Iterable[Delivery]) -> list[Delivery]:
         """Returns those that are new. The others have come back because their leases ran out in an outage."""
@@ -80,6 +86,8 @@ class Leases:
         """Waits, for one lease at most, until the cluster knows what was finished or given back so far."""
         with self._changed:
             waiting = list(self._ending)
+            self._queues_in_a_hurry |= self._queues_with_news
+            self._changed.notify_all()
             return self._changed.wait_for(lambda: self._ending.keys().isdisjoint(waiting), self.lease_s)
 
     def close(self) -> None:
@@ -96,17 +104,22 @@ class Leases:
                 self._ending[step.delivery] = step
                 if step.visibility_s is not None:  # it may come back before the answer does
                     del self._held[_key(step.delivery)]
-                self._changed.notify_all()
+                if step.delivery.queue not in self._queues_with_news:
+                    self._queues_with_news.add(step.delivery.queue)
+                    self._changed.notify_all()
 
     def _run(self, queue: str) -> None:
         """Ends when nothing is held at a heartbeat. One round at a time, so no renewal overtakes a giving back."""
-        heartbeat_s, failing = time.monotonic() + self._interval_s, False
+        heartbeat_s, began_s, failing = time.monotonic() + self._interval_s, 0.0, False
         while True:
             with self._changed:
-                ending = self._changed.wait_for(
-                    lambda: {one: step for one, step in self._ending.items() if one.queue == queue},
-                    heartbeat_s - time.monotonic(),
-                )
+                if not failing:
+                    self._changed.wait_for(lambda: queue in self._queues_with_news, heartbeat_s - time.monotonic())
+                pause_s = began_s + ROUND_S_MIN - time.monotonic() if began_s else 0
+                self._changed.wait_for(lambda: queue in self._queues_in_a_hurry, pause_s)
+                self._queues_with_news.discard(queue)
+                self._queues_in_a_hurry.discard(queue)
+                ending = {one: step for one, step in self._ending.items() if one.queue == queue}
                 held = [one for one in self._held.values() if one.queue == queue]
                 if not held and not ending:
                     self._queues_with_thread.remove(queue)
@@ -115,7 +128,7 @@ class Leases:
                 due = held if began_s >= heartbeat_s else ()
                 steps = {one: _Step(one, self.lease_s) for one in due if one not in self._lost} | ending
             try:
-                in_parallel(self._carry_out, _batches(steps.values()))
+                in_parallel(self._carry_out, _batches(steps.values()), CALLS_MAX)
             except UnavailableError as error:
                 if not failing:
                     log.warning("cannot renew or acknowledge messages, and will keep trying: %s", error)

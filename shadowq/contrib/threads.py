@@ -12,7 +12,7 @@ PARALLEL_CALLS_MAX: Final = 16
 T = TypeVar("T")
 
 
-def in_parallel(call: Callable[[T], object], items: Sequence[T]) -> None:
+def in_parallel(call: Callable[[T], object], items: Sequence[T], calls_max: int = PARALLEL_CALLS_MAX) -> None:
     """Raises the first error, once all calls have ended. Unlike an executor, it also works while Python exits."""
     waiting, errors = iter(items), []
 
@@ -25,7 +25,7 @@ def in_parallel(call: Callable[[T], object], items: Sequence[T]) -> None:
 
     helpers = []
     with contextlib.suppress(RuntimeError):  # no more threads can be started
-        for _ in range(min(len(items), PARALLEL_CALLS_MAX) - 1):
+        for _ in range(min(len(items), calls_max) - 1):
             helper = threading.Thread(target=work, name="shadowq-call", daemon=True)
             helper.start()
             helpers.append(helper)

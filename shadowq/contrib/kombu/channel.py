@@ -1,7 +1,7 @@
 """AMQP's methods, as kombu calls them.
 
-Model: a publish returns when a quorum has the message on disk. An acknowledgement is sent in the background, as in
-AMQP. A message that is not acknowledged stays in its queue all the time: to restore it is to give back its lease.
+Model: a publish returns when a quorum has the message on disk. Acknowledgements and Celery's events are sent in the
+background. A message that is not acknowledged stays in its queue all the time: to restore it is to give back its lease.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from kombu.utils import json
 
 from shadowq.contrib.inbox import Subscription
 from shadowq.contrib.kombu import messages
+from shadowq.contrib.kombu.events import Event
 from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.kombu.topology import Binding, Declaration
 from shadowq.contrib.managers import NoSuchQueueError, RefusedError, UnavailableError
@@ -26,8 +27,6 @@ from shadowq.contrib.queues import BATCH_MAX, Delivery
 from shadowq.contrib.threads import in_parallel
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "topic", "fanout"})
-TRANSIENT: Final = 1
-"""A delivery mode."""
 UNANSWERED_KEY: Final = "shadowq_unanswered_key"
 """A property that is never sent: the unique key of a publish without an answer. kombu repeats a publish with the same
 dictionary of properties, so the message is stored once."""
@@ -80,6 +79,7 @@ class QoS(virtual.QoS):
         self.channel.cancel_consumers()
         self.restore_unacked()
         self.channel.session.leases.flush()
+        self.channel.session.events.flush()
 
 
 class Channel(virtual.Channel):
@@ -175,6 +175,9 @@ class Channel(virtual.Channel):
 
     @amqp_errors()
     def basic_publish(self, message: messages.Envelope, exchange: str, routing_key: str, **_: Any) -> None:
+        if event := Event.of(message, exchange, routing_key or ""):
+            self.session.events.publish(event)
+            return
         self._inplace_augment_message(message, exchange, routing_key)
         unique_key = message["properties"].pop(UNANSWERED_KEY, None) or uuid.uuid4().hex
         try:
@@ -187,27 +190,17 @@ class Channel(virtual.Channel):
 
     def _publish(self, message: messages.Envelope, exchange: str, routing_key: str, unique_key: str) -> bool:
         """Returns whether any queue has the message."""
-        queues, topology = self.session.queues, self.session.topology
+        topology = self.session.topology
         attributes = messages.attributes_of(message, zero_first=self.session.options.priority_zero_first)
         content = json.dumps(message), attributes | {"shadowq.unique-key": unique_key}, messages.due_unix_s(message)
-        persistent = message["properties"].get("delivery_mode") != TRANSIENT
-        bindings = topology.route(exchange, routing_key or "") if exchange else [self._binding(routing_key, "", "")]
-        missing = []
-
-        def send(binding: Binding) -> None:
-            try:
-                queues.send(binding.queue, *content)
-            except NoSuchQueueError:
-                if binding.queue in topology.declared or (persistent and not exchange):
-                    topology.create(binding.queue)
-                    queues.send(binding.queue, *content)
-                    return
-                missing.append(binding)
-                if exchange:  # its consumer is gone
-                    topology.unbind(binding)
-
-        in_parallel(send, bindings)
-        return len(missing) < len(bindings)
+        if not exchange:
+            persistent = message["properties"].get("delivery_mode") != messages.TRANSIENT
+            return topology.send(self._binding(routing_key, "", ""), *content, create=persistent)
+        # No cache here: a queue that was just bound would miss its task, or a new worker a revoke.
+        bindings = topology.route(exchange, routing_key or "", topology.bindings(exchange))
+        stored: list[bool] = []
+        in_parallel(lambda binding: stored.append(topology.send(binding, *content)), bindings)
+        return any(stored)
 
     # --- consuming ---------------------------------------------------------------------------------------------------
 
@@ -222,6 +215,7 @@ class Channel(virtual.Channel):
             create=lambda: session.topology.create(name),
             deliver=lambda delivery: callback(self._hand_out(delivery, no_ack)),
             lingers=bool(no_ack),
+            in_order=lambda: no_ack or not self._qos.prefetch_count,
         )
         session.inbox.subscribe(subscription)
         return consumer_tag

@@ -14,6 +14,8 @@ from shadowq.contrib.queues import Delivery
 
 LEVELS: Final = (1, 2, 2, 3, 3, 4, 4, 5, 5, 5)
 """ShadowQ's priority for each of kombu's. 0, the default, has a level of its own."""
+TRANSIENT: Final = 1
+"""A delivery mode."""
 
 Envelope = dict[str, Any]
 

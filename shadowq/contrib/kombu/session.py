@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from shadowq.contrib.inbox import Inbox
+from shadowq.contrib.kombu.events import Events
 from shadowq.contrib.kombu.topology import Topology
 from shadowq.contrib.leases import LEASE_S, Leases, checked_lease_s
 from shadowq.contrib.managers import DEFAULT_PORT, DEFAULT_REGION, Address, managers_at
@@ -61,8 +62,10 @@ class Session:
         self.leases = Leases(self.queues.managers, options.lease_seconds)
         self.inbox = Inbox(self.queues, self.leases)
         self.topology = Topology(self.queues)
+        self.events = Events(self.topology)
 
     def close(self) -> None:
         self.inbox.close()
         self.leases.close()
+        self.events.flush()
         self.topology.close()

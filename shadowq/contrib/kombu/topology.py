@@ -11,6 +11,7 @@ import contextlib
 import logging
 import threading
 import time
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -130,10 +131,25 @@ class Topology:
                 found.add(Binding(exchange, kind, routing_key, queue))
         return found
 
-    def route(self, exchange: str, routing_key: str) -> list[Binding]:
+    def route(self, exchange: str, routing_key: str, bindings: Iterable[Binding]) -> list[Binding]:
         """One binding for each queue that gets the message."""
-        found = [self._implied(exchange, routing_key), *self.bindings(exchange)]
+        found = [self._implied(exchange, routing_key), *bindings]
         return list({binding.queue: binding for binding in found if binding and binding.matches(routing_key)}.values())
+
+    def send(
+        self, binding: Binding, body: str, attributes: Mapping[str, object], due_unix_s: float = 0, create: bool = False
+    ) -> bool:
+        """False: the queue is missing. ``create``: makes it even if this connection has not declared it."""
+        try:
+            self._queues.send(binding.queue, body, attributes, due_unix_s)
+        except NoSuchQueueError:
+            if not create and binding.queue not in self.declared:
+                if binding.exchange:  # its consumer is gone
+                    self.unbind(binding)
+                return False
+            self.create(binding.queue)
+            self._queues.send(binding.queue, body, attributes, due_unix_s)
+        return True
 
     def renew(self) -> None:
         """Keeps our temporary queues, and deletes those that nobody has kept."""

@@ -85,19 +85,22 @@ class TlsTransport(Transport):
 
 
 class _Bell:
-    """Lets any thread make kombu's event loop call a function."""
+    """Lets any thread make kombu's event loop call a function, once in each iteration, until it returns False."""
 
     def __init__(self, loop: Any, callback: Any) -> None:
         self._loop = loop
         self._callback = callback
+        self._ringing = False
         self._reader, self._writer = socket.socketpair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)
         loop.add_reader(self._reader, self._answer)
 
     def ring(self) -> None:
-        with contextlib.suppress(OSError):  # it is ringing already, or closed
-            self._writer.send(b"!")
+        if not self._ringing:
+            self._ringing = True
+            with contextlib.suppress(OSError):  # it is closed
+                self._writer.send(b"!")
 
     def close(self) -> None:
         if self._reader.fileno() in self._loop.readers:
@@ -106,6 +109,9 @@ class _Bell:
         self._writer.close()
 
     def _answer(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            self._reader.recv(4096)
-        self._callback()
+        if not self._callback():
+            with contextlib.suppress(BlockingIOError):
+                self._reader.recv(4096)
+            self._ringing = False
+            if self._callback():  # a ring may have been skipped just now
+                self.ring()
