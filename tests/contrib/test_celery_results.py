@@ -117,6 +117,31 @@ def test_a_queue_that_would_lose_results_is_refused(url: str, app: Celery, caplo
     assert app.AsyncResult("task").get(0) == 2
 
 
+def test_a_queue_that_dead_letters_results_is_reported(url: str, app: Celery, caplog: pytest.LogCaptureFixture) -> None:
+    policy = json.dumps({"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:celery", "maxReceiveCount": 3})
+    attributes = dict.fromkeys(LIFETIMES, "86400") | {"RedrivePolicy": policy}
+    queues_at(url).managers.call("CreateQueue", QueueName=QUEUE, Attributes=attributes)
+    app.backend.mark_as_done("task", 1)
+    assert "Set its OnDeadline to drop" in caplog.text
+
+
+def test_a_lifetime_may_be_a_string_but_must_be_a_number(url: str) -> None:
+    with client(url, result_expires="600") as app:
+        app.backend.mark_as_done("task", 1)
+    assert set(queues_at(url).attributes(QUEUE, *LIFETIMES).values()) == {"600"}
+    for wrong in ("an hour", -1):
+        with client(url, result_expires=wrong) as app, pytest.raises(ImproperlyConfigured, match="result_expires"):
+            app.backend.get("task")
+
+
+def test_a_bare_200_is_no_proof_of_a_result(app: Celery, monkeypatch: pytest.MonkeyPatch) -> None:
+    app.backend.set("key", b"first")
+    monkeypatch.setattr(Managers, "call", lambda *_, **__: {})
+    for call in (lambda: app.backend.set("key", b"second"), lambda: app.backend.get("key")):
+        with pytest.raises(OperationalError, match="not from an SQS endpoint"):
+            call()
+
+
 def test_a_task_that_runs_twice_counts_once_until_its_chord_is_applied_again(dev: ShadowQ, app: Celery) -> None:
     for run in range(2):
         begin_chord(app, "a", "b")

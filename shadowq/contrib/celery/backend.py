@@ -6,6 +6,7 @@ acknowledge the task, whose result and chord would be pending for ever. Other ca
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import logging
 import math
@@ -46,7 +47,7 @@ class Backend(KeyValueStoreBackend):
             _, url = by_url(app.backend_cls or app.conf.result_backend, app.loader)
         super().__init__(app, url=url, **options)
         region = app.conf.result_backend_transport_options.get("region", DEFAULT_REGION)
-        wanted_s = max(self.expires or math.inf, self.chord_expires or math.inf)
+        wanted_s = max(_seconds(self.expires, "result_expires"), _seconds(self.chord_expires, "result_chord_expires"))
         try:
             self._address = replace(Address.parse(url or ""), region=region)
             self._store = _store_at(self._address, wanted_s)
@@ -149,6 +150,14 @@ def _store_at(address: Address, lifetime_s: float) -> Store:
     if lifetime_s > RETENTION_S_MAX:
         log.warning("ShadowQ keeps results for 14 days at most, which is less than result_expires asks for.")
     return Store(managers_at(address), math.ceil(min(lifetime_s, RETENTION_S_MAX)))
+
+
+def _seconds(value: Any, setting: str) -> float:
+    """A setting from the environment is a string, which Celery's Redis backend takes too."""
+    with contextlib.suppress(TypeError, ValueError):
+        if (seconds := float(value or 0)) >= 0:
+            return seconds or math.inf
+    raise ImproperlyConfigured(f"{setting} must be a positive number of seconds or a timedelta, not {value!r}")
 
 
 def _header_of(result: Any) -> Header:

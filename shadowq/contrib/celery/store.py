@@ -29,6 +29,7 @@ QUEUE: Final = "celery-results"
 VALUE_BYTES_MAX: Final = 4 * 1024 * 1024
 LIFETIMES: Final = ("StatusRetentionSeconds", "UniqueSeconds")
 LONG_AGO: Final = "2010-01-01T00:00:00Z"
+NOT_SQS: Final = "the answer is not from an SQS endpoint: check the URL's port"
 POINTER: Final = "@"
 """Begins the cell of a value in chunks. Base64 does not have it."""
 
@@ -94,6 +95,8 @@ class Store:
                 in_parallel(lambda some: statuses.update(self._queues.attributes(self._queue, *some)), batches(names))
             except NoSuchQueueError:
                 return [""] * len(keys)
+            if not statuses.keys() >= set(names):
+                raise UnavailableError(NOT_SQS)
         return [json.loads(statuses[name]).get("progress", "") for name in names]
 
     def _write(self, cells: Sequence[dict[str, object]]) -> None:
@@ -109,13 +112,18 @@ class Store:
         answer = self._queues.managers.call("SendMessageBatch", QueueUrl=self._queue, Entries=cells)
         for failed in answer.get("Failed", ()):
             raise (RefusedError if failed["SenderFault"] else UnavailableError)(failed["Message"])
+        if len(answer.get("Successful", ())) != len(cells):
+            raise UnavailableError(NOT_SQS)
 
     def _prepare(self) -> None:
+        names = (*LIFETIMES, "RedrivePolicy", "OnDeadline")
         try:
-            found = self._queues.attributes(self._queue, *LIFETIMES)
+            found = self._queues.attributes(self._queue, *names)
         except NoSuchQueueError:
             self._queues.create(self._queue)
-            found = self._queues.attributes(self._queue, *LIFETIMES)
+            found = self._queues.attributes(self._queue, *names)
+        if "RedrivePolicy" in found and found.get("OnDeadline") != "drop":
+            log.warning("The queue %s makes a dead letter of each result. Set its OnDeadline to drop.", self._queue)
         kept_s, unique_s = (int(found.get(name, 0)) for name in LIFETIMES)
         advice = f"Set its attributes {' and '.join(LIFETIMES)} to {self._lifetime_s}."
         if not 0 < kept_s <= unique_s:
