@@ -91,6 +91,8 @@ class Inbox:
 
     def cancel(self, subscription: Subscription) -> None:
         with self._changed:
+            if subscription not in self._subscriptions:  # it has ended, or is of the process before a fork
+                return
             subscription.cancelled = True
             self._give_back(subscription)
             for _ in range(subscription.threads):

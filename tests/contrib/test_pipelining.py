@@ -220,3 +220,12 @@ def test_events_are_sent_once_by_processes_that_fork_and_exit(url: str, one: Con
     queue = monitor(one)
     subprocess.run([sys.executable, "-c", FORKS_AND_EXITS, url], check=True, timeout=WAIT_S)
     assert sorted(numbers(queue)) == [1, 2, 3]
+
+
+def test_a_forked_child_does_not_hang_up_its_parents_poll(one: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    consume(one, "q", 0)
+    (subscription,) = one.default_channel._subscriptions.values()
+    with contextlib.closing(one.transport.session) as parents:
+        monkeypatch.setattr(parents, "pid", 0)
+        one.close()
+        assert not subscription.hang_up.wanted.is_set()
