@@ -1,4 +1,4 @@
-"""The workers of workers.py: ``python -m benchmarks.worker_programs KIND ADDRESS PORT``.
+"""The workers of workers.py and celery_brokers.py: ``python -m benchmarks.worker_programs KIND ADDRESS PORT``.
 
 Each is one process that holds up to HELD tasks, and confirms a task after its work.
 The work is to write a byte to PORT.
@@ -18,6 +18,7 @@ import shadowq
 from benchmarks.client import SqsClient
 
 QUEUE = "work"
+CELERY_QUEUE = "celery-work"
 HELD = 60
 
 Work = Callable[[], object]
@@ -27,15 +28,21 @@ def celery_app(broker: str) -> Any:
     from celery import Celery  # noqa: PLC0415 - a bench-only dependency
 
     app = Celery(broker=broker)
-    app.conf.update(task_default_queue="celery-work", task_acks_late=True, worker_prefetch_multiplier=HELD)
+    app.conf.update(task_default_queue=CELERY_QUEUE, task_acks_late=True, worker_prefetch_multiplier=HELD)
     if broker.startswith("amqp"):
         app.conf.update(task_default_queue_type="quorum", broker_transport_options={"confirm_publish": True})
-        app.conf.broker_native_delayed_delivery_queue_type = "classic"
+        arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": 3}
+        app.conf.task_queues = {CELERY_QUEUE: {"queue_arguments": arguments}}
     return app
 
 
-def run_celery(broker: str, work: Work) -> None:
+def run_celery(broker: str, work: Work, events: bool) -> None:
+    from celery.worker.consumer.delayed_delivery import DelayedDelivery  # noqa: PLC0415 - a bench-only dependency
+
+    # No task is delayed here, and RabbitMQ is slow to declare the 28 queues for that between distant regions.
+    DelayedDelivery.include_if = lambda *_: False
     app = celery_app(broker)
+    app.conf.worker_send_task_events = events
 
     @app.task(name="work")
     def handle(body: str) -> None:
@@ -69,8 +76,8 @@ async def run_polling(url: str, work: Work) -> None:
 def main(kind: str, address: str, port: str) -> None:
     told = socket.create_connection(("127.0.0.1", int(port)))
     told.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if kind == "celery":
-        run_celery(address, lambda: told.send(b"."))
+    if kind in ("celery", "celery-events"):
+        run_celery(address, lambda: told.send(b"."), events=kind == "celery-events")
     else:
         uvloop.run({"stream": run_stream, "polling": run_polling}[kind](address, lambda: told.send(b".")))
 
