@@ -41,7 +41,7 @@ def here(cluster: LocalCluster) -> Sqs:
 
 @pytest.fixture(scope="module")
 def shared_moto() -> Iterator[Server]:
-    with closing(Server("moto", Path())) as server:
+    with closing(Server("moto")) as server:
         yield server
 
 

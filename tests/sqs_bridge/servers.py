@@ -109,13 +109,13 @@ class Queue:
 
 
 class Server(Sqs):
-    """``kind``: "moto", or "shadowq", whose messages are on disk."""
+    """``kind``: "moto" or "shadowq". ``folder``: where its messages outlive it; moto can do without."""
 
-    def __init__(self, kind: str, folder: Path) -> None:
+    def __init__(self, kind: str, folder: Path | None = None) -> None:
         (port,) = free_ports(1)
         super().__init__(f"http://127.0.0.1:{port}")
         self.kind = kind
-        self._command = [sys.executable, "-m", "tests.sqs_bridge.moto_server", str(port)]
+        self._command = [sys.executable, "-m", "tests.sqs_bridge.moto_server", str(port), *([folder] if folder else [])]
         if kind == "shadowq":
             self._command = [
                 *SHADOWQ,

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import product
 from threading import Event
@@ -62,21 +64,14 @@ class Flow:
         assert all(numbers == sorted(set(numbers)) for numbers in groups.values())
 
 
-def interrupt(peer: Server) -> None:
-    """moto has no disk. So it loses some answers and then hangs up on all calls, as if it had been killed."""
-    if peer.kind == "moto":
-        peer.faults(("", "lose", 6), ("", "down"))
-        time.sleep(7)
-        peer.faults()
-    else:
-        peer.close()
-        time.sleep(7)
-        peer.start()
+@pytest.fixture(params=["shadowq", "moto"])
+def peer(request, tmp_path) -> Iterator[Server]:
+    with closing(Server(request.param, tmp_path / "peer")) as server:
+        yield server
 
 
-@pytest.mark.parametrize("kind", ["shadowq", "moto"])
-def test_100000_messages_each_way(request, cluster: LocalCluster, bridge, kind: str) -> None:
-    peer, stop, flows, options = request.getfixturevalue(kind), Event(), [], ""
+def test_100000_messages_each_way(cluster: LocalCluster, peer: Server, bridge) -> None:
+    kind, stop, flows, options = peer.kind, Event(), [], ""
     cluster.wait_ready()
     for direction, fifo in product(("inward", "outward"), (False, True)):
         name = Sqs(cluster.endpoints["a"]).create(fifo=fifo, PreferredPrimaryRegion="a").name
@@ -104,7 +99,9 @@ def test_100000_messages_each_way(request, cluster: LocalCluster, bridge, kind: 
                 for name in region if turn == 5 else ():
                     cluster.launch(name)
                 if turn in {2, 7}:
-                    interrupt(peer)
+                    peer.close()
+                    time.sleep(7)
+                    peer.start()
                 bridges.pop(0).kill()
                 peer.call("ListQueues")
                 bridges.append(bridge(options))

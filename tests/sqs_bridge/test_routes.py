@@ -183,8 +183,8 @@ def test_a_bridge_leaves_a_frozen_manager(cluster, moto: Server, bridge) -> None
 
 
 @pytest.mark.long
-def test_targets_fail_over_and_back(here: Sqs, shadowq: Server, moto: Server, bridge, tmp_path) -> None:
-    with closing(Server("moto", tmp_path)) as doomed:
+def test_targets_fail_over_and_back(here: Sqs, shadowq: Server, moto: Server, bridge) -> None:
+    with closing(Server("moto")) as doomed:
         queue, first, second, third = (side.create() for side in (here, shadowq, doomed, moto))
         options = f"--to-sqs {queue.name}={first.url},{second.url},{third.url} --visibility-timeout 30"
         running = bridge(options)
