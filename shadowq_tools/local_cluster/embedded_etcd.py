@@ -20,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from shadowq.private_files import make_private_directory
+from shadowq_tools.local_cluster.processes import ProcessState, identify, state_of
 
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 5.0
@@ -209,9 +210,10 @@ class EmbeddedEtcd:
 
     def freeze(self) -> None:
         """Returns when all its threads have stopped. On a busy machine, some go on for a while after the signal."""
+        was_up = self._process is not None and state_of(identify(self._process.pid)) is ProcessState.UP
         self._signal(signal.SIGSTOP)
-        if self._process is not None:
-            os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+        if self._process is not None and was_up:  # a stop is reported only once
+            os.waitpid(self._process.pid, os.WUNTRACED)
 
     def thaw(self) -> None:
         self._signal(signal.SIGCONT)

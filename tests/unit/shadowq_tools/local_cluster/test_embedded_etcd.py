@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd, EmbeddedEtcdError, find_etcd, free_ports
+from shadowq_tools.local_cluster.processes import identify, state_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(30)]
 
@@ -30,6 +31,18 @@ async def test_etcd_serves_after_start_and_has_ended_after_kill(tmp_path: Path) 
     assert etcd.client_port == port
     await etcd.stop()
     assert not etcd.running
+
+
+async def test_freezing_needs_no_call_that_macos_lacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "waitid", raising=False)
+    etcd = EmbeddedEtcd(tmp_path / "data")
+    await etcd.start()
+    try:
+        for step, state in ((etcd.freeze, "frozen"), (etcd.freeze, "frozen"), (etcd.thaw, "up")) * 2:
+            step()
+            assert state_of(identify(etcd.pid)) == state
+    finally:
+        etcd.kill()
 
 
 async def test_a_taken_port_gives_an_error_of_one_line(tmp_path: Path) -> None:
