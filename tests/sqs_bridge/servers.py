@@ -88,7 +88,8 @@ class Queue:
     def send(self, *bodies: object, group: object = "g", **more: Any) -> None:
         entries = [{"Id": str(place), "MessageBody": str(body), **more} for place, body in enumerate(bodies)]
         for entry in entries if self.fifo else ():
-            entry |= {"MessageGroupId": str(group), "MessageDeduplicationId": secrets.token_hex(8)}
+            own = group(entry["MessageBody"]) if callable(group) else group
+            entry |= {"MessageGroupId": str(own), "MessageDeduplicationId": secrets.token_hex(8)}
         for start in range(0, len(entries), 10):
             assert not self.call("SendMessageBatch", Entries=entries[start : start + 10]).get("Failed")
 

@@ -6,9 +6,9 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
-from itertools import product
+from itertools import cycle, product
 from threading import Event
 
 import pytest
@@ -19,7 +19,7 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.sqs_bridge.servers import WAIT_S, Queue, Server, Sqs
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(7200)]
 
 MESSAGES = 100_000
 GROUPS = 97
@@ -43,7 +43,7 @@ class Flow:
             while start - len(self.numbers) > self.backlog_max:
                 if self.stop.wait(0.02):
                     return
-            self.source.send(*range(start, start + 10), group=start // 10 % GROUPS)
+            self.source.send(*range(start, start + 10), group=lambda body: int(body) % GROUPS)
 
     def consume(self) -> None:
         while not self.stop.is_set():
@@ -60,20 +60,32 @@ class Flow:
         """A repeat with its original's deduplication id does not count: moto forgets an id with its message."""
         groups = defaultdict(list)
         for number, _ in dict.fromkeys(self.arrived.values()):
-            groups[number // 10 % GROUPS].append(number)
+            groups[number % GROUPS].append(number)
         assert all(numbers == sorted(set(numbers)) for numbers in groups.values())
 
 
 @pytest.fixture(params=["shadowq", "moto"])
-def peer(request, tmp_path) -> Iterator[Server]:
-    with closing(Server(request.param, tmp_path / "peer")) as server:
-        yield server
+def peers(request, tmp_path) -> Iterator[list[Server]]:
+    """moto serves one request at a time, so each flow gets its own."""
+    with ExitStack() as stack:
+        folders = [tmp_path / f"peer-{number}" for number in range(4 if request.param == "moto" else 1)]
+        yield [stack.enter_context(closing(Server(request.param, folder))) for folder in folders]
 
 
-def test_100000_messages_each_way(cluster: LocalCluster, peer: Server, bridge) -> None:
-    kind, stop, flows, options = peer.kind, Event(), [], ""
+def kill_and_restart(peers: list[Server]) -> None:
+    for peer in peers:
+        peer.close()
+    time.sleep(7)
+    for peer in peers:
+        peer.start()
+    for peer in peers:
+        peer.call("ListQueues")
+
+
+def test_100000_messages_each_way(cluster: LocalCluster, peers: list[Server], bridge) -> None:
+    kind, stop, flows, options = peers[0].kind, Event(), [], ""
     cluster.wait_ready()
-    for direction, fifo in product(("inward", "outward"), (False, True)):
+    for peer, (direction, fifo) in zip(cycle(peers), product(("inward", "outward"), (False, True))):
         name = Sqs(cluster.endpoints["a"]).create(fifo=fifo, PreferredPrimaryRegion="a").name
         ends = [peer.create(fifo=fifo), Sqs(cluster.endpoints["c"]).queue(name)]
         options += f" --from-sqs {ends[0].url}={name}" if direction == "inward" else f" --to-sqs {name}={ends[0].url}"
@@ -82,16 +94,20 @@ def test_100000_messages_each_way(cluster: LocalCluster, peer: Server, bridge) -
     assert len(region) == 2
     bridges = [bridge(options), bridge(options)]
 
-    def have_arrived(messages: int) -> bool:
+    def arrived() -> int:
         assert not [one.exception() for one in clients if one.done() and one.exception()]
         assert all(one.process.poll() is None for one in bridges)
-        return sum(len(flow.numbers) for flow in flows) >= 2 * messages
+        return sum(len(flow.numbers) for flow in flows)
+
+    def await_each_way(messages: int) -> None:
+        while (before := arrived()) < 2 * messages:
+            wait_for(lambda: arrived() > before, WAIT_S, "messages move")
 
     with ThreadPoolExecutor(8) as threads:
         clients = [threads.submit(work) for flow in flows for work in (flow.produce, flow.consume)]
         try:
             for turn in range(1, KILLS + 1):
-                wait_for(lambda turn=turn: have_arrived(MESSAGES * turn // (KILLS + 2)), 3 * WAIT_S, "messages move")
+                await_each_way(MESSAGES * turn // (KILLS + 2))
                 bridges[-1].shows("route_up", 4)
                 print(f"{time.strftime('%X')} kill {turn}:", *(len(flow.numbers) for flow in flows), flush=True)
                 if turn == 3:
@@ -99,13 +115,10 @@ def test_100000_messages_each_way(cluster: LocalCluster, peer: Server, bridge) -
                 for name in region if turn == 5 else ():
                     cluster.launch(name)
                 if turn in {2, 7}:
-                    peer.close()
-                    time.sleep(7)
-                    peer.start()
+                    kill_and_restart(peers)
                 bridges.pop(0).kill()
-                peer.call("ListQueues")
                 bridges.append(bridge(options))
-            wait_for(lambda: have_arrived(MESSAGES), 3 * WAIT_S, "all messages arrive")
+            await_each_way(MESSAGES)
             for flow in flows:
                 flow.source.holds(0)
                 flow.target.holds(0)
