@@ -12,13 +12,17 @@ from dataclasses import dataclass
 from threading import Event
 from typing import Final
 
+from shadowq.protocol.limits import MIB
 from shadowq_tools.bridge.process import run_threads
+from shadowq_tools.bridge.sqs.budget import Budget
 from shadowq_tools.bridge.sqs.ends import End, EndError
 from shadowq_tools.bridge.sqs.route import Route, Rules
 
 POLL_S: Final = 1.0
 LANES: Final = 40
 """The queues share so many, but each has two at least, and no more than a bridge's route."""
+HELD_BYTES_MAX: Final = 256 * MIB
+"""Of the messages of all queues together."""
 
 
 @dataclass
@@ -49,7 +53,7 @@ def drain(
     queues: list[tuple[End, End | None]], visibility_s: int, quiet_s: float, show: Callable[[list[Drain]], None]
 ) -> list[Drain]:
     """Until all are empty at once, or a signal comes. ``queues``: each with where its messages are to be moved."""
-    stop, rules = Event(), Rules(visibility_s)
+    stop, rules = Event(), Rules(visibility_s, budget=Budget(HELD_BYTES_MAX))
     rules = rules._replace(lanes=min(rules.lanes, max(2, LANES // max(1, len(queues)))))
     drains = [
         Drain(old, Route(old, [new], ("out", str(new), old.name), rules, stop) if new else None) for old, new in queues

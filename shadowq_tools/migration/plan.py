@@ -30,6 +30,7 @@ SETTINGS: Final = (
 POLICIES: Final = ("RedriveAllowPolicy", "RedrivePolicy", "Policy")
 """They name queues by ARN. In this order they can be set: a Policy may deny what follows it."""
 PAGE_QUEUES_MAX: Final = 1_000
+_ARN: Final = re.compile(r"arn:[\w*?-]+:sqs:([\w*?:.-]+)")
 _IDENTITY: Final = ("QueueArn", "CreatedTimestamp")
 _KNOWN: Final = {*SETTINGS, *POLICIES, *COUNTS, *_IDENTITY, "LastModifiedTimestamp"}
 
@@ -72,11 +73,18 @@ class Move:
         return {key: value for key, value in self.old.tags.items() if key not in there and key[:4].lower() != "aws:"}
 
     def translated(self, policy: str) -> str:
-        """ARNs of queues in the old region and account get the new ones. The queue must exist there."""
+        """ARNs that match the old region and account get the new ones. The queue must exist there."""
         assert self.new is not None
-        region, account = map(re.escape, self.old.attributes["QueueArn"].split(":")[3:5])
+        old = self.old.attributes["QueueArn"].split(":")[3:5]
         prefix = self.new.attributes["QueueArn"].removesuffix(self.name)
-        return re.sub(rf"arn:[\w*-]+:sqs:(?:{region}|\*):(?:{account}|\*):", lambda _: prefix, policy)
+
+        def translate(arn: re.Match[str]) -> str:
+            fields = arn[1].split(":", 2)
+            if arn[1].endswith("*"):  # it stands for the remaining fields too
+                fields += ["*", "*"]
+            return prefix + fields[2] if fields[2:] and all(map(fnmatchcase, old, fields)) else arn[0]
+
+        return _ARN.sub(translate, policy)
 
     def steps(self) -> list[str]:
         return [*(() if self.new else ["queue"]), *(["tags"] if self.lacking_tags() else ()), *self.lacking_policies()]

@@ -7,7 +7,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from threading import Event, Lock
 
 import pytest
@@ -101,6 +101,8 @@ def test_a_mistake_gets_one_line(moto: Server, shadowq: Server, capsys) -> None:
     assert "add --without Policy" in complaint("odd --copy")
     assert "run this with --copy first" in complaint("odd --move")
     assert main(command(moto, shadowq, "odd --copy --without Policy")) == 0
+    moto.faults(("ListQueues", "AccessDenied"))
+    assert "allow sqs:ListQueues on all queues (*), or name each" in complaint("od*")
     moto.faults(("", "InvalidClientTokenId"))
     assert "correct or renew the credentials" in complaint("odd --move")
     assert odd.bodies(1) == ["1"]
@@ -130,6 +132,25 @@ def test_a_queue_with_a_delayed_message_is_not_empty(moto: Server, shadowq: Serv
         process.terminate()
         assert "nothing is lost. Repeat the command" in process.stdout.read()
         assert process.wait() == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fifo", [False, True])
+def test_dead_letters_move_even_if_their_failure_exceeds_a_limit(shadowq: Server, tmp_path, fifo: bool) -> None:
+    dead = shadowq.create(fifo=fifo, MaximumMessageSize="1024")
+    queue = shadowq.create(fifo=fifo, RedrivePolicy=dead.redrive_policy(1), VisibilityTimeout="0")
+    value, others = {"DataType": "String", "StringValue": "600"}, {"eleven": "abcdefghi", "x" * 980: "", "fits": ""}
+    for body, names in others.items():
+        queue.send(body, MessageAttributes=dict.fromkeys(["shadowq.estimate-seconds", *names], value))
+    wait_for(lambda: not queue.call("ReceiveMessage").get("Messages") and dead.depth() == 3, WAIT_S, "dead letters")
+    with closing(Server("shadowq", tmp_path / "new")) as new:
+        target = new.create(dead.name.removesuffix(".fifo"), fifo=fifo, MaximumMessageSize="1024")
+        with migrating(shadowq, new, f"{dead.name} --move --quiet-period 1") as process:
+            assert "is retried without shadowq.failure" in output_of(process)
+        moved = {one["Body"]: set(one["MessageAttributes"]) for one in target.take(3)}
+    assert list(moved) == list(others) or not fifo
+    moved["fits"].remove("shadowq.failure")
+    assert moved == {body: {"shadowq-estimate-seconds", *names} for body, names in others.items()}
 
 
 class Application:

@@ -36,7 +36,7 @@ _MISSING: Final = re.compile(r"NonExistentQueue|QueueDoesNotExist")
 _INVALID: Final = re.compile(
     r"Invalid(Parameter|Attribute|MessageContents)|MissingParameter|UnsupportedOperation|TooLong|TooLarge|^413$"
 )
-_GIVE_CREDENTIALS: Final = "correct or renew the credentials (AWS_PROFILE, or AWS_ACCESS_KEY_ID and its secret)"
+_GIVE_CREDENTIALS: Final = "correct or renew the credentials (the AWS profile, or AWS_ACCESS_KEY_ID and its secret)"
 
 
 class CredentialsError(EndError):
@@ -69,7 +69,11 @@ def error_of(place: str, action: str, code: str, text: str, *, by_server: bool) 
     if _INVALID.search(code):
         return InvalidRequestError(answer)
     if _CREDENTIALS.search(code):
-        allow = f"allow sqs:{action.removesuffix('Batch')}, and the queue's KMS key if it has one"
+        allow = f"allow sqs:{action.removesuffix('Batch')}"
+        if action == "ListQueues":
+            allow += " on all queues (*), or name each queue in full"
+        elif action.startswith(("Send", "Receive")):
+            allow += ", and the queue's KMS key if it has one"
         return CredentialsError(f"{answer}: {allow if 'AccessDenied' in code else _GIVE_CREDENTIALS}")
     return EndError(f"{answer}: check the URL, and the queue's settings")
 
@@ -105,11 +109,12 @@ class Endpoint:
             found, status = error.response.get("Error", {}), error.response["ResponseMetadata"]["HTTPStatusCode"]
             code, text = str(found.get("Code") or status), found.get("Message", "")
             if error.operation_name != action:
-                raise CredentialsError(f"{error.operation_name} fails with {code}: {_GIVE_CREDENTIALS}") from error
+                answer = f"no credentials for {place}: {error.operation_name} fails with {code} ({_one_line(text)})"
+                raise CredentialsError(f"{answer}: check the role, and the token or key that assumes it") from error
             raise error_of(place, action, code, text, by_server=status >= 500) from error
         except (exceptions.ConnectionError, exceptions.HTTPClientError, ResponseParserError) as error:
             advice = "name its CA in AWS_CA_BUNDLE" if isinstance(error, exceptions.SSLError) else "check the URL"
-            raise UnreachableError(f"{place} does not answer ({_one_line(error)}): {advice}") from error
+            raise UnreachableError(f"cannot call {place} ({_one_line(error)}): {advice}") from error
         except (exceptions.BotoCoreError, OSError, RuntimeError, ValueError) as error:  # of credential providers
             raise CredentialsError(f"cannot call {place} ({_one_line(error)}): {_GIVE_CREDENTIALS}") from error
 

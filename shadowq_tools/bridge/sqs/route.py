@@ -19,18 +19,29 @@ from functools import partial
 from threading import Event, Lock
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from shadowq.protocol.errors import ConfigError
+from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.protocol.transfers import Message, Outcome
 from shadowq_tools.bridge import metrics
+from shadowq_tools.bridge.sqs.budget import RECEIVE_BYTES_MAX, Budget
 from shadowq_tools.bridge.sqs.ends import End, EndError, ThrottledError, is_fifo
-from shadowq_tools.bridge.sqs.targets import Target, choose
+from shadowq_tools.bridge.sqs.targets import RETRY_GAP_S_MAX, Target, choose
 
 TICK_S: Final = 0.2
 PROBE_INTERVAL_S: Final = 2.0
+LAG_AGE_S_MAX: Final = 30.0
+"""After that the lag is unknown. One failed count must not reset the timer of an alert."""
 POLL_S_MAX: Final = 5
+SHORT_POLL_INTERVAL_S: Final = 1.0
 PAUSE_S_MAX: Final = 4.0
 FAILING_TIMEOUTS_MAX: Final = 4
 """After failures for so many visibility timeouts, a lane gives its messages up: another bridge may fare better."""
+ADDED_ATTRIBUTES: Final = (FAILURE_ATTRIBUTE, "shadowq.progress", "shadowq-progress")
+"""ShadowQ adds them to a message that may be at its limits already. A refused message loses them in this order."""
+
+assert max(PAUSE_S_MAX, PROBE_INTERVAL_S) < RETRY_GAP_S_MAX
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +50,7 @@ class Rules(NamedTuple):
     visibility_s: int
     depth_max: float = math.inf
     lanes: int = 8
+    budget: Budget = Budget()
 
 
 @dataclass
@@ -58,6 +70,10 @@ def _pauses() -> Iterator[float]:
     while True:
         yield random.uniform(pause_s / 2, pause_s)
         pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+
+def _added_attribute(message: Message) -> str | None:
+    return next((name for name in ADDED_ATTRIBUTES for one in message.attributes if one.name == name), None)
 
 
 class Route:
@@ -97,9 +113,11 @@ class Route:
 
     def measure(self) -> None:
         """Until the bridge stops."""
+        lag, expires_s = 0, -math.inf
+        metrics.LAG.labels(*self._labels).set_function(lambda: lag if time.monotonic() < expires_s else math.nan)
         while not self._stop.is_set():
             with suppress(EndError):  # the lanes report it
-                metrics.LAG.labels(*self._labels).set(self._source.depth())
+                lag, expires_s = self._source.depth(), time.monotonic() + LAG_AGE_S_MAX
             self._stop.wait(PROBE_INTERVAL_S)
 
     def _is_up(self) -> bool:
@@ -112,14 +130,15 @@ class Route:
         metrics.TARGET_UP.labels(*self._labels, str(target.end)).set_function(lambda: target.is_up)
         due_s, was_down = 0.0, False
         while not self._stop.wait(TICK_S if due_s else 0):
-            if time.monotonic() >= due_s or (target.answers and self._is_too_deep(target)):
+            if (began_s := time.monotonic()) >= due_s or (target.answers and self._is_too_deep(target)):
                 try:
                     target.probed(target.end.depth(), time.monotonic())
                 except ThrottledError:
                     target.probed(target.depth, time.monotonic())
                     self._stop.wait(PROBE_INTERVAL_S)
                 except EndError as error:
-                    target.probed(None, time.monotonic())
+                    target.answers = False
+                    target.failed(began_s, time.monotonic())
                     self._report(str(error))
                 due_s = time.monotonic() + PROBE_INTERVAL_S
             if was_down != target.is_down:
@@ -140,29 +159,40 @@ class Route:
                         self._report(str(error))
 
     def _run_lane(self, lane: int) -> None:
-        visibility_s, pauses = self._rules.visibility_s, _pauses()
+        budget, pauses = self._rules.budget, _pauses()
         while not self._stop.is_set():
             if lane and not self._has_backlog.wait(TICK_S):
                 continue
-            if not (target := choose(self._targets)).answers or self._is_too_deep(target):
+            target = choose(self._targets)
+            if not target.answers or self._is_too_deep(target) or not budget.reserve(RECEIVE_BYTES_MAX):
                 self._stop.wait(TICK_S)
                 continue
-            until_s = time.monotonic() + visibility_s
-            try:
-                messages = self._source.receive(visibility_s, min(POLL_S_MAX, visibility_s // 4))
-            except EndError as error:
-                self._receives = False
-                self._has_backlog.clear()
-                self._report(str(error))
-                self._stop.wait(next(pauses))
-                continue
-            self._receives, pauses = True, _pauses()
-            if messages:
+            wait_s = 0 if budget.is_tight else min(POLL_S_MAX, self._rules.visibility_s // 4)
+            lease = self._leases[lane] = self._receive(wait_s)
+            size_bytes = sum(message.size_bytes for message in lease.pending)
+            budget.release(RECEIVE_BYTES_MAX - size_bytes)
+            if self._receives:
+                pauses = _pauses()
+            if lease.pending:
                 self._has_backlog.set()
-                self._leases[lane] = _Lease(until_s, messages)
-                self._deliver(self._leases[lane])
+                self._deliver(lease)
+                budget.release(size_bytes)
             else:
                 self._has_backlog.clear()
+                if not self._receives:
+                    self._stop.wait(next(pauses))
+                elif not wait_s:
+                    self._stop.wait(SHORT_POLL_INTERVAL_S)
+
+    def _receive(self, wait_s: int) -> _Lease:
+        lease = _Lease(time.monotonic() + self._rules.visibility_s)
+        try:
+            lease.pending = self._source.receive(self._rules.visibility_s, wait_s)
+            self._receives = True
+        except EndError as error:
+            self._receives = False
+            self._report(str(error))
+        return lease
 
     def _deliver(self, lease: _Lease) -> None:
         """A bridge that stops goes on with its messages until the first obstacle."""
@@ -185,7 +215,7 @@ class Route:
 
     def _send(self, lease: _Lease) -> Outcome | None:
         """One call. Returns what the lane has to wait for, if anything."""
-        if time.monotonic() >= lease.until_s:
+        if (began_s := time.monotonic()) >= lease.until_s:
             self._report(
                 f"{len(lease.pending)} messages became visible again: if that recurs, raise --visibility-timeout"
             )
@@ -199,7 +229,7 @@ class Route:
             outcomes = [Outcome("failed", str(error))] * len(batch)
         obstacle = self._settle(lease, target, list(zip(batch, outcomes, strict=True)))
         if obstacle is not None and obstacle.verdict == "failed":
-            target.failed(time.monotonic())
+            target.failed(began_s, time.monotonic())
             self._report(obstacle.reason)
         elif obstacle is not None:
             metrics.THROTTLED.labels(*self._labels).inc()
@@ -213,6 +243,10 @@ class Route:
             if outcome.verdict == "stored":
                 stored.append(message)
                 ended.add(message.receipt)
+            elif outcome.verdict == "refused" and (name := _added_attribute(message)):
+                log.warning("message %s is retried without %s: %s", message.message_id, name, outcome.reason)
+                smaller = replace(message, attributes=[one for one in message.attributes if one.name != name])
+                lease.pending = [smaller if one is message else one for one in lease.pending]
             elif outcome.verdict == "refused":
                 metrics.REFUSED.labels(*self._labels).inc()
                 log.warning("message %s stays in %s: %s", message.message_id, str(self._source), outcome.reason)

@@ -1,7 +1,7 @@
 """Which of a route's targets gets its messages. This file does no I/O, and reads no clock.
 
 Model: a target is down once its calls have failed for FAILOVER_S. Until then, a send whose outcome is unknown is
-repeated where it may be stored already. A target that throttles, is too deep or refuses a message has not failed.
+retried where it may be stored already. A target that throttles, is too deep or refuses a message has not failed.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from typing import Final
 from shadowq_tools.bridge.sqs.ends import End
 
 FAILOVER_S: Final = 5.0
+RETRY_GAP_S_MAX: Final = 5.0
+"""A failed call is retried sooner. So the failure of a call that began later belongs to another outage."""
 FAILBACK_S: Final = 30.0
 """A target that answers probes is healthy again so long after its last failure."""
 
@@ -35,22 +37,19 @@ class Target:
     def is_up(self) -> bool:
         return self.answers and not self.is_down
 
-    def failed(self, now_s: float) -> None:
+    def failed(self, began_s: float, now_s: float) -> None:
+        if began_s - self.failed_s >= RETRY_GAP_S_MAX and not self.is_down:
+            self.failing_since_s = math.inf
         self.failing_since_s, self.failed_s = min(self.failing_since_s, now_s), now_s
 
     def stored(self, messages: int) -> None:
         self.depth += messages
         self.failing_since_s = math.inf
 
-    def probed(self, depth: int | None, now_s: float) -> None:
-        """``depth`` None: the probe has failed."""
-        if depth is None:
-            self.failed(now_s)
-        else:
-            self.depth = depth
-            if now_s - self.failed_s >= FAILBACK_S:
-                self.failing_since_s = math.inf
-        self.answers = depth is not None
+    def probed(self, depth: int, now_s: float) -> None:
+        self.depth, self.answers = depth, True
+        if now_s - self.failed_s >= FAILBACK_S:
+            self.failing_since_s = math.inf
 
 
 def choose(targets: list[Target]) -> Target:
