@@ -424,8 +424,10 @@ def test_a_manager_with_all_extras_backs_up_by_its_timer(deployment: Deployment,
 
 
 def test_the_example_has_one_name_and_roles_that_suffice_with_every_switch(deployment: Deployment) -> None:
-    deployment.give_name()
     assert "ShadowQ is not on PyPI" in deployment.refused("-no-color", "-var=package=shadowq")
+    as_in_0_2 = deployment.run("terraform", "plan", "-no-color", "-var=package=shadowq==0.2.0")
+    assert "ShadowQ is not on PyPI" in " ".join(as_in_0_2.split())
+    deployment.give_name()
     urls = [f"https://sqs.{region}.amazonaws.com/123456789012/orders" for region in REGIONS]
     deployment.override(
         "shadowq",
@@ -447,6 +449,7 @@ def test_the_example_has_one_name_and_roles_that_suffice_with_every_switch(deplo
     assert listeners == [(port, "TLS") for port in (443, 9724, 9924) for _ in REGIONS]
     rules = [rule for group in deployment.values("aws_security_group") for rule in group["ingress"]]
     assert {cidr for rule in rules if rule["to_port"] == 9924 for cidr in rule["cidr_blocks"]} == {"10.9.0.0/24"}
+    deployment.destroy("-parallelism=50", *options_for(VERSION))
 
 
 @pytest.mark.usefixtures("wheels")
