@@ -88,7 +88,8 @@ class Queue:
     def send(self, *bodies: object, group: object = "g", **more: Any) -> None:
         entries = [{"Id": str(place), "MessageBody": str(body), **more} for place, body in enumerate(bodies)]
         for entry in entries if self.fifo else ():
-            entry |= {"MessageGroupId": str(group), "MessageDeduplicationId": secrets.token_hex(8)}
+            own = group(entry["MessageBody"]) if callable(group) else group
+            entry |= {"MessageGroupId": str(own), "MessageDeduplicationId": secrets.token_hex(8)}
         for start in range(0, len(entries), 10):
             assert not self.call("SendMessageBatch", Entries=entries[start : start + 10]).get("Failed")
 
@@ -109,13 +110,13 @@ class Queue:
 
 
 class Server(Sqs):
-    """``kind``: "moto", or "shadowq", whose messages are on disk."""
+    """``kind``: "moto" or "shadowq". ``folder``: where its messages outlive it; moto can do without."""
 
-    def __init__(self, kind: str, folder: Path) -> None:
+    def __init__(self, kind: str, folder: Path | None = None) -> None:
         (port,) = free_ports(1)
         super().__init__(f"http://127.0.0.1:{port}")
         self.kind = kind
-        self._command = [sys.executable, "-m", "tests.sqs_bridge.moto_server", str(port)]
+        self._command = [sys.executable, "-m", "tests.sqs_bridge.moto_server", str(port), *([folder] if folder else [])]
         if kind == "shadowq":
             self._command = [
                 *SHADOWQ,
