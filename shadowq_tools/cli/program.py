@@ -7,13 +7,12 @@ Ctrl-C.
 
 from __future__ import annotations
 
-import argparse
 import os
 import sys
 from collections.abc import Sequence
 
 from shadowq.protocol.errors import ConfigError, ShadowQError
-from shadowq.terminal import FAILED, Parser, fail
+from shadowq.terminal import FAILED, fail
 from shadowq.version import PROGRAM
 from shadowq_tools.cli import (
     backup,
@@ -42,6 +41,7 @@ from shadowq_tools.cli import (
     usage,
     why,
 )
+from shadowq_tools.cli.overview import OverviewParser
 
 GROUPS = (
     local_cluster,
@@ -70,7 +70,6 @@ GROUPS = (
     proxy,
     completion,
 )
-"""The order is that of ``shadowq --help``."""
 FILE_NAMES = frozenset({"place", "scenario", "config"})
 """Arguments that are no Path, but may name a file. Such a name can have any bytes."""
 
@@ -103,10 +102,9 @@ def _is_unicode(value: object) -> bool:
     return not isinstance(value, str) or not any("\ud800" <= one <= "\udfff" for one in value)
 
 
-def build_parser() -> argparse.ArgumentParser:
-    parser = Parser(prog="shadowq", description="A geo-shadowed queue proxy: an SQS endpoint in every region.")
+def build_parser() -> OverviewParser:
+    parser = OverviewParser(prog="shadowq", description="Geo-replicated queues, with an SQS endpoint in every region.")
     parser.add_argument("--version", action="version", version=PROGRAM)
-    commands = parser.add_subparsers(metavar="COMMAND", required=True)
     for group in GROUPS:
-        group.add_commands(commands)
+        group.add_commands(parser.commands)
     return parser

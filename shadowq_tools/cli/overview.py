@@ -1,0 +1,44 @@
+"""``shadowq --help``: the commands, grouped by purpose.
+
+Invariant: every command is in PURPOSES once. Its summary is the ``help`` that its own module gives it.
+"""
+
+from __future__ import annotations
+
+import argparse
+from typing import Final
+
+from shadowq.terminal import Parser
+
+PURPOSES: Final = {
+    "Run a process": ("dev", "manager", "node", "worker", "proxy"),
+    "Run a local cluster": ("up", "down", "add", "remove", "restart", "kill", "freeze", "resume"),
+    "Monitor and troubleshoot": ("status", "top", "doctor", "why", "latency", "explain", "log", "usage"),
+    "Work with queues and messages": ("messages", "replay", "shards", "bridge", "migrate"),
+    "Maintain a cluster": ("promote", "drain", "evacuate", "rebalance", "forget", "upgrade"),
+    "Back up and recover": ("backup", "restore", "recover", "restored", "drill"),
+    "Control access": ("keys", "operators"),
+    "Set up the command line": ("context", "completion"),
+}
+
+
+class OverviewParser(Parser):
+    """argparse itself prints subcommands only as one list."""
+
+    def __init__(self, prog: str, description: str) -> None:
+        super().__init__(prog=prog, description=description)
+        self.commands = self.add_subparsers(metavar="COMMAND", required=True, parser_class=Parser)
+
+    def format_help(self) -> str:
+        summaries = {command.dest: command for command in self.commands._choices_actions}
+        sections = {purpose: [summaries[name] for name in names] for purpose, names in PURPOSES.items()}
+        sections["Options"] = [action for action in self._actions if action.option_strings]
+        page = argparse.HelpFormatter(self.prog)
+        page.add_usage(None, self._actions, [])
+        page.add_text(self.description)
+        for title, actions in sections.items():
+            page.start_section(title)
+            page.add_arguments(actions)
+            page.end_section()
+        page.add_text(f"For a command's options: {self.prog} COMMAND --help")
+        return page.format_help()
