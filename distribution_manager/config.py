@@ -57,15 +57,13 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     )
     share_port: bool = field(
         default=False,
-        metadata=about(
-            "several managers of this machine listen at the same port for SQS clients, and share the queues"
-        ),
+        metadata=about("let several managers on this machine share the SQS port (SO_REUSEPORT) and the queues"),
     )
     grpc_listen: Address | None = field(
         default=None, metadata=about("host:port for workers and other gRPC clients (default: none)", parse_address)
     )
     websocket_listen: Address | None = field(
-        default=None, metadata=about("host:port for web pages that watch tasks (default: none)", parse_address)
+        default=None, metadata=about("host:port for WebSocket clients that watch tasks (default: none)", parse_address)
     )
     link_listen: Address = field(
         default=Address("127.0.0.1", 9424),
@@ -73,9 +71,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     )
     health_listen: Address | None = field(
         default=None,
-        metadata=about(
-            "host:port for health checks only, by plain HTTP without the secret (default: none)", parse_address
-        ),
+        metadata=about("host:port for health checks only: plain HTTP, unauthenticated (default: none)", parse_address),
     )
     advertise_link: Address | None = field(
         default=None,
@@ -87,11 +83,11 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     )
     advertise_endpoint: str | None = field(
         default=None,
-        metadata=about("URL at which clients reach this manager, shown by status (default: made from listen)"),
+        metadata=about("URL at which clients reach this manager, shown by status (default: derived from listen)"),
     )
     public_url: str | None = field(
         default=None,
-        metadata=about("beginning of all queue URLs, the same in all regions (default: the Host of each request)"),
+        metadata=about("base of all queue URLs, the same in all regions (default: the request's Host header)"),
     )
     arn_region: str = field(
         default="us-east-1",
@@ -108,21 +104,26 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         )
     )
     etcd_ca: Path | None = field(
-        default=None, metadata=about("certificate authority (PEM) of etcd's certificates; turns TLS on", Path)
+        default=None, metadata=about("CA certificate (PEM) that verifies etcd; enables TLS", Path)
     )
-    etcd_cert: Path | None = field(default=None, metadata=about("certificate (PEM) to show to etcd", Path))
-    etcd_key: Path | None = field(default=None, metadata=about("key (PEM) of etcd-cert", Path))
+    etcd_cert: Path | None = field(default=None, metadata=about("client certificate (PEM) for etcd", Path))
+    etcd_key: Path | None = field(default=None, metadata=about("private key (PEM) of etcd-cert", Path))
     etcd_server_name: str | None = field(
         default=None, metadata=about("the name in etcd's certificate, if it is not the endpoint's host")
     )
     etcd_user: str | None = field(default=None, metadata=about("etcd user name"))
     etcd_password_file: Path | None = field(default=None, metadata=about("file with the etcd user's password", Path))
     lease_ttl_s: int = field(
-        default=10, metadata=about("seconds after which a manager that has failed is removed from etcd", int)
+        default=10,
+        metadata=about("TTL of this manager's etcd lease: seconds until it is deregistered after a failure", int),
     )
     usage_etcd_bytes_max: int = field(
         default=1024 * MIB,
-        metadata=about("no usage is saved while etcd's database is larger: half of its quota; 0: no limit", int),
+        metadata=about(
+            "stop saving usage records while etcd's database is larger than this; use half of etcd's quota; 0: no "
+            "limit",
+            int,
+        ),
     )
 
     # nodes
@@ -141,67 +142,71 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     secret_file: Path | None = field(
         default=None,
         metadata=about(
-            "file with the secret that managers and nodes share (while it is changed, the old one in a second line); "
-            "read again when it changes",
+            "file with the cluster secret that managers and nodes share; reloaded when it changes. While you rotate "
+            "the secret, a second line holds the other one",
             Path,
         ),
     )
 
     link_tls_cert: Path | None = field(
         default=None,
-        metadata=about("certificate chain (PEM) shown to nodes and managers; turns mutual TLS on for all links", Path),
+        metadata=about(
+            "certificate chain (PEM) presented to nodes and managers; enables mutual TLS (mTLS) on all links", Path
+        ),
     )
-    link_tls_key: Path | None = field(default=None, metadata=about("key (PEM) of link-tls-cert", Path))
+    link_tls_key: Path | None = field(default=None, metadata=about("private key (PEM) of link-tls-cert", Path))
     link_tls_ca: Path | None = field(
-        default=None, metadata=about("authority (PEM) of the certificates of nodes and managers", Path)
+        default=None, metadata=about("CA certificate (PEM) that verifies nodes and managers", Path)
     )
     link_tls_mode: str = field(default=REQUIRE, metadata=about(MODES_HELP))
 
     # repair
     heal_after_s: int = field(
         default=HEAL_AFTER_MS_DEFAULT // 1000,
-        metadata=about("seconds until a replica on an unreachable node is replaced by one on another; 0: never", int),
+        metadata=about("seconds until a replica on an unreachable node is rebuilt on another node; 0: never", int),
     )
     balance_after_s: int = field(
         default=BALANCE_AFTER_MS_DEFAULT // 1000,
         metadata=about(
-            "seconds for which a region's nodes may be unevenly loaded before replicas move between them; "
-            "0: neither replicas nor owners move for balance",
+            "seconds of uneven load among a region's nodes before replicas are rebalanced; 0: never rebalance "
+            "replicas or owners",
             int,
         ),
     )
 
     # clients
     tls_cert: Path | None = field(
-        default=None, metadata=about("certificate chain (PEM) of the client endpoint; turns HTTPS on", Path)
+        default=None, metadata=about("certificate chain (PEM) of the client endpoint; enables HTTPS", Path)
     )
-    tls_key: Path | None = field(default=None, metadata=about("key (PEM) of tls-cert", Path))
+    tls_key: Path | None = field(default=None, metadata=about("private key (PEM) of tls-cert", Path))
     behind_tls_proxy: bool = field(
         default=False,
         metadata=about(
-            "all clients come by HTTPS to a load balancer, and nobody else can reach listen: "
-            "aws:SecureTransport is true, and queue URLs begin with https://"
+            "a load balancer terminates TLS for all clients, and only it can reach listen: aws:SecureTransport is "
+            "true, and queue URLs begin with https://"
         ),
     )
     require_auth: bool = field(
-        default=False, metadata=about("refuse client requests that are not signed with a known access key")
+        default=False,
+        metadata=about("require authentication: reject requests that are not signed with a known access key"),
     )
     allow_anonymous: bool = field(
         default=False,
         metadata=about(
-            "serve unsigned requests, and links without secret or certificates, on addresses that are not loopback; "
-            "only for networks without strangers",
+            "accept unauthenticated requests and links on non-loopback addresses; only for trusted networks",
         ),
     )
 
     keys_file: Path | None = field(
         default=None,
-        metadata=about("access keys from this file (JSON, read again when it changes) instead of from etcd", Path),
+        metadata=about("read access keys from this file (JSON, reloaded when it changes) instead of etcd", Path),
     )
     roles_file: Path | None = field(
         default=None,
         metadata=about(
-            "OpenID Connect issuers and roles for temporary credentials (JSON, read again when it changes)", Path
+            "file with OpenID Connect (OIDC) issuers and roles for temporary credentials (JSON, reloaded when it "
+            "changes)",
+            Path,
         ),
     )
     key_encryption_file: Path | None = field(
@@ -211,27 +216,27 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         default=(), metadata=about("regions allowed in signatures, comma-separated (default: any)", _parse_names)
     )
     key_requests_per_second: int = field(
-        default=0, metadata=about("requests per second of an access key without its own limit; 0: no limit", int)
+        default=0, metadata=about("rate limit per access key, unless the key has its own; 0: no limit", int)
     )
     key_connections_max: int = field(
-        default=0, metadata=about("connections of an access key without its own limit; 0: no limit", int)
+        default=0, metadata=about("connection limit per access key, unless the key has its own; 0: no limit", int)
     )
-    connections_max: int = field(default=10_000, metadata=about("most connections of all clients together", int))
-    request_bytes_max: int = field(default=8 * MIB, metadata=about("most bytes of a request's body, decompressed", int))
+    connections_max: int = field(default=10_000, metadata=about("maximum number of client connections", int))
+    request_bytes_max: int = field(default=8 * MIB, metadata=about("maximum size of a request body, decompressed", int))
     unchecked_bytes_max: int = field(
         default=UNCHECKED_BYTES_MAX_DEFAULT,
-        metadata=about("most bytes of requests whose signature is not checked yet, of all clients together", int),
+        metadata=about("maximum bytes buffered for all requests whose signature is not yet verified", int),
     )
     head_timeout_s: int = field(
-        default=10, metadata=about("seconds for the first request's headers on a new connection", int)
+        default=10, metadata=about("timeout in seconds for the first request's headers on a new connection", int)
     )
-    body_timeout_s: int = field(default=60, metadata=about("seconds for a request's body", int))
+    body_timeout_s: int = field(default=60, metadata=about("timeout in seconds for reading a request body", int))
     idle_timeout_s: int = field(default=75, metadata=about("seconds until an idle connection is closed", int))
     stop_delay_s: int = field(
         default=0,
         metadata=about(
-            "seconds for which a manager that is to stop goes on serving, but reports that it is not ready, so that "
-            "load balancers notice; a second signal ends them",
+            "graceful shutdown: seconds to keep serving while the readiness check fails, so that load balancers drain"
+            " this manager; a second signal ends the delay",
             int,
         ),
     )
@@ -250,11 +255,13 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     )
     promotion_cpu_percent: int = field(
         default=85,
-        metadata=about("promote a shadow if the primary's node uses this share of its core; 0: never", int),
+        metadata=about("promote a shadow if the primary's node uses this percentage of a CPU core; 0: never", int),
     )
     promotion_disk_free_percent: int = field(
         default=10,
-        metadata=about("promote a shadow if the primary's node has less free disk than this; 0: never", int),
+        metadata=about(
+            "promote a shadow if the primary's node has a lower percentage of free disk space; 0: never", int
+        ),
     )
     promotion_window_s: int = field(
         default=60, metadata=about("seconds over which load is averaged, and the step of forecasts", int)
@@ -265,26 +272,27 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     promotion_horizon_s: int = field(default=600, metadata=about("how many seconds ahead load is forecast", int))
     learned_forecast: bool = field(
         default=False,
-        metadata=about("let a trained network compete with the other forecasts; needs the extra forecast"),
+        metadata=about("add a trained neural network to the forecast models; needs shadowq[forecast]"),
     )
     promotion_cooldown_s: int = field(
         default=900, metadata=about("seconds after a promotion before the queue may move again", int)
     )
     promotions_max: int = field(
-        default=2, metadata=about("most automatic promotions at a time in the whole cluster", int)
+        default=2, metadata=about("maximum number of concurrent automatic promotions in the cluster", int)
     )
     failback_after_s: int = field(
         default=300,
-        metadata=about("seconds for which a preferred region must be healthy before queues return", int),
+        metadata=about("seconds for which a preferred region must be healthy before queues fail back", int),
     )
 
     # docs/logs.md, docs/tracing.md
-    log_requests: str = field(default="errors", metadata=about("which requests get a log line: errors, all or none"))
+    log_requests: str = field(default="errors", metadata=about("which requests are logged: errors, all or none"))
     trace_percent: float = field(
-        default=1.0, metadata=about("share of requests that are traced, of those whose client has not decided", float)
+        default=1.0,
+        metadata=about("trace sampling rate, in percent, for requests that carry no sampling decision", float),
     )
     traces_per_second: int = field(
-        default=100, metadata=about("most traced requests and deliveries in a second; 0: no limit", int)
+        default=100, metadata=about("maximum requests and deliveries traced per second; 0: no limit", int)
     )
 
     def __post_init__(self) -> None:
@@ -397,8 +405,8 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
             raise ConfigError("require-auth: is needed with keys-file, key-encryption-file and signing-regions")
         if not (self.secret_file or self.link_tls_cert or self.allow_anonymous or self.link_listen.is_loopback):
             raise ConfigError(
-                f"link-listen: {self.link_listen} is not loopback, and would be open to strangers: "
-                "set secret-file or link-tls-cert, or allow-anonymous if the network has no strangers"
+                f"link-listen: {self.link_listen} is not loopback, and would be open to unauthenticated clients: "
+                "set secret-file or link-tls-cert, or allow-anonymous on a trusted network"
             )
         for name in (
             "key_requests_per_second",
@@ -446,7 +454,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
             if not (self.require_auth or self.allow_anonymous or address is None or address.is_loopback):
                 raise ConfigError(
                     f"{option_name(name)}: {address} is not loopback, and requests would be served unsigned: "
-                    "set require-auth, or allow-anonymous if the network has no strangers"
+                    "set require-auth, or allow-anonymous on a trusted network"
                 )
 
     def _check_file(self, name: str) -> None:

@@ -26,22 +26,22 @@ def _parse_origins(text: str) -> tuple[str, ...]:
 @dataclass(frozen=True, kw_only=True)
 class ConsoleSettings:
     console_listen: Address | None = field(
-        default=None, metadata=about("host:port of the console, for operators' browsers (default: none)", parse_address)
+        default=None, metadata=about("host:port of the web console (default: none)", parse_address)
     )
     console_tls_cert: Path | None = field(default=None, metadata=about("certificate chain (PEM) of the console", Path))
-    console_tls_key: Path | None = field(default=None, metadata=about("key (PEM) of console-tls-cert", Path))
+    console_tls_key: Path | None = field(default=None, metadata=about("private key (PEM) of console-tls-cert", Path))
     console_behind_tls_proxy: bool = field(
-        default=False, metadata=about("browsers come by HTTPS to a proxy, and nobody else can reach console-listen")
+        default=False, metadata=about("a reverse proxy terminates TLS, and only it can reach console-listen")
     )
     console_urls: tuple[str, ...] = field(
         default=(),
         metadata=about(
-            "URLs of the consoles of all regions, comma-separated: an open page goes on at another if its own fails",
+            "URLs of the consoles of all regions, comma-separated: an open page fails over between them",
             _parse_origins,
         ),
     )
     console_session_s: int = field(
-        default=8 * 3600, metadata=about("seconds after which an operator has to sign in again", int)
+        default=8 * 3600, metadata=about("session lifetime: seconds until an operator must sign in again", int)
     )
 
     def check_console(self, *, has_secret: bool) -> None:

@@ -156,8 +156,8 @@ class Manager:
         self.queues = QueueService(self.driver, self.coordination, access)
         self.metrics = Metrics(self.driver)
         stale_names = lambda: resolver.stale + self.coordination.stale_names  # noqa: E731 - as short as it can be
-        self.metrics.add_gauge("shadowq_dns_stale", "DNS answers used beyond their time", stale_names)
-        self.metrics.add_gauge("shadowq_etcd_up", "1: etcd answers this manager", lambda: self.coordination.healthy)
+        self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
+        self.metrics.add_gauge("shadowq_etcd_up", "1: etcd is reachable", lambda: self.coordination.healthy)
         self.metrics.registry.register(self.certificates)
         self.metrics.registry.register(self.files)
         self.health = ManagerHealth(self.driver.core, len(config.nodes))
@@ -347,7 +347,7 @@ class Manager:
             endpoint, bounds, behind_tls_proxy=config.behind_tls_proxy, not_ready=self.health.in_doubt
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
-        self.metrics.add_gauge("shadowq_client_connections_max", "More are refused", lambda: bounds.connections_max)
+        self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds)
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)
@@ -382,7 +382,7 @@ class Manager:
             with _named(config.grpc_listen):
                 await grpc.start(config.grpc_listen)
             self._stream_servers.append(grpc)
-            self.metrics.add_gauge("shadowq_workers", "Open Work streams", lambda: len(grpc.tasks.workers))
+            self.metrics.add_gauge("shadowq_workers", "Connected workers", lambda: len(grpc.tasks.workers))
         if config.websocket_listen is not None:
             websocket = WebSocketServer(gate, config.connections_max)
             with _named(config.websocket_listen):

@@ -68,8 +68,7 @@ class NodeSettings(TelemetrySettings):
     store_bytes_max: int | None = field(
         default=None,
         metadata=about(
-            "bound on what this node keeps in the database, such as 100GiB; near it, queues may not grow "
-            "(default: none)",
+            "storage quota in the database, such as 100GiB; near it, sends are rejected (default: none)",
             parse=parse_size,
         ),
     )
@@ -79,7 +78,7 @@ class NodeSettings(TelemetrySettings):
     )
     move_store: str = field(
         default="",
-        metadata=about(f"{' or '.join(MOVES)}: move this stopped node's queues between data and store, and exit"),
+        metadata=about(f"{' or '.join(MOVES)}: migrate this stopped node's queues between data and store, and exit"),
     )
     cluster: str = field(default="shadowq", metadata=about("name of the cluster; other clusters' links are refused"))
     listen: Address = field(
@@ -89,14 +88,14 @@ class NodeSettings(TelemetrySettings):
     health_listen: Address | None = field(
         default=None,
         metadata=about(
-            "host:port for health checks only, by plain HTTP without the secret (default: none)", parse=parse_address
+            "host:port for health checks only: plain HTTP, unauthenticated (default: none)", parse=parse_address
         ),
     )
     join: tuple[Address, ...] = field(
         default=(),
         metadata=about(
-            "some managers of a running cluster, to which this node announces itself: host:port of their link-listen, "
-            "or the name of an SRV record; comma-separated",
+            "seed managers through which this node joins a running cluster: host:port of their link-listen, or the "
+            "name of an SRV record; comma-separated",
             parse=parse_peers,
         ),
     )
@@ -114,42 +113,43 @@ class NodeSettings(TelemetrySettings):
     )
     log_retained_bytes: int = field(
         default=LOG_RETAINED_BYTES_DEFAULT,
-        metadata=about("per shard: applied log entries kept for catch-up, audit and replay", parse=int),
+        metadata=about(
+            "log retention per shard: bytes of applied entries kept for catch-up, audit and replay", parse=int
+        ),
     )
     copy_bytes_per_second: int = field(
         default=COPY_BYTES_PER_SECOND_DEFAULT,
-        metadata=about("bound on the total rate at which this node copies replicas from other nodes", parse=int),
+        metadata=about("total bandwidth limit for copying replicas from other nodes", parse=int),
     )
     memory_max: int | None = field(
         default=None,
         metadata=about(
-            "bound on this node's memory, such as 2GiB; near it, queues may not grow "
-            "(default: the limit of its cgroup, or the machine's memory)",
+            "memory limit, such as 2GiB; near it, sends are rejected (default: the cgroup's limit, or the machine's "
+            "memory)",
             parse=parse_size,
         ),
     )
     secret_file: Path | None = field(
         default=None,
         metadata=about(
-            "file with the secret that managers and nodes share (while it is changed, the old one in a second line); "
-            "read again when it changes",
+            "file with the cluster secret that managers and nodes share; reloaded when it changes. While you rotate "
+            "the secret, a second line holds the other one",
             parse=Path,
         ),
     )
-    tls_cert: Path | None = field(default=None, metadata=about("this node's certificate chain, PEM", parse=Path))
-    tls_key: Path | None = field(default=None, metadata=about("the key of tls-cert, PEM", parse=Path))
+    tls_cert: Path | None = field(default=None, metadata=about("this node's certificate chain (PEM)", parse=Path))
+    tls_key: Path | None = field(default=None, metadata=about("private key (PEM) of tls-cert", parse=Path))
     tls_ca: Path | None = field(
-        default=None, metadata=about("authority of the other nodes' certificates, PEM", parse=Path)
+        default=None, metadata=about("CA certificate (PEM) that verifies other nodes", parse=Path)
     )
     tls_client_ca: Path | None = field(
-        default=None, metadata=about("mutual TLS: only clients with a certificate of this authority", parse=Path)
+        default=None, metadata=about("mutual TLS (mTLS): require a client certificate from this CA (PEM)", parse=Path)
     )
     tls_mode: str = field(default=REQUIRE, metadata=about(MODES_HELP))
     allow_anonymous: bool = field(
         default=False,
         metadata=about(
-            "listen on an address that is not loopback with neither secret-file nor tls-client-ca; only for networks "
-            "without strangers",
+            "listen on a non-loopback address without secret-file or tls-client-ca; only for trusted networks",
         ),
     )
 
@@ -200,8 +200,8 @@ class NodeSettings(TelemetrySettings):
         _require(
             guarded or self.allow_anonymous or self.listen.is_loopback,
             "listen",
-            f"{self.listen} is not loopback, and strangers could read and change the queues: "
-            "set secret-file or tls-client-ca, or allow-anonymous if the network has no strangers",
+            f"{self.listen} is not loopback, and unauthenticated clients could read and change the queues: "
+            "set secret-file or tls-client-ca, or allow-anonymous on a trusted network",
         )
 
 

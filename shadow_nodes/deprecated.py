@@ -9,7 +9,7 @@ from shadowq.deprecated import metric_help
 
 
 def deprecated_gauges(core: NodeCore) -> dict[str, tuple[str, Callable[[], float]]]:
-    """For NodeMetrics.gauges."""
+    """For NodeMetrics.add_gauge, by name without the prefix."""
     readers: dict[str, Callable[[], float]] = {
         "applied": lambda: sum(replica.committed.seq for replica in core.replicas.values()),
         "cpu": lambda: core.room.load.cpu,

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import Protocol, TypeVar, runtime_checkable
 
-from prometheus_client import CollectorRegistry, Info, ProcessCollector, generate_latest
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily, Metric
 from prometheus_client.registry import Collector
 
@@ -33,10 +33,7 @@ class InDatabase(Protocol):
 
 
 class NodeMetrics(Collector):
-    """``gauges``, ``counters``: for each name, the help text and a function that returns the present value.
-
-    ``memory_limit`` returns the name and the bytes of the limit on memory that counts.
-    """
+    """``memory_limit`` returns the name and the bytes of the limit on memory that counts."""
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
@@ -51,15 +48,20 @@ class NodeMetrics(Collector):
         self.installs = 0
         self.batches_inline = 0
         self.batches_in_thread = 0
-        self.gauges: dict[str, tuple[str, Callable[[], float]]] = {}
-        self.counters: dict[str, tuple[str, Callable[[], int]]] = {}
+        self._gauges: dict[str, tuple[str, Callable[[], float]]] = {}
+        self._counters: dict[str, tuple[str, Callable[[], int]]] = {}
         self.memory_limit: Callable[[], tuple[str, int] | None] = lambda: None
         self.database: InDatabase | None = None
         self._write_seconds = Histogram(WRITE_SECONDS_BUCKETS)
         self._batch_shards = Histogram(BATCH_BUCKETS)
-        Info("shadowq_build", "The version that runs", registry=self.registry).info({"version": VERSION})
         ProcessCollector(registry=self.registry)
         self.registry.register(self)
+
+    def add_gauge(self, name: str, help_text: str, read: Callable[[], float]) -> None:
+        self._gauges[name] = help_text, read
+
+    def add_counter(self, name: str, help_text: str, read: Callable[[], int]) -> None:
+        self._counters[name] = help_text, read
 
     def written(self, writes: list[ShardWrite], seconds: float, *, inline: bool) -> None:
         self._write_seconds.observe(seconds)
@@ -77,28 +79,33 @@ class NodeMetrics(Collector):
             self.installs += write.install is not None
 
     def collect(self) -> Iterator[Metric]:
-        for name, help_text, value in (
-            ("frames_received", "Frames from managers", self.frames_in),
-            ("frames_sent", "Frames to managers", self.frames_out),
-            ("entries_written", "Log entries made durable", self.entries),
-            ("entry_bytes_written", "Bytes of log entries made durable", self.entry_bytes),
-            ("fences", "Promises made durable", self.fences),
-            ("checkpoints", "Checkpoints of shards written", self.checkpoints),
-            ("snapshots_installed", "Snapshots of other nodes put in place", self.installs),
-        ):
-            yield _counter(name, help_text, {(): value}, ())
-        yield self._write_seconds.family("shadowq_node_write_seconds", "Time of one durable transaction of the store")
+        yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION})
+        yield CounterMetricFamily("shadowq_node_frames_received", "Frames from managers", self.frames_in)
+        yield CounterMetricFamily("shadowq_node_frames_sent", "Frames to managers", self.frames_out)
+        yield CounterMetricFamily("shadowq_node_entries_written", "Log entries made durable", self.entries)
+        yield CounterMetricFamily(
+            "shadowq_node_entry_bytes_written", "Bytes of log entries made durable", self.entry_bytes
+        )
+        yield CounterMetricFamily("shadowq_node_fences", "Fencing tokens made durable", self.fences)
+        yield CounterMetricFamily("shadowq_node_checkpoints", "Checkpoints of shards written", self.checkpoints)
+        yield CounterMetricFamily(
+            "shadowq_node_snapshots_installed", "Snapshots installed from other nodes", self.installs
+        )
+        yield self._write_seconds.family("shadowq_node_write_seconds", "Latency of a durable write to the store")
         yield self._batch_shards.family("shadowq_node_batch_shards", "Shards written in one transaction")
         batches = {("loop",): self.batches_inline, ("thread",): self.batches_in_thread}
-        yield _counter("batches_written", "Transactions, by where they ran", batches, ("where",))
+        help_text = "Transactions, on the event loop or in a thread"
+        yield _counter("shadowq_node_batches_written", help_text, batches, ("where",))
         sends = {(kind.__name__,): count for kind, count in self.sends.items()}
-        yield _counter("messages_sent", "Messages to managers, by kind (Stale, Gap, Appended...)", sends, ("kind",))
+        help_text = "Messages to managers, by kind (Stale, Gap, Appended...)"
+        yield _counter("shadowq_node_messages_sent", help_text, sends, ("kind",))
         pulls = {(outcome,): count for outcome, count in self.pulls.items()}
-        yield _counter("pulls", "Requests to copy from other nodes, by outcome", pulls, ("outcome",))
-        for name, (help_text, count) in self.counters.items():
-            yield _counter(name, help_text, {(): count()}, ())
-        for name, (help_text, read) in self.gauges.items():
-            gauge = GaugeMetricFamily(f"shadowq_node_{name}", help_text)
+        help_text = "Requests to copy from other nodes, by outcome"
+        yield _counter("shadowq_node_pulls", help_text, pulls, ("outcome",))
+        for name, (help_text, count) in self._counters.items():
+            yield CounterMetricFamily(name, help_text, count())
+        for name, (help_text, read) in self._gauges.items():
+            gauge = GaugeMetricFamily(name, help_text)
             gauge.add_metric([], read())
             yield gauge
         if self.database is not None and (server := self.database.database_server):
@@ -106,7 +113,7 @@ class NodeMetrics(Collector):
             yield InfoMetricFamily("shadowq_node_database", help_text, {"server": server})
         limit = self.memory_limit()
         if limit is not None:
-            help_text = "The limit on this node's memory that leaves the least room"
+            help_text = "The memory limit with the least headroom"
             gauge = GaugeMetricFamily("shadowq_node_memory_limit_bytes", help_text, labels=("limit",))
             gauge.add_metric([limit[0]], limit[1])
             yield gauge
@@ -117,7 +124,7 @@ class NodeMetrics(Collector):
 
 
 def _counter(name: str, help_text: str, values: Mapping[L, int], labels: L) -> Metric:
-    family = CounterMetricFamily(f"shadowq_node_{name}", help_text, labels=labels)
+    family = CounterMetricFamily(name, help_text, labels=labels)
     for label_values, value in values.items():
         family.add_metric(list(label_values), value)
     return family

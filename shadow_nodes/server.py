@@ -331,37 +331,37 @@ class NodeServer:
         return web.Response(body=body, content_type="application/json")
 
     def _set_gauges(self) -> None:
-        core, driver, memory = self.core, self.driver, self.memory
-        self.metrics.memory_limit = lambda: memory.limit and (memory.limit.name, memory.limit.total_bytes)
-        self.metrics.counters = {
-            "messages_lost": ("Messages of asynchronous queues that a new owner lacked", lambda: core.losses.lost),
-            "messages_in_doubt": ("Such messages that a new owner may have lacked", lambda: core.losses.in_doubt),
-        }
-        self.metrics.gauges = {
-            "links": ("Managers connected", lambda: driver.links),
-            "shards": ("Replicas on this node", lambda: len(core.replicas)),
-            "quarantined": (
-                "Replicas that take part in nothing any more: /inspect says why",
-                lambda: len(core.census.quarantined),
-            ),
-            "store_bytes": ("Bytes of the store on disk", lambda: core.store.size_bytes()),  # noqa: PLW0108 - it may be replaced
-            "store_replaced": (
-                "1: a damaged store was replaced at the start",
-                lambda: bool(self._replaced),
-            ),
-            "writes_inline": ("1: writes run on the loop; 0: in a thread", lambda: driver.write_scheduler.inline),
-            "dns_stale": ("DNS answers used beyond their time", lambda: self._resolver.stale if self._resolver else 0),
-            "disk_free_ratio": ("Free share of the disk under the data", lambda: core.room.load.disk_free),
-            "disk_has_room": ("0: the disk is nearly full, sends are refused", lambda: core.room.load.disk_has_room),
-            "memory_has_room": ("0: the memory is nearly full, sends are refused", lambda: core.room.memory.has_room),
-            "memory_spare_bytes": (
-                "What queues may still take until sends are refused",
-                lambda: core.room.memory.spare_bytes,
-            ),
-            "contents_bytes": ("Message contents in memory", lambda: core.room.contents_bytes),
-            "disk_full": ("1: the disk is full, and a write waits for room", lambda: core.out_of_room),
-            **deprecated_gauges(core),
-        }
+        core, driver, memory, metrics = self.core, self.driver, self.memory, self.metrics
+        metrics.memory_limit = lambda: memory.limit and (memory.limit.name, memory.limit.total_bytes)
+        text = "Messages of asynchronous queues lost in a failover"
+        metrics.add_counter("shadowq_node_messages_lost", text, lambda: core.losses.lost)
+        text = "Messages of asynchronous queues possibly lost"
+        metrics.add_counter("shadowq_node_messages_in_doubt", text, lambda: core.losses.in_doubt)
+        metrics.add_gauge("shadowq_node_links", "Managers connected", lambda: driver.links)
+        metrics.add_gauge("shadowq_node_shards", "Replicas on this node", lambda: len(core.replicas))
+        text = "Replicas excluded from replication: /inspect says why"
+        metrics.add_gauge("shadowq_node_quarantined", text, lambda: len(core.census.quarantined))
+        text = "Bytes of the store on disk"
+        metrics.add_gauge("shadowq_node_store_bytes", text, lambda: core.store.size_bytes())  # noqa: PLW0108 - it may be replaced
+        text = "1: a corrupt store was replaced at startup"
+        metrics.add_gauge("shadowq_node_store_replaced", text, lambda: bool(self._replaced))
+        text = "1: writes run on the event loop; 0: in a thread"
+        metrics.add_gauge("shadowq_node_writes_inline", text, lambda: driver.write_scheduler.inline)
+        text = "DNS records in use past their TTL"
+        metrics.add_gauge("shadowq_node_dns_stale", text, lambda: self._resolver.stale if self._resolver else 0)
+        text = "Fraction of the data disk that is free"
+        metrics.add_gauge("shadowq_node_disk_free_ratio", text, lambda: core.room.load.disk_free)
+        text = "0: the disk is nearly full, sends are refused"
+        metrics.add_gauge("shadowq_node_disk_has_room", text, lambda: core.room.load.disk_has_room)
+        text = "0: the memory is nearly full, sends are refused"
+        metrics.add_gauge("shadowq_node_memory_has_room", text, lambda: core.room.memory.has_room)
+        text = "Memory headroom until sends are refused"
+        metrics.add_gauge("shadowq_node_memory_spare_bytes", text, lambda: core.room.memory.spare_bytes)
+        metrics.add_gauge("shadowq_node_contents_bytes", "Message payloads in memory", lambda: core.room.contents_bytes)
+        text = "1: the disk is full, and a write waits for free space"
+        metrics.add_gauge("shadowq_node_disk_full", text, lambda: core.out_of_room)
+        for name, (text, read) in deprecated_gauges(core).items():
+            metrics.add_gauge(f"shadowq_node_{name}", text, read)
 
     def _measure(self) -> None:
         interval_s = SCARCE_INTERVAL_SECONDS if self.core.room.memory.scarce else LOAD_INTERVAL_SECONDS

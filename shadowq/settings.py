@@ -26,7 +26,7 @@ PREFIX: Final = "SHADOWQ_"
 SWITCH: Final[Mapping[str, bool]] = {"true": True, "1": True, "false": False, "0": False}
 SOURCES: Final = """\
 Each setting can also be an environment variable, such as SHADOWQ_LISTEN=127.0.0.1:9324, or a line in the file that
---config names, such as listen = "127.0.0.1:9324" (TOML). An option wins over a variable, a variable over the file."""
+--config names, such as listen = "127.0.0.1:9324" (TOML). Options override variables, which override the file."""
 
 
 def about(doc: str, parse: Callable[[str], object] = str) -> dict[str, Any]:
@@ -48,11 +48,16 @@ def variable(name: str, environment: Mapping[str, str] = os.environ) -> str:
     return environment.get(name, "").removesuffix("\r")
 
 
+def settings_of(kind: type[Any]) -> list[Field[Any]]:
+    """The dataclass's fields, with inherited ones last."""
+    return sorted(fields(kind), key=lambda one: one.name not in kind.__annotations__)
+
+
 def add_settings(parser: argparse.ArgumentParser, kind: type[Any]) -> None:
     """Adds an option for each field of the dataclass, and --config."""
     parser.epilog = SOURCES
-    parser.add_argument("--config", metavar="FILE", help="file with settings, in TOML")
-    for setting in sorted(fields(kind), key=lambda one: one.name not in kind.__annotations__):  # inherited ones last
+    parser.add_argument("--config", metavar="FILE", help="configuration file (TOML)")
+    for setting in settings_of(kind):
         option, text = f"--{option_name(setting.name)}", setting.metadata["doc"].replace("%", "%%")
         if _is_switch(setting):
             parser.add_argument(option, action=argparse.BooleanOptionalAction, default=None, help=text)

@@ -18,11 +18,11 @@ class TelemetrySettings:
     log_level: str = field(default="info", metadata=about("debug, info, warning or error"))
     log_format: str = field(default="json", metadata=about("json (one object per line) or text"))
     log_lines_per_second: int = field(
-        default=LINES_PER_SECOND_DEFAULT, metadata=about("most log lines of one kind in a second; 0: no limit", int)
+        default=LINES_PER_SECOND_DEFAULT, metadata=about("rate limit for each kind of log line; 0: no limit", int)
     )
     trace_endpoint: str | None = field(
         default=None,
-        metadata=about("URL of a receiver of OTLP over HTTP, such as http://localhost:4318; turns tracing on"),
+        metadata=about("URL of an OpenTelemetry collector (OTLP/HTTP), such as http://localhost:4318; enables tracing"),
     )
 
     def __post_init__(self) -> None:

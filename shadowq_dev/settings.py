@@ -37,17 +37,17 @@ class Settings:
         default=None, metadata=about("host:port for workers, such as 127.0.0.1:9724 (default: none)", parse_address)
     )
     websocket_listen: Address | None = field(
-        default=None, metadata=about("host:port for web pages that watch tasks (default: none)", parse_address)
+        default=None, metadata=about("host:port for WebSocket clients that watch tasks (default: none)", parse_address)
     )
     queues: tuple[DeclaredQueue, ...] = field(
         default=(),
         metadata=about(
-            "file with queues that exist from the start: TOML, or ElasticMQ's .conf (default: none)",
+            "file with queues to create at startup: TOML, or ElasticMQ's .conf (default: none)",
             lambda text: read_queue_file(Path(text)),
         ),
     )
     data: Path | None = field(
-        default=None, metadata=about("directory that keeps queues and messages (default: they are in memory)", Path)
+        default=None, metadata=about("directory in which queues and messages persist (default: in memory only)", Path)
     )
     arn_region: str = field(
         default="", metadata=about(f"the region in queue ARNs (default: that in ElasticMQ's file, or {HOME.region})")
@@ -61,8 +61,7 @@ class Settings:
     separate_regions: bool = field(
         default=False,
         metadata=about(
-            "each region and each account has queues of its own; arn-region and account-id are then for clients that "
-            "name none"
+            "isolate queues by region and account; arn-region and account-id then apply to clients that name none"
         ),
     )
 

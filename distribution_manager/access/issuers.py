@@ -128,7 +128,7 @@ class Issuers(Collector):
         await keys.idle.wait()
 
     def collect(self) -> Iterator[Metric]:
-        family = GaugeMetricFamily("shadowq_issuer_up", "0: the last fetch of its keys failed", labels=["issuer"])
+        family = GaugeMetricFamily("shadowq_issuer_up", "0: the OIDC issuer's last key fetch failed", labels=["issuer"])
         for url, keys in self._sets.items():
             family.add_metric([url], not keys.problem)
         yield family

@@ -11,8 +11,14 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
-from prometheus_client import CollectorRegistry, Gauge, Info, ProcessCollector, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client import CollectorRegistry, Gauge, ProcessCollector, generate_latest
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    InfoMetricFamily,
+    Metric,
+)
 from prometheus_client.openmetrics.exposition import generate_latest as generate_open_metrics
 from prometheus_client.registry import Collector
 from prometheus_client.samples import Exemplar
@@ -47,7 +53,6 @@ class Metrics(Collector):
         """By operation."""
         self._batch = Histogram(_SIZES)
         self._quorum = Histogram(_SECONDS)
-        Info("shadowq_build", "The version that runs", registry=self.registry).info({"version": VERSION})
         ProcessCollector(registry=self.registry)
         self.registry.register(_CoreCollector(driver.core))
         self.registry.register(self)
@@ -85,14 +90,14 @@ class Metrics(Collector):
         yield requests
         seconds = HistogramMetricFamily(
             "shadowq_request_seconds",
-            "Time a client request took, waiting for messages included",
+            "Latency of client requests, including long polling",
             labels=["operation"],
         )
         for operation, times in list(self._seconds.items()):
             seconds.add_metric([operation or "unknown"], times.buckets(), times.sum)
         yield seconds
-        yield self._batch.family("shadowq_entry_operations", "Operations per committed entry; a bundle is one")
-        yield self._quorum.family("shadowq_quorum_wait_seconds", "Time from an entry's sequencing to its commit")
+        yield self._batch.family("shadowq_entry_operations", "Operations per log entry; a batch counts once")
+        yield self._quorum.family("shadowq_quorum_wait_seconds", "Commit latency of log entries")
         for name, text, read in self._counters:
             yield CounterMetricFamily(name, text, read())
 
@@ -107,7 +112,7 @@ class Metrics(Collector):
         return await asyncio.shield(page)
 
     async def _make_page(self, open_metrics: bool) -> bytes:
-        states = Family("shadowq_queues_by_state", "gauge", "Queues, by whether this manager's clients can use them")
+        states = Family("shadowq_queues_by_state", "gauge", "Queues, by availability through this manager", ["state"])
         tally = await self.verdicts.tally()
         for state in STATES:
             states.add(f'state="{state}"', tally.count(state))
@@ -123,29 +128,30 @@ class _CoreCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         core = self._core
-        yield CounterMetricFamily("shadowq_takeovers", "Takeovers begun by this manager", core.ownership.takeovers)
+        yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION})
+        yield CounterMetricFamily("shadowq_takeovers", "Shard takeovers this manager started", core.ownership.takeovers)
         yield CounterMetricFamily("shadowq_ownership_losses", "Shards lost to another manager", core.ownership.losses)
-        text = "Times that etcd had an older record of a shard than was known, as after a restore from a backup"
+        text = "Shard records found rolled back in etcd, as after a restore from a backup"
         yield CounterMetricFamily("shadowq_records_put_back", text, core.records_restored)
-        text = "Stores that were found to be set back to an older state, as after a restore of a disk"
+        text = "Node stores found rolled back, as after a restore of a disk snapshot"
         yield CounterMetricFamily("shadowq_stores_set_back", text, core.store_ages.set_back)
         repair = core.repair
-        yield CounterMetricFamily("shadowq_learners_begun", "Nodes that began to copy a shard", repair.begun)
+        yield CounterMetricFamily("shadowq_learners_begun", "Nodes that started copying a shard", repair.begun)
         yield CounterMetricFamily("shadowq_learners_admitted", "Nodes that joined a replica set", repair.finished)
         owned = len(core.ownership.owners)
         yield GaugeMetricFamily("shadowq_queues_owned", "Queues owned by this manager; each shard counts", owned)
-        yield GaugeMetricFamily("shadowq_queues", "Queues known", len(core.directory.queues))
+        yield GaugeMetricFamily("shadowq_queues", "Queues in the cluster", len(core.directory.queues))
         text = "Keys in etcd whose values this manager cannot read: its log and shadowq status name them"
         yield GaugeMetricFamily("shadowq_etcd_keys_unreadable", text, len(core.directory.unreadable))
         text = "Queues that nodes hold but etcd lacks: shadowq restored lists them"
         yield GaugeMetricFamily("shadowq_queues_unlisted", text, core.unlisted.count)
-        yield GaugeMetricFamily("shadowq_requests_open", "Requests not finished", core.router.open_requests)
+        yield GaugeMetricFamily("shadowq_requests_open", "Requests in progress", core.router.open_requests)
         yield from self._links()
         yield from self._promotions()
 
     def _links(self) -> Iterator[Metric]:
         core = self._core
-        text = "1: this manager has a link to the node"
+        text = "1: this manager is connected to the node"
         up = GaugeMetricFamily("shadowq_node_linked", text, labels=["node", "region"])
         for name, record in core.directory.nodes.items():
             up.add_metric([name, record.region], name in core.env.links.nodes)
@@ -160,7 +166,7 @@ class _CoreCollector(Collector):
         )
         loss = GaugeMetricFamily(
             "shadowq_node_loss_ratio",
-            "Share of pings to a linked node that were answered late",
+            "Fraction of pings to a linked node that were answered late",
             labels=["node", "region"],
         )
         for name, link in core.env.links.nodes.items():
@@ -175,14 +181,16 @@ class _CoreCollector(Collector):
     def _promotions(self) -> Iterator[Metric]:
         shard_moves = self._core.promoter.moves
         moves = CounterMetricFamily(
-            "shadowq_promotions", "Moves of a shard that this manager began by itself", labels=["cause", "result"]
+            "shadowq_promotions", "Automatic promotions started by this manager", labels=["cause", "result"]
         )
         for result, counts in (("arrived", shard_moves.arrived), ("given up", shard_moves.given_up)):
             for cause, count in counts.items():
                 moves.add_metric([cause, result], count)
         yield moves
-        yield GaugeMetricFamily("shadowq_promotions_under_way", "Such moves under way", shard_moves.under_way)
-        text = "Moves of a replica to another node of its region that this manager began"
+        yield GaugeMetricFamily(
+            "shadowq_promotions_under_way", "Automatic promotions in progress", shard_moves.under_way
+        )
+        text = "Replica moves within a region, started by this manager"
         replicas = CounterMetricFamily("shadowq_replica_moves", text, labels=["cause", "result"])
         for (cause, stage), count in self._core.node_balance.moves.ended.items():
             replicas.add_metric([cause, stage.value], count)

@@ -37,6 +37,7 @@ _OWN_SIGNALS = frozenset({Signal.MESSAGE_RATE, Signal.ACK_LATENCY})
 """The other signals are of the node with the primary, which reports them itself."""
 
 _RANK_BITS = 32
+_SHARD = ("queue", "shard")
 
 T = TypeVar("T")
 
@@ -44,8 +45,10 @@ T = TypeVar("T")
 class Family:
     """One metric in Prometheus' text format. ``name`` is without the suffixes of a histogram's series."""
 
-    def __init__(self, name: str, kind: str, text: str) -> None:
+    def __init__(self, name: str, kind: str, text: str, labels: Sequence[str] = ()) -> None:
         self.name = name
+        self.labels = labels
+        """Those that its series can have, for docs/reference/metrics.md."""
         self.lines: list[str] = []
         self._kind = kind
         self._help = text
@@ -142,16 +145,16 @@ class QueueMetrics:
                     counted.offer(requests.rank, name)
                 else:
                     self._requests.pop(name, None)
-        left_out = Family("shadowq_queues_left_out", "gauge", "Queues beyond the bound of this page, by part of it")
+        left_out = Family("shadowq_queues_left_out", "gauge", "Queues omitted by the cardinality limit", ["part"])
         left_out.add('part="messages"', owned.left_out)
         left_out.add('part="requests"', counted.left_out)
         totals += await self._forecasts()
         return [*totals, left_out, *await self._contents(owned.items), *await self._counts(counted.items)]
 
     async def _forecasts(self) -> list[Family]:
-        rates = Family("shadowq_queue_message_rate", "gauge", "Messages a second into a busy queue, in the last window")
-        peaks = Family("shadowq_queue_message_rate_forecast", "gauge", "Its highest forecast within the horizon")
-        models = Family("shadowq_forecast_queues", "gauge", "Busy queues, by the model that has forecast them best")
+        rates = Family("shadowq_queue_message_rate", "gauge", "Messages per second sent to a busy queue", _SHARD)
+        peaks = Family("shadowq_queue_message_rate_forecast", "gauge", "Forecast peak of a queue's send rate", _SHARD)
+        models = Family("shadowq_forecast_queues", "gauge", "Busy queues, by most accurate forecast model", ["model"])
         chosen = Counter[str]()
         async for shard, outlook in one_by_one(list(self._core.promoter.outlooks.by_shard.items())):
             if (queue := self._labels(shard)) and outlook.leader is self._core.ownership.leader(shard):
@@ -196,28 +199,31 @@ class QueueMetrics:
         ownership.active.update((owner.shard, owner) for owner in greatest.items if not owner.lost)
         messages = Family("shadowq_messages", "gauge", "Messages in all queues that this manager owns")
         messages.add("", held)
-        replicas = Family("shadowq_replicas_missing", "gauge", "Replicas in reach that owned queues lack")
+        replicas = Family("shadowq_replicas_missing", "gauge", "Missing or unreachable replicas of owned queues")
         replicas.add("", missing)
         text = "Queues that this manager is taking over"
         unserved = Family("shadowq_queues_being_taken_over", "gauge", text)
         unserved.add("", waiting)
-        behind = Family("shadowq_replica_lag_entries", "gauge", "Entries of owned queues that a node has yet to copy")
+        text = "Replication lag of a node, over owned queues"
+        behind = Family("shadowq_replica_lag_entries", "gauge", text, ["node"])
         for node, lag in lags.items():
             behind.add(f'node="{node}"', lag)
         return [messages, replicas, unserved, behind]
 
     async def _contents(self, shown: list[ShardOwner]) -> list[Family]:
-        messages = Family("shadowq_queue_messages", "gauge", "Messages in a queue, by state. Their sum is its depth")
-        text = "Age of a queue's oldest message, also if it is in flight; 0 if the queue is empty"
-        ages = Family("shadowq_queue_oldest_message_age_seconds", "gauge", text)
+        text = "Queue depth (backlog), by message state"
+        messages = Family("shadowq_queue_messages", "gauge", text, [*_SHARD, "state"])
+        text = "Age of a queue's oldest message, including those in flight; 0 if the queue is empty"
+        ages = Family("shadowq_queue_oldest_message_age_seconds", "gauge", text, _SHARD)
         text = "Messages in a queue that were dead-lettered from another one"
-        dead_letters = Family("shadowq_queue_dead_letters", "gauge", text)
+        dead_letters = Family("shadowq_queue_dead_letters", "gauge", text, _SHARD)
         text = "Messages that were sent while this manager owned the queue"
-        sent = Family("shadowq_queue_messages_sent_total", "counter", text)
-        epochs = Family("shadowq_queue_epoch", "gauge", "A number that rises whenever the queue gets a new owner")
-        text = "Copies, notices and dead letters on their way to other queues. Left out while there are none"
-        outbox = Family("shadowq_queue_outbox_messages", "gauge", text)
-        stalled = Family("shadowq_queue_outbox_stalled_seconds", "gauge", "For how long none of them has arrived")
+        sent = Family("shadowq_queue_messages_sent_total", "counter", text, _SHARD)
+        epochs = Family("shadowq_queue_epoch", "gauge", "Increases whenever the queue gets a new owner", _SHARD)
+        text = "Copies, completion events and dead letters awaiting delivery to other queues; absent if there are none"
+        outbox = Family("shadowq_queue_outbox_messages", "gauge", text, _SHARD)
+        text = "Time the outbox has made no progress"
+        stalled = Family("shadowq_queue_outbox_stalled_seconds", "gauge", text, _SHARD)
         load = _Load()
         async for owner in one_by_one(shown):
             leader, queue = owner.leader, self._labels(owner.shard)
@@ -261,9 +267,10 @@ class QueueMetrics:
                 load.over.add(labels, promoter.over_total_ms(shard)[reading.signal] / 1000)
 
     async def _counts(self, names: list[str]) -> list[Family]:
-        requests = Family("shadowq_queue_requests_total", "counter", "Client requests for a queue, by error code")
-        text = "Time that sends to a queue took, as clients of this manager saw it"
-        sends = Family("shadowq_queue_send_seconds", "histogram", text)
+        text = "Client requests for a queue, by error code"
+        requests = Family("shadowq_queue_requests_total", "counter", text, ["queue", "code"])
+        text = "Send latency of a queue, for clients of this manager"
+        sends = Family("shadowq_queue_send_seconds", "histogram", text, ["queue"])
         async for queue in one_by_one(names):
             counts = self._requests.get(queue)
             if counts is None:
@@ -297,8 +304,9 @@ class _Load:
     """The signals that move a queue's primary if they are over their thresholds for long."""
 
     def __init__(self) -> None:
-        text = "A signal of a queue's load, as a share of its threshold"
-        self.values = Family("shadowq_queue_load_ratio", "gauge", text)
-        self.forecasts = Family("shadowq_queue_load_forecast_ratio", "gauge", "Its highest forecast")
-        text = "Time that a signal of a queue's load was over its threshold"
-        self.over = Family("shadowq_queue_load_over_seconds_total", "counter", text)
+        text = "A queue's load signal, as a fraction of its promotion threshold"
+        self.values = Family("shadowq_queue_load_ratio", "gauge", text, [*_SHARD, "signal"])
+        text = "Forecast peak of a queue's load ratio"
+        self.forecasts = Family("shadowq_queue_load_forecast_ratio", "gauge", text, [*_SHARD, "signal"])
+        text = "Time a queue's load signal has spent above its promotion threshold"
+        self.over = Family("shadowq_queue_load_over_seconds_total", "counter", text, [*_SHARD, "signal"])

@@ -129,7 +129,7 @@ class Certificates(Collector):
     def collect(self) -> Iterator[Metric]:
         ends = GaugeMetricFamily(
             "shadowq_certificate_expiration_timestamp_seconds",
-            "When a certificate in use ends; the first one, if its file has several",
+            "Expiry time of a TLS certificate in use; the earliest, if its file has several",
             labels=["file"],
         )
         for path, end_s in self._ends_s.items():

@@ -26,7 +26,7 @@ ALLOW: Final = "allow"
 PREFER: Final = "prefer"
 REQUIRE: Final = "require"
 MODES_HELP: Final = (
-    "steps that turn TLS on in a running cluster: allow (accept TLS, too), prefer (connect by TLS), require (only TLS)"
+    "stages for enabling TLS without downtime: allow (also accept TLS), prefer (connect with TLS), require (only TLS)"
 )
 HANDSHAKE: Final = b"\x16"
 """The first byte of a TLS client. No HTTP request begins with it."""

@@ -85,7 +85,7 @@ class WatchedFiles(Collector):
             log.info("%s: loaded again from %s", watched.setting, " ".join(map(str, watched.files)))
 
     def collect(self) -> Iterator[Metric]:
-        text = "Settings whose changed files are not valid, so that the former contents stay in use"
+        text = "Settings whose files failed to reload; the previous contents stay in use"
         yield GaugeMetricFamily("shadowq_files_refused", text, sum(bool(watched.refusal) for watched in self._all))
 
 

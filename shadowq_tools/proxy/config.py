@@ -34,7 +34,7 @@ def _parse_endpoints(text: str) -> tuple[str, ...]:
 @dataclass(frozen=True, kw_only=True)
 class ProxyConfig:
     endpoints: tuple[str, ...] = field(
-        metadata=about("URLs of managers' SQS endpoints, with commas, in order of preference", _parse_endpoints)
+        metadata=about("URLs of managers' SQS endpoints, comma-separated, in order of preference", _parse_endpoints)
     )
     listen: Address = field(
         default=LISTEN_DEFAULT, metadata=about("host:port for SDKs; plain HTTP, so keep it local", parse_address)
@@ -43,7 +43,7 @@ class ProxyConfig:
         default=None, metadata=about("file with the CA of https endpoints (default: the system's CAs)", Path)
     )
     health_listen: Address | None = field(
-        default=None, metadata=about("a further host:port, with nothing but /healthz and /readyz", parse_address)
+        default=None, metadata=about("host:port for health checks only: /healthz and /readyz", parse_address)
     )
     log_level: str = field(default="info", metadata=about("debug, info, warning or error"))
     log_format: str = field(default="json", metadata=about("json (one object per line) or text"))
