@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from shadowq.deprecated import METRICS as DEPRECATED
 from tests.integration.test_releases import needs_history
 from tests.releases import REPOSITORY, Release, unpack, with_commits
 from tests.surfaces import gone, probe, probe_release, recorded
+from tools.reference.metrics import metrics_of
 
 each_release = pytest.mark.parametrize("release", with_commits(), ids=lambda release: release.version)
 
@@ -31,6 +33,15 @@ def present(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
 def test_all_that_a_release_has_offered_is_still_there(release: Release, present: set[str]) -> None:
     lacking = gone(promised(release), present)
     assert not lacking, "keep these as deprecated names (shadowq/deprecated.py):\n" + "\n".join(lacking)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("process", ["manager", "node"])
+def test_the_reference_has_every_scraped_metric_with_its_type_and_labels(process: str, present: set[str]) -> None:
+    found = re.findall(rf"^metric {process} (shadowq_\w+)[ {{](\w+)}}?$", "\n".join(present), re.MULTILINE)
+    scraped = {(name, word) for name, word in found if name not in DEPRECATED and word != "le"}
+    assert ("shadowq_build_info", "version") in scraped
+    assert scraped <= {(metric.name, word) for metric in metrics_of(process) for word in (metric.type, *metric.labels)}
 
 
 @pytest.mark.parametrize(
