@@ -1,0 +1,41 @@
+#!/bin/sh
+# Installs the system programs that tests and benchmarks start, unless they are there already.
+#
+#   install-programs.sh NAME...     from the repository's root; the names are listed below
+#
+# A program that cannot be installed is reported, and is no error: the tests that need it are skipped.
+set -u
+
+# debian PROGRAM PACKAGE: needs root and apt-get.
+debian() {
+    command -v "$1" >/dev/null && return
+    [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || return 1
+    [ -n "$lists_updated" ] || apt-get update -qq
+    lists_updated=yes
+    apt-get install --yes --quiet --no-install-recommends "$2"
+}
+
+# conda_forge DIRECTORY PROGRAM PACKAGE...: without micromamba, the program on the PATH is used.
+conda_forge() {
+    directory=$1 program=$2
+    shift 2
+    [ -x "$directory/bin/$program" ] && return
+    command -v micromamba >/dev/null || { command -v "$program" >/dev/null; return; }
+    micromamba create --yes --quiet --prefix "$PWD/$directory" --override-channels --channel conda-forge "$@"
+}
+
+lists_updated=
+for name in "$@"; do
+    case $name in
+        chromium | curl | faketime | haproxy | keepalived | nginx | npm | prometheus | prometheus-alertmanager | \
+            redis-server | wrk) debian "$name" "$name" ;;
+        ip) debian ip iproute2 ;;
+        mkfs.xfs) debian mkfs.xfs xfsprogs ;;
+        promtool) debian promtool prometheus ;;
+        postgresql) ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || debian initdb postgresql ;;
+        rabbitmq) [ -d /usr/lib/rabbitmq ] || debian rabbitmq-server rabbitmq-server ;;
+        kubernetes) conda_forge .kubernetes helm kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 ;;
+        minio) conda_forge .minio mc minio-server minio-client ;;
+        *) echo "$0: unknown program: $name" >&2; exit 2 ;;
+    esac || echo "$name: not installed"
+done
