@@ -192,7 +192,7 @@ class Judge:
         if shard in self._set_back:
             return "set-back", "Bring newer disks back, or decide: shadowq restored."
         if lacking[QUARANTINED] and lost + len(lacking[QUARANTINED]) > spare:
-            return "quarantined", "Their logs say why. Copy their data directories first, and see docs/operating.md."
+            return "quarantined", "Their logs say why. Copy their data directories first: see docs/troubleshooting.md."
         if lost > spare:
             return "no-votes", f"Unless the former disks can be brought back: {_RECOVER}"
         steps = [f"Make room on {_names(lacking[NO_WRITES])}, or repair the disk."] if lacking[NO_WRITES] else []

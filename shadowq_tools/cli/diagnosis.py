@@ -305,7 +305,7 @@ def _replicas(look: Look) -> Iterator[Finding]:
         verb = "lack" if len(set(lacking)) > 1 else "lacks"
         yield Finding("replica-away", "queues", f"{_queues(lacking)} {verb} a replica", remedy)
     for node, queues in aside.items():
-        remedy = "Its log says why. Copy its data directory before you do anything: docs/operating.md says what to do."
+        remedy = "Its log says why. Copy its data directory before you do anything: see docs/troubleshooting.md."
         yield Finding("quarantined", node, f"has quarantined its replica of {_queues(queues)}", remedy)
     for node, queues in behind.items():
         yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", BEHIND_REMEDY)

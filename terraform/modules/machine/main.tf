@@ -89,7 +89,7 @@ resource "aws_route53_record" "this" {
 # The machine itself reports every minute whether its service is ready. Silence is an alarm, too.
 resource "aws_cloudwatch_metric_alarm" "ready" {
   alarm_name          = "${var.name} is not ready"
-  alarm_description   = "See docs/operating.md of ShadowQ."
+  alarm_description   = "See docs/troubleshooting.md of ShadowQ."
   namespace           = "ShadowQ"
   metric_name         = "Ready"
   dimensions          = { Machine = var.name }
