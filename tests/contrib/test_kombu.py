@@ -12,6 +12,7 @@ from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
 from shadowq.contrib.kombu.topology import EXPIRY_S_MIN, topic_matches
+from shadowq.protocol.ids import decode_handle
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.ports import free_ports
 from tests.contrib.conftest import WAIT_S, queues_at
@@ -56,6 +57,19 @@ def test_senders_follow_the_bindings_of_others(one: Connection, other: Connectio
     queue.unbind_from(Exchange("news"), "#.golf")
     other.Producer().publish("late", exchange="news", routing_key="mini.golf")
     assert drained(queue) == ["sport.golf", "mini.golf"]
+
+
+def test_tasks_use_all_shards(one: Connection, url: str) -> None:
+    queues = queues_at(url)
+    queues.managers.call("CreateQueue", QueueName="q", Attributes={"Shards": "2"})
+    shards = set()
+
+    def has_used_both() -> bool:
+        one.Producer().publish("x", routing_key="q", priority=5)
+        shards.update(decode_handle(delivery.handle)[0] for delivery in queues.receive("q", 10, 600))
+        return len(shards) == 2
+
+    wait_for(has_used_both, WAIT_S)
 
 
 def test_a_fanout_reaches_more_queues_than_one_page_has(one: Connection, other: Connection) -> None:

@@ -25,6 +25,7 @@ from shadowq.contrib.kombu.topology import Binding, Declaration
 from shadowq.contrib.managers import NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.queues import BATCH_MAX, Delivery
 from shadowq.contrib.threads import in_parallel
+from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "topic", "fanout"})
 UNANSWERED_KEY: Final = "shadowq_unanswered_key"
@@ -179,7 +180,7 @@ class Channel(virtual.Channel):
             self.session.events.publish(event)
             return
         self._inplace_augment_message(message, exchange, routing_key)
-        unique_key = message["properties"].pop(UNANSWERED_KEY, None) or uuid.uuid4().hex
+        unique_key = message["properties"].pop(UNANSWERED_KEY, None) or ANY_SHARD_KEY_PREFIX + uuid.uuid4().hex
         try:
             stored = self._publish(message, exchange, routing_key, unique_key)
         except UnavailableError:
