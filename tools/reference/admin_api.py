@@ -113,7 +113,7 @@ def _schema(kind: Any, schemas: Schema) -> Schema:
 
 
 def _name(reference: Schema) -> str:
-    return reference["$ref"].rpartition("/")[2]
+    return str(reference["$ref"].rpartition("/")[2])
 
 
 def _role(route: AnyRoute) -> str:
@@ -168,4 +168,4 @@ def _type(schema: Schema, used: list[str]) -> str:
     for key, word in (("items", "array"), ("additionalProperties", "map")):
         if schema.get(key):
             return f"{word} of {_type(schema[key], used)}"
-    return schema.get("type", "any")
+    return str(schema.get("type", "any"))
