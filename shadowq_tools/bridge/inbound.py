@@ -20,8 +20,9 @@ from typing import Final, NamedTuple, cast
 from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 from msgspec.structs import replace
 
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient
-from shadowq.protocol.bridging import IMPORT_PATH, REQUEST_BYTES_MAX, REQUEST_MESSAGES_MAX, Incoming, Progress, Run
+from shadowq.protocol.bridging import REQUEST_BYTES_MAX, REQUEST_MESSAGES_MAX, Incoming, Run
 from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge import metrics
@@ -108,7 +109,7 @@ class Inbound(Route):
                 self._read(consumer, partitions)
                 topic = self._kafka.topic(self.topic)
                 if topic.id != first.id:
-                    raise BridgeError("the topic was made anew, and will be read from its beginning")
+                    raise BridgeError("the topic was recreated, and will be read from its beginning")
                 while any(one.waiting for one in partitions):
                     self._deliver(partitions)
                 self._end_step(consumer, partitions)
@@ -117,7 +118,7 @@ class Inbound(Route):
         """Begins to read the partitions from number ``first`` on."""
         numbers = range(first, topic.partitions)[:REQUEST_MESSAGES_MAX]
         runs = [Run(f"kafka/{self.topic}/{topic.id}/{self._rules.generation}/{number}") for number in numbers]
-        found = zip(numbers, runs, self._post(IMPORT_PATH, runs, list[Progress]), strict=True)
+        found = zip(numbers, runs, self._post(routes.BRIDGE_IMPORT, runs), strict=True)
         added = [_Partition(number, run.source, progress.position) for number, run, progress in found]
         starts = [TopicPartition(self.topic, one.number, self._start(consumer, one)) for one in added]
         consumer.incremental_assign(starts)
@@ -141,7 +142,7 @@ class Inbound(Route):
     def _truncated(self, partition: _Partition, sign: str) -> ConfigError:
         return ConfigError(
             f"queue {self.queue} has partition {partition.number} of {self.topic} up to offset "
-            f"{partition.position - 1}, but {sign}. The partition was truncated, or the topic was made anew. To "
+            f"{partition.position - 1}, but {sign}. The partition was truncated, or the topic was recreated. To "
             f"deliver all that it has now, use --generation {self._rules.generation + 1} from now on. That applies to "
             "all routes of a bridge, so give this one a bridge of its own"
         )
@@ -160,7 +161,7 @@ class Inbound(Route):
         """Holds as many records as the queue has room for. Waits only for the first."""
         queue = self._look_at_queue()
         if queue["id"] != self._queue_id:
-            raise BridgeError("the queue was made anew or restored, and will get the records that it lacks")
+            raise BridgeError("the queue was recreated or restored, and will get the records that it lacks")
         room = min(self._rules.depth_max - queue["held"], REQUEST_MESSAGES_MAX)
         metrics.HELD_BACK.labels(*self._labels).set(room <= 0)
         if room <= 0:
@@ -208,7 +209,7 @@ class Inbound(Route):
                 run.messages.append(message)
             if run.messages:
                 sent.append((partition, replace(run, after_stamp=self._stamp_before(partition))))
-        answers = self._post(IMPORT_PATH, [run for _, run in sent], list[Progress])
+        answers = self._post(routes.BRIDGE_IMPORT, [run for _, run in sent])
         self._succeeded(sum(progress.taken for progress in answers))
         for (partition, _), progress in zip(sent, answers, strict=True):
             if progress.diverged:

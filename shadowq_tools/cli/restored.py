@@ -7,14 +7,16 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from typing import Any
 
-from shadowq.client.admin import AdminClient, Record
+from shadowq.admin import routes
+from shadowq.admin.rollbacks import RolledBackShard, UnlistedQueue
+from shadowq.client.admin import AdminClient
 from shadowq.terminal import fail, notify
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import table
 
-WAITING = ("QUEUE", "MAY LACK CHANGES SINCE", "UNTIL", "NODES AWAY")
+WAITING = ("QUEUE", "MAY LACK CHANGES SINCE", "UNTIL", "UNREACHABLE NODES")
 UNLISTED = ("QUEUE THAT ETCD LACKS", "ID", "MESSAGES", "LAST ENTRY", "REPLICAS FOUND", "NOTE")
 
 
@@ -28,7 +30,7 @@ def add_commands(commands: Any) -> None:
     )
     decision = restored.add_mutually_exclusive_group()
     decision.add_argument(
-        "--accept", action="store_true", help="let queues whose disks were set back go on without what they lack"
+        "--accept", action="store_true", help="unblock queues whose disks were rolled back, and accept their loss"
     )
     decision.add_argument(
         "--put-back",
@@ -38,7 +40,7 @@ def add_commands(commands: Any) -> None:
         help="put these queues back into etcd: names or ids; 'a*' are all that begin with a and have no note",
     )
     restored.add_argument(
-        "--without", nargs="+", default=[], metavar="NODE", help="with --accept: nodes that are away, and stay away"
+        "--without", nargs="+", default=[], metavar="NODE", help="with --accept: nodes that will not return"
     )
     restored.add_argument("--as", dest="name", default="", metavar="NAME", help="the new name of the queue put back")
     add_manager_options(restored)
@@ -52,7 +54,7 @@ def run_restored(options: argparse.Namespace) -> int:
         return fail("--without belongs to --accept")
     if options.accept:
         return _accept(options, admin)
-    report, unlisted = admin.get("/admin/restored"), admin.unlisted()
+    report, unlisted = admin.call(routes.ROLLED_BACK()), admin.unlisted()
     waiting = report["queues"]
     others = [row for row in verdict_texts.troubles(report) if row["cause"] != "set-back" and row["state"] != "full"]
     blocks = verdict_texts.paragraphs({"verdicts": others})
@@ -84,7 +86,7 @@ def _accept(options: argparse.Namespace, admin: AdminClient) -> int:
     print_result(options, {"waiting": queues}, text)
     if not set(away) <= set(without):
         notify(
-            f"not accepted: {', '.join(left)}. Nodes that are away may have what these queues lack: start them. "
+            f"not accepted: {', '.join(left)}. Unreachable nodes may have what these queues lack: start them. "
             f"If they will never return: shadowq restored --accept --without {' '.join(away)}"
         )
         return ATTENTION
@@ -97,7 +99,7 @@ def _accept(options: argparse.Namespace, admin: AdminClient) -> int:
 def _put_back(options: argparse.Namespace, admin: AdminClient) -> int:
     wanted, name = options.put_back, options.name
     unlisted = admin.unlisted()
-    chosen: dict[str, Record] = {}
+    chosen: dict[str, UnlistedQueue] = {}
     for text in wanted:
         matches = list(_matching(unlisted, text))
         if not matches:
@@ -116,26 +118,26 @@ def _put_back(options: argparse.Namespace, admin: AdminClient) -> int:
     return 0
 
 
-def _matching(unlisted: list[Record], text: str) -> Iterator[Record]:
+def _matching(unlisted: list[UnlistedQueue], text: str) -> Iterator[UnlistedQueue]:
     for queue in unlisted:
         named = text in {queue["name"], queue["id"]}
         if named or ("*" in text and not _note(queue) and fnmatchcase(queue["name"], text)):
             yield queue
 
 
-def _waiting(queues: list[Record]) -> str:
+def _waiting(queues: list[RolledBackShard]) -> str:
     rows = [
         (queue["queue"], queue["lacks_from"], queue["lacks_until"], ", ".join(queue["away"]) or "-") for queue in queues
     ]
     return table(WAITING, rows)
 
 
-def _unlisted(queue: Record) -> tuple[object, ...]:
+def _unlisted(queue: UnlistedQueue) -> tuple[object, ...]:
     found = f"{queue['holders']} of {queue['replicas']}"
     return queue["name"], queue["id"], queue["messages"], queue["last_entry"], found, _note(queue) or "-"
 
 
-def _note(queue: Record) -> str:
+def _note(queue: UnlistedQueue) -> str:
     """What speaks against putting it back as it was."""
     if queue["sealed"]:
         return "was being deleted"

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from shadowq.deprecated import METRICS as DEPRECATED
 from tests.integration.test_releases import needs_history
 from tests.releases import REPOSITORY, Release, unpack, with_commits
 from tests.surfaces import gone, probe, probe_release, recorded
+from tools.reference.metrics import metrics_of
 
 each_release = pytest.mark.parametrize("release", with_commits(), ids=lambda release: release.version)
 
@@ -31,6 +33,15 @@ def present(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
 def test_all_that_a_release_has_offered_is_still_there(release: Release, present: set[str]) -> None:
     lacking = gone(promised(release), present)
     assert not lacking, "keep these as deprecated names (shadowq/deprecated.py):\n" + "\n".join(lacking)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("process", ["manager", "node"])
+def test_the_reference_has_every_scraped_metric_with_its_type_and_labels(process: str, present: set[str]) -> None:
+    found = re.findall(rf"^metric {process} (shadowq_\w+)[ {{](\w+)}}?$", "\n".join(present), re.MULTILINE)
+    scraped = {(name, word) for name, word in found if name not in DEPRECATED and word != "le"}
+    assert ("shadowq_build_info", "version") in scraped
+    assert scraped <= {(metric.name, word) for metric in metrics_of(process) for word in (metric.type, *metric.labels)}
 
 
 @pytest.mark.parametrize(
@@ -62,12 +73,12 @@ def test_a_recorded_surface_is_that_of_its_release(release: Release, tmp_path: P
 
 REMOVALS = {
     "option shadowq keys list --etcd-ca": ("shadowq/deprecated.py", '"--etcd-ca":', '"--other":'),
-    "route manager POST /admin/replay": ("distribution_manager/admin/api.py", '"/admin/replay"', '"/admin/other"'),
+    "route manager POST /admin/replay": ("shadowq/admin/routes.py", '"/admin/replay"', '"/admin/other"'),
     "json manager GET /admin/status .nodes[].pid": ("shadowq/deprecated.py", '"pid"', '"other"'),
     "metric node shadowq_node_links gauge": ("shadow_nodes/server.py", '"links": (', '"other": ('),
     "terraform terraform variable package": ("terraform/variables.tf", 'variable "package"', 'variable "other"'),
     "chart .image": ("deploy/helm/shadowq/values.yaml", "\nimage:", "\nother:"),
-    "python shadowq.watch_token": ("shadowq/__init__.py", ', "watch_token"]', "]"),
+    "python shadowq.watch_token": ("shadowq/__init__.py", '    "watch_token",\n', ""),
     "proto shadowq.v1.CancelRequest.task = 2": ("shadowq/v1/tasks_pb2.py", r"\x04task\x18\x02", r"\x04task\x18\x0f"),
 }
 

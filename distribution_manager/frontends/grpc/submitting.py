@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from hashlib import sha256
 
 from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
@@ -16,12 +17,12 @@ from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
-from distribution_manager.frontends.grpc.dependencies import check_dependencies
+from distribution_manager.frontends.grpc.dependencies import Dependencies
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, invocation_of
 from distribution_manager.queues.message_rules import ATTRIBUTES_MAX, content_bytes
 from distribution_manager.queues.results import RefusalReason
-from shadowq.protocol.commands import Content, encode
+from shadowq.protocol.commands import FIRST_ATTEMPT, Content, encode
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
@@ -40,7 +41,7 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
         with caller.call("SendMessage") as call:
             queue = await call.queue(request.queue)
             with spans.submit(call.record, caller.parent) if spans else contextlib.nullcontext(caller.parent) as span:
-                batches = _batches(await _checked(caller, queue, request.tasks, span.x_ray if span else ""))
+                batches = _batches(await _checked(caller, queue, request.tasks, span.x_ray if span else "", metadata))
                 await send(call, queue, next(batches))
         for batch in batches:
             with caller.call("SendMessage") as call:
@@ -51,7 +52,9 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
     return pb.SubmitResponse(ids=ids)
 
 
-async def _checked(caller: Caller, queue: QueueMetadata, tasks: Sequence[pb.NewTask], trace: str) -> list[Content]:
+async def _checked(
+    caller: Caller, queue: QueueMetadata, tasks: Sequence[pb.NewTask], trace: str, metadata: Mapping[str, str]
+) -> list[Content]:
     check_range("tasks", len(tasks), 1, SUBMIT_MAX, "tasks")
     for place, task in enumerate(tasks):  # first: to go through a million entries would stall the manager
         check_range(f"tasks[{place}].after", len(task.after), 0, DEPENDENCIES_MAX, "ids or names")
@@ -59,16 +62,23 @@ async def _checked(caller: Caller, queue: QueueMetadata, tasks: Sequence[pb.NewT
         check_range(f"tasks[{place}].metadata", entries, 0, ATTRIBUTES_MAX, "entries")
     if problem := order_problem(tasks):
         raise invalid(*problem)
-    contents = []
+    queues, contents, with_options = caller.gate.queues, [], {}
     for place, task in enumerate(tasks):
         try:
             contents.append(content_of(task, caller.principal.sender_id, trace, fifo=queue.fifo))
             if len(tasks) > 1 or task.after:
-                await caller.gate.queues.check_message(queue, contents[-1], (caller.principal, caller.conditions))
+                with_options[place] = await queues.check_message(
+                    queue, contents[-1], (caller.principal, caller.conditions)
+                )
         except InvalidMessageError as error:
             raise invalid_task(place, error) from None
     if any(task.after for task in tasks):
-        await check_dependencies(caller, queue, tasks)
+        describe = partial(queues.describe, queue, principal=caller.principal)
+        is_retry = invocation_of(metadata, "", "")[1] > FIRST_ATTEMPT
+        dependencies = Dependencies(queue, describe, queues.unix_ms, is_retry)
+        need_results = {place for place, task in enumerate(tasks) if task.needs_results}
+        if problems := await dependencies.problems(with_options, need_results):
+            raise invalid(f"tasks[{min(problems)}].after", problems[min(problems)])
     return contents
 
 

@@ -89,7 +89,7 @@ def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
     shard["missing"] = 1
     shard["replicas"][1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
     (lacking,) = diagnose(look, look)
-    assert "that are away (n-b)" in lacking.remedy
+    assert "unreachable nodes back (n-b)" in lacking.remedy
 
 
 def test_nodes_that_a_recovery_has_given_up_are_not_asked_back(look: Look) -> None:
@@ -204,7 +204,7 @@ def test_a_manager_without_links_to_others(look: Look) -> None:
 def test_managers_that_cannot_be_reached_are_asked_through_others(monkeypatch: pytest.MonkeyPatch) -> None:
     """m-b answers only m-a, m-c nobody. Nothing is known of x."""
 
-    def get(client: AdminClient, path: str, query: dict[str, str] | None = None) -> Any:
+    def get(client: AdminClient, path: str, query: dict[str, str] | None = None, **_: float) -> Any:
         name = (query or {}).get("manager", "m-a")
         if path == "/admin/status":
             return healthy().status
