@@ -75,7 +75,7 @@ REMOVALS = {
     "option shadowq keys list --etcd-ca": ("shadowq/deprecated.py", '"--etcd-ca":', '"--other":'),
     "route manager POST /admin/replay": ("shadowq/admin/routes.py", '"/admin/replay"', '"/admin/other"'),
     "json manager GET /admin/status .nodes[].pid": ("shadowq/deprecated.py", '"pid"', '"other"'),
-    "metric node shadowq_node_links gauge": ("shadow_nodes/server.py", '"links": (', '"other": ('),
+    "metric node shadowq_node_links gauge": ("shadow_nodes/server.py", '"shadowq_node_links"', '"shadowq_other"'),
     "terraform terraform variable package": ("terraform/variables.tf", 'variable "package"', 'variable "other"'),
     "chart .image": ("deploy/helm/shadowq/values.yaml", "\nimage:", "\nother:"),
     "python shadowq.watch_token": ("shadowq/__init__.py", '    "watch_token",\n', ""),

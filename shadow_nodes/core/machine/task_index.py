@@ -54,8 +54,9 @@ class Task(Message):
     """How many of its deliveries were no attempts."""
     accounted: int = 0
     """See Received."""
-    tracked: bool = False
-    """False: all its deliveries began before version 3, which did not tell a retry from a crash."""
+    tracked: int = 0
+    """0: all its deliveries began before version 3, which did not tell a retry from a crash. It is no bool, because
+    postgres/jobs.sql, as existing databases have it, reads none."""
 
     @property
     def attempts(self) -> int:

@@ -123,7 +123,7 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
     task = Task(message.key, None, *identity, message.sent_ms, message.group_id, message.source, delivery, message.past)
     task.size_bytes = message.size_bytes
     task.since_ms = message.sent_ms
-    task.tracked = state.version > 2
+    task.tracked = int(state.version > 2)
     if options is not NO_OPTIONS or rules.status_ms:
         task.id = message_id(*identity)
         index.keys.put(task.id, task.key)

@@ -36,7 +36,7 @@ def take(state: State, command: Receive, wanted: int, until_ms: int) -> list[Tas
         if _may_run(state, task, number - task.unstarted):
             task.consumer = command.consumer
             if not task.tracked and state.version > 2:
-                task.tracked, task.accounted = True, number
+                task.tracked, task.accounted = 1, number
             first_ms = task.delivery.first_ms if number else now_ms
             lanes.deliver(state, task, group, Delivery(number + 1, first_ms, now_ms, until_ms))
             taken.append(task)

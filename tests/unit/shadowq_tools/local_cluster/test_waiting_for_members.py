@@ -60,6 +60,6 @@ def test_the_start_ends_when_each_manager_knows_all_nodes(tmp_path: Path, monkey
     cluster = LocalCluster(tmp_path, regions=["a", "b"], port=0)
     monkeypatch.setattr(cluster, "_spawn", lambda _: None)
     monkeypatch.setattr(cluster, "wait_ready", lambda *_, **__: None)
-    monkeypatch.setattr(cluster, "ask", lambda name, _: reports[name].pop(0))
+    monkeypatch.setattr(cluster, "ask", lambda name, *_: reports[name].pop(0))
     with cluster:
         assert not any(reports.values())

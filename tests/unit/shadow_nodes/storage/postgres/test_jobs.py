@@ -18,11 +18,12 @@ from tests.unit.shadow_nodes.storage.postgres.site import DATABASE, Site
 
 
 @pytest.mark.usefixtures("no_housekeeping")
-def test_the_view_has_each_message_of_a_deep_queue_once(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("version", [2, 3])
+def test_the_view_has_each_message_of_a_deep_queue_once(site, monkeypatch, version) -> None:
     monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 10)
     store, shard = site.open(), Shard()
     shard.now = int(time.time() * 1000)
-    shard.do(Upgrade(2))
+    shard.do(Upgrade(version))
 
     def shown(where: str = "true") -> list[str]:
         store.write([ShardWrite("a/0", checkpoint=Checkpoint(LOG_START, shard.checkpoint()))])
