@@ -10,6 +10,7 @@ from botocore.exceptions import ClientError
 from distribution_manager.core.cluster.queue_attributes import SHADOW_FACTOR, TAGS
 from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES
 from distribution_manager.core.cluster.task_attributes import TASK_ATTRIBUTES
+from shadowq.v1 import DECLARATIONS, FUNCTIONS
 
 from .conftest import Bench, eventually
 
@@ -42,7 +43,8 @@ def own(client: Any, url: str) -> dict[str, str]:
 
 
 def test_no_attribute_is_left_out() -> None:
-    assert set(TAGS.values()) == set(OWN) | TASK_ATTRIBUTES | set(SHARD_ATTRIBUTES)  # those have tests of their own
+    tested_elsewhere = TASK_ATTRIBUTES | set(SHARD_ATTRIBUTES)
+    assert set(TAGS.values()) == (set(OWN) | tested_elsewhere) - {FUNCTIONS, DECLARATIONS}  # only workers set these
 
 
 def test_as_attributes(bench: Bench) -> None:

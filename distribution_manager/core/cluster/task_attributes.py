@@ -51,7 +51,7 @@ def tags_of(attributes: Iterable[str]) -> dict[str, str]:
     return {"shadowq:" + re.sub(r"\B(?=[A-Z])", "-", name).lower(): name for name in sorted(attributes)}
 
 
-TASK_TAGS = tags_of(TASK_ATTRIBUTES)
+TASK_TAGS = tags_of(TASK_ATTRIBUTES - {FUNCTIONS, DECLARATIONS})
 
 _decode_names = msgspec.json.Decoder(list[str]).decode
 _decode_matches = msgspec.json.Decoder(dict[str, dict[str, list[str]]]).decode
