@@ -452,15 +452,23 @@ def test_the_example_has_one_name_and_roles_that_suffice_with_every_switch(deplo
     deployment.destroy("-parallelism=50", *options_for(VERSION))
 
 
-@pytest.mark.usefixtures("wheels")
-def test_an_upgrade_turns_the_switches_on(deployment: Deployment) -> None:
+def test_an_upgrade_turns_the_switches_on(deployment: Deployment, wheels: Path, tmp_path: Path) -> None:
+    pip("wheel", "-w", wheels, "--constraint", CONSTRAINTS, f"{wheels / wheel_name(VERSION)}[sqs]")
     deployment.write("main.tf", Path(__file__).with_name("aurora.tf").read_text())
     deployment.run("terraform", "get")
     options, issuer = [*options_for(VERSION), "-parallelism=50"], LocalIssuer()
     deployment.run("terraform", "apply", *options)
     wait_for(lambda: deployment.secret("access-key"), START_S, "the first access key")
     roles = json.dumps(issuer.roles(inline=True))
-    deployment.override("region", grpc=True, console={"cidrs": ["10.9.0.0/24"]}, roles=roles)
+    moto = "sqs --endpoint-url=http://127.0.0.1:5000"  # for SQS, version 1 of the command ignores AWS_ENDPOINT_URL
+    source, target = (deployment.aws(f"{moto} create-queue --queue-name={name}")["QueueUrl"] for name in ("in", "out"))
+    deployment.aws(f"{moto} send-message --queue-url={source} --message-body=bridged")
+    amazon = "https://sqs.us-east-1.amazonaws.com"
+    script = tmp_path / "terraform" / "modules" / "region" / "boot" / "bridge.sh"
+    to_moto = f'BRIDGE_ROUTES=$(echo "$BRIDGE_ROUTES" | sed "s,{amazon},http://{GATEWAY}:5000,g")\n'
+    script.write_text(to_moto + script.read_text())
+    bridge = {"from_sqs": {"q": [f"{amazon}/123456789012/in"]}, "to_sqs": {"q": [f"{amazon}/123456789012/out"]}}
+    deployment.override("region", grpc=True, console={"cidrs": ["10.9.0.0/24"]}, roles=roles, bridge=bridge)
     assert "machines to replace: 1 of 3" in deployment.run(sys.executable, "../../upgrade", *options)
 
     assert deployment.status()["managers"][0]["endpoint"] == "https://us-east-1.queues.example.org"
@@ -470,3 +478,11 @@ def test_an_upgrade_turns_the_switches_on(deployment: Deployment) -> None:
     deployment.run(sys.executable, "-c", ready)
     assume = f"sts assume-role-with-web-identity --endpoint-url=http://{address}:9324 --role-session-name=test"
     assert deployment.aws(assume, f"--role-arn={ROLE_ARN}", f"--web-identity-token={issuer.token()}")["Credentials"]
+
+    # the bridge restarts until its queue exists
+    key = parse_key(deployment.secret("access-key"))
+    sqs = ["env", f"AWS_ACCESS_KEY_ID={key[0]}", f"AWS_SECRET_ACCESS_KEY={key[1]}", "aws", "sqs"]
+    deployment.run(*sqs, f"--endpoint-url=http://{address}:9324", "create-queue", "--queue-name=q")
+    receive = ["aws", *moto.split(), "receive-message", f"--queue-url={target}", "--wait-time-seconds=20"]
+    wait_for(lambda: "bridged" in deployment.run(*receive), START_S, "the message, in and out again")
+    assert "shadowq_bridge_lag{" in deployment.run("curl", "--silent", "--fail", f"http://{address}:9624/metrics")
