@@ -82,6 +82,7 @@ def drill(
     return recorder.history()
 
 
+@pytest.mark.slow
 def test_killed_primary(cluster: LocalCluster, tmp_path: Path) -> None:
     def fault(queue: str) -> Collection[str]:
         cluster.kill(faults.primary_of(cluster, queue))
@@ -90,6 +91,7 @@ def test_killed_primary(cluster: LocalCluster, tmp_path: Path) -> None:
     drill(cluster, "primary", fault, tmp_path)
 
 
+@pytest.mark.slow
 def test_killed_owner(cluster: LocalCluster, tmp_path: Path) -> None:
     def fault(queue: str) -> Collection[str]:
         owner = faults.owner_of(cluster, queue)
@@ -127,6 +129,7 @@ def test_killed_owner_and_primary(cluster: LocalCluster, tmp_path: Path) -> None
     drill(cluster, "region", fault, tmp_path)
 
 
+@pytest.mark.slow
 def test_killed_etcd(cluster: LocalCluster, tmp_path: Path) -> None:
     def fault(queue: str) -> Collection[str]:
         cluster.kill("etcd")
