@@ -1,7 +1,7 @@
 """Queues as task frameworks need them: made on first use, under any name, with delays of any length.
 
-Invariants: each send has a unique key, so repeating it at another manager stores one message. A queue that exists is
-never changed: its attributes are the operator's.
+Invariants: each send has a unique key, so repeating it at another manager stores one message. Across shards, Celery's
+keys do not hold, and only the invocation id does. A queue that exists is never changed: it is the operator's.
 """
 
 from __future__ import annotations
