@@ -2,7 +2,7 @@
 
 Model: each manager judges each queue twice a second. A verdict follows heartbeats, so it may be wrong for LAG_US.
 Invariants checked here: while a queue is "available", its requests are not left unanswered for longer. A shard that has
-committed a request does not stay "unavailable" for longer, unless the cause is a new one.
+committed a request does not stay "unavailable" for longer, unless a new cause ends its commits.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ class Verdicts:
         self._served_us: dict[tuple[Process, str], int] = {}
         """By shard: since when it is "unavailable", and when it first committed all the same."""
         self._causes: dict[tuple[Process, str], str] = {}
+        self._commits_us: dict[tuple[Process, str], list[int]] = {}
+        """All commits while it is "unavailable", so that changing causes hide no wrong verdict."""
 
     def asked(self, me: Process, shard: str, command: Command | None) -> Callable[..., None]:
         """Returns what is to be called with the answer. Receives may wait, or be hung up: they prove nothing."""
@@ -53,6 +55,7 @@ class Verdicts:
                 self._excused_us[me, queue_id_of(shard)] = loop.now_us
                 if self._unavailable_us.get((me, request.shard), began_us) < began_us:
                     self._served_us.setdefault((me, request.shard), loop.now_us)
+                    self._commits_us.setdefault((me, request.shard), []).append(loop.now_us)
 
         return answered
 
@@ -81,14 +84,17 @@ class Verdicts:
         now_us, key = self._world.loop.now_us, (me, shard)
         if verdict is None or verdict.state != "unavailable":
             self._unavailable_us.pop(key, None)
+            self._commits_us.pop(key, None)
             self._served_us.pop(key, None)
             return
         if self._causes.get(key) != verdict.cause:  # an earlier commit says nothing of the next outage
             self._causes[key] = verdict.cause
             self._served_us.pop(key, None)
         self._unavailable_us.setdefault(key, now_us)
-        if now_us - self._served_us.get(key, now_us) > LAG_US:
-            del self._served_us[key]
+        commits_us = self._commits_us.get(key, [0])
+        if max(now_us - self._served_us.get(key, now_us), commits_us[-1] - commits_us[0]) > LAG_US:
+            self._served_us.pop(key, None)
+            self._commits_us.pop(key, None)
             self._world.watch.violation("verdict", f"{shard} commits, but {me.manager} says: {verdict.reason}")
 
     def unsettled(self) -> str:
