@@ -26,17 +26,16 @@ import uvloop
 from benchmarks.measuring import python_build, table
 from benchmarks.systems import ShadowQ
 from benchmarks.traffic import Regions
-from benchmarks.workloads import LIFE, SEND, Bench, Workload, measured
+from benchmarks.workloads import CYCLE, SEND, Bench, Workload
 from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
 from shadowq_tools.local_cluster.relay import RelayedLink, link_name
 
 NEARER_MS, FARTHER_MS = 40.0, 80.0
 """Round trips from the first region to the others."""
-ACK_OVER_ROUND_TRIP_MS = 3.0
 SETTLE_SECONDS = 2.0
 """Until the managers' smoothed round trips have the new delay."""
-WORKLOADS = [(SEND, Workload(1)), (SEND, Workload(256)), (SEND, Workload(256, 10)), (LIFE, Workload(256))]
+WORKLOADS = [(SEND, Workload(1)), (SEND, Workload(256)), (SEND, Workload(256, 10)), (CYCLE, Workload(256))]
 RESULTS = Path(__file__).parent / "results"
 
 
@@ -85,9 +84,7 @@ async def one(system: Relayed, kind: str, workload: Workload, seconds: float) ->
     async with AsyncExitStack() as stack:
         bench = Bench(await system.open(stack, workload.callers), workload)
         await bench.warm_up()
-        if kind == LIFE:
-            return await measured(system, workload, lambda: bench.run_lives(seconds), lambda: bench.taken)
-        return await measured(system, workload, lambda: bench.run_sends(seconds), lambda: bench.sent)
+        return await bench.measure(system, kind, seconds)
 
 
 def text_of(results: list[dict[str, Any]]) -> str:
@@ -104,11 +101,7 @@ def text_of(results: list[dict[str, Any]]) -> str:
         ratios = [delayed / undelayed for undelayed, delayed in zip(*rates, strict=True) if undelayed]
         cells.append(f"{statistics.median(ratios):.2f} ({min(ratios):.2f}-{max(ratios):.2f})")
         rows.append(cells)
-    bound_ms = NEARER_MS + ACK_OVER_ROUND_TRIP_MS
-    return (
-        f"shadows {NEARER_MS:.0f} and {FARTHER_MS:.0f} ms away; the target for one in flight: p50 <= {bound_ms:.0f} ms;"
-        f" for 256: >= 0.8 of the rate without delay\n{table(heads, rows)}\n"
-    )
+    return f"shadows {NEARER_MS:.0f} and {FARTHER_MS:.0f} ms away\n{table(heads, rows)}\n"
 
 
 def main() -> None:

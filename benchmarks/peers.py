@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import logging
 import os
 import shutil
 import socket
 from contextlib import AsyncExitStack
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from benchmarks.measuring import run_concurrently
 from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for, wait_for_port
-from benchmarks.systems import REPLICAS, Caller
+from benchmarks.systems import FEW_QUEUES_MAX, REPLICAS, Caller
 from benchmarks.traffic import Regions
 from shadowq_tools.local_cluster.ports import free_ports
 
@@ -22,8 +25,14 @@ class ReplicatedPeer(Spawned):
     sends_only = False
     slow = False
     has_fifo = False
-    queues_max = 10
+    queues_max = 1_000
     depth_max = 1_000_000
+    url = ""
+    """The client's server. It leads every queue."""
+    _numbers = itertools.count(1)
+
+    def roles(self) -> dict[str, int]:
+        return {}
 
 
 # --- NATS JetStream ------------------------------------------------------------------------------------------------
@@ -35,6 +44,10 @@ max_payload: 8MB
 jetstream {{ store_dir: "{store}", sync_interval: always }}
 cluster {{ name: bench, listen: {host}:{route}, routes: [{routes}] }}
 """
+NATS_CONSUMER = "taker"
+STREAMS_AT_ONCE = 16
+NATS_REQUEST_SECONDS_MAX = 2.0
+"""A request during an election gets no answer, and is retried."""
 
 
 class NatsCaller:
@@ -59,9 +72,14 @@ class NatsCaller:
             await message.ack()
         return len(messages)
 
+    async def stop_consuming(self) -> None:
+        """A pull consumer gets messages only on request."""
+
 
 class Nats(ReplicatedPeer):
     name = "NATS R3"
+    leader = "bench0"
+    """The name of the server at ``url``."""
     note = (
         "JetStream work-queue stream, R3, sync_interval always; a batch is ten publishes at once;"
         " acks of consumers are not confirmed (ShadowQ confirms deletes)"
@@ -69,14 +87,10 @@ class Nats(ReplicatedPeer):
 
     async def start(self, folder: Path) -> None:
         program = installed_program("nats-server")
-        try:
-            import nats  # noqa: PLC0415 - a bench-only dependency
-        except ImportError as error:
-            raise Absent("nats-py is not installed: make bench installs it") from error
+        if find_spec("nats") is None:
+            raise Absent("nats-py is not installed: make bench installs it")
         if program is None:
             raise Absent("nats-server is not installed: make bench installs it")
-        self._nats = nats
-        self._numbers = itertools.count(1)
         ports = free_ports(2 * REPLICAS)
         clients, routes = ports[:REPLICAS], ports[REPLICAS:]
         for number, (port, route) in enumerate(zip(clients, routes, strict=True)):
@@ -93,7 +107,7 @@ class Nats(ReplicatedPeer):
                 encoding="utf-8",
             )
             self._processes.append(spawn([program, "-c", str(config)], folder / f"nats-{number}.log"))
-        self._url = f"nats://{HOST}:{clients[0]}"
+        self.url = f"nats://{HOST}:{clients[0]}"
         await wait_for_port(clients[0], self.name)
         await wait_for(self._try, self.name)
 
@@ -105,23 +119,49 @@ class Nats(ReplicatedPeer):
         return {str(process.pid): group([process]) for process in self._processes}
 
     async def open(self, stack: AsyncExitStack, callers: int, queues: int = 1, *, fifo: bool = False) -> list[Caller]:
+        import nats  # noqa: PLC0415 - a bench-only dependency
+
         assert not fifo
-        connection = await self._nats.connect(self._url, max_reconnect_attempts=2)
+        connection = await nats.connect(self.url, max_reconnect_attempts=2)
         stack.push_async_callback(connection.close)
         context = connection.jetstream(timeout=30)
-        on_each = [await self._stream(stack, context, -(-callers // queues)) for _ in range(queues)]
+        on_each: list[list[Caller]] = []
+
+        async def add_stream() -> None:
+            name = f"BENCH{next(self._numbers)}"
+            stream = {
+                "name": name,
+                "subjects": [name],
+                "num_replicas": REPLICAS,
+                "retention": "workqueue",
+                "storage": "file",
+            }
+            await wait_for(lambda: _ask_nats(connection, f"STREAM.CREATE.{name}", stream), name)
+            if queues <= FEW_QUEUES_MAX:
+                stack.push_async_callback(context.delete_stream, name)
+            await wait_for(lambda: self._require_leader(connection, "STREAM", name), name)
+            await context.add_consumer(name, durable_name=NATS_CONSUMER, ack_wait=3600, max_ack_pending=100_000)
+            await wait_for(lambda: self._require_leader(connection, "CONSUMER", f"{name}.{NATS_CONSUMER}"), name)
+            pulls = [await context.pull_subscribe_bind(NATS_CONSUMER, name) for _ in range(-(-callers // queues))]
+            on_each.append([NatsCaller(context, name, pull) for pull in pulls])
+
+        await run_concurrently(STREAMS_AT_ONCE, add_stream, calls=queues)
         return [caller for turn in zip(*on_each, strict=True) for caller in turn]
 
-    async def _stream(self, stack: AsyncExitStack, context: Any, callers: int) -> list[Caller]:
-        name = f"BENCH{next(self._numbers)}"
-        config = self._nats.js.api.StreamConfig(
-            name=name, subjects=[name], num_replicas=REPLICAS, retention="workqueue", storage="file"
-        )
-        await context.add_stream(config)
-        stack.push_async_callback(context.delete_stream, name)
-        consumer = self._nats.js.api.ConsumerConfig(ack_wait=3600, max_ack_pending=100_000)
-        pulls = [await context.pull_subscribe(name, durable="taker", config=consumer) for _ in range(callers)]
-        return [NatsCaller(context, name, pull) for pull in pulls]
+    async def _require_leader(self, connection: Any, kind: str, name: str) -> None:
+        """A stream and its consumer are two Raft groups. If another server leads this one, it is asked to hand over."""
+        leader = (await _ask_nats(connection, f"{kind}.INFO.{name}"))["cluster"]["leader"]
+        if leader != self.leader:
+            await _ask_nats(connection, f"{kind}.LEADER.STEPDOWN.{name}", {"placement": {"preferred": self.leader}})
+            raise RuntimeError(f"the leader is {leader}")
+
+
+async def _ask_nats(connection: Any, subject: str, request: object = None) -> Any:
+    body = b"" if request is None else json.dumps(request).encode()
+    answer = json.loads((await connection.request(f"$JS.API.{subject}", body, timeout=NATS_REQUEST_SECONDS_MAX)).data)
+    if "error" in answer:
+        raise RuntimeError(f"{subject}: {answer['error']}")
+    return answer
 
 
 # --- RabbitMQ ------------------------------------------------------------------------------------------------------
@@ -138,7 +178,7 @@ disk_free_limit.absolute = 50MB
 
 
 class RabbitCaller:
-    """Consumes only from its first ``take`` on, so that a measurement of sends has no receives."""
+    """Consumes only from a ``take`` until ``stop_consuming``, so that a measurement of sends has no receives."""
 
     def __init__(self, channel: Any, queue: Any) -> None:
         import aio_pika  # noqa: PLC0415 - a bench-only dependency
@@ -149,6 +189,7 @@ class RabbitCaller:
         self._queue = queue
         self._arrived: asyncio.Queue[Any] = asyncio.Queue()
         self._consuming = False
+        self._tag = ""
 
     async def _publish(self, data: bytes) -> None:
         await self._exchange.publish(self._message(data, delivery_mode=self._persistent), routing_key=self._queue.name)
@@ -163,7 +204,7 @@ class RabbitCaller:
     async def take(self, count: int) -> int:
         if not self._consuming:
             self._consuming = True
-            await self._queue.consume(self._arrived.put)
+            self._tag = await self._queue.consume(self._arrived.put)
         try:
             messages = [await asyncio.wait_for(self._arrived.get(), 1)]
         except TimeoutError:
@@ -174,6 +215,11 @@ class RabbitCaller:
             await message.ack()
         return len(messages)
 
+    async def stop_consuming(self) -> None:
+        if self._consuming:
+            self._consuming = False
+            await self._queue.cancel(self._tag)
+
 
 class Rabbit(ReplicatedPeer):
     name = "RabbitMQ quorum"
@@ -183,16 +229,12 @@ class Rabbit(ReplicatedPeer):
     )
 
     async def start(self, folder: Path) -> None:
-        try:
-            import aio_pika  # noqa: PLC0415 - a bench-only dependency
-        except ImportError as error:
-            raise Absent("aio-pika is not installed: make bench installs it") from error
+        if find_spec("aio_pika") is None:
+            raise Absent("aio-pika is not installed: make bench installs it")
         server, epmd = RABBIT_BIN / "rabbitmq-server", shutil.which("epmd")
         if not server.exists() or epmd is None:
             raise Absent("rabbitmq-server is not installed: apt-get install rabbitmq-server")
-        self._connect = aio_pika.connect
         logging.getLogger("aiormq").setLevel(logging.ERROR)  # it warns for each deleted queue
-        self._numbers = itertools.count(1)
         home = folder / "rabbit"
         home.mkdir()
         (home / ".erlang.cookie").write_text("benchmark", encoding="ascii")
@@ -236,8 +278,10 @@ class Rabbit(ReplicatedPeer):
         return {str(process.pid): group([process]) for process in self._processes[1:]}
 
     async def open(self, stack: AsyncExitStack, callers: int, queues: int = 1, *, fifo: bool = False) -> list[Caller]:
+        import aio_pika  # noqa: PLC0415 - a bench-only dependency
+
         assert not fifo
-        connection = await self._connect(self.url)
+        connection = await aio_pika.connect(self.url)
         stack.push_async_callback(connection.close)
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=max(20, 2 * callers))
@@ -245,6 +289,7 @@ class Rabbit(ReplicatedPeer):
         on_each: list[Caller] = []
         for _ in range(queues):
             queue = await channel.declare_queue(f"bench-{next(self._numbers)}", durable=True, arguments=arguments)
-            stack.push_async_callback(queue.delete, if_unused=False, if_empty=False)
+            if queues <= FEW_QUEUES_MAX:
+                stack.push_async_callback(queue.delete, if_unused=False, if_empty=False)
             on_each.append(RabbitCaller(channel, queue))
         return on_each * -(-callers // queues)

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.measuring import table
+from benchmarks.workloads import CYCLE
 
 Result = dict[str, Any]
 Group = tuple[str, str]
@@ -37,11 +38,18 @@ def grouped(report: Result) -> dict[Group, dict[str, list[Result]]]:
     return groups
 
 
+def ratios_of(ours: list[Result], others: list[Result]) -> list[float]:
+    """The ratio of the rates, in each round that both have."""
+    rates = {item["round"]: item["per_second"] for item in others}
+    return [item["per_second"] / rates[item["round"]] for item in ours if rates.get(item["round"])]
+
+
 def text_of(report: Result, ours: str) -> str:
     """``ours``: the name of the system that is compared with each of the others."""
     lines = [
         f"{report['began']}, {report['machine']}, load {report['load_before'][0]:.1f} to {report['load_after'][0]:.1f},"
-        f" {report['rounds']} rounds of {report['seconds']} s",
+        f" {report['rounds']} rounds of {report['seconds']} s ({report['many_queues_seconds']} s with many queues),"
+        f" {report['distance_ms']} ms between regions",
         *(f"  {name}: {note}" for name, note in report["notes"].items()),
         *(f"  {name}: ABSENT: {reason}" for name, reason in report["absent"].items()),
         *(f"  LEFT OUT: {line}" for line in report["left_out"]),
@@ -53,7 +61,34 @@ def text_of(report: Result, ours: str) -> str:
         lines.append(f"{kind}, {workload}")
         rows = [_row(name, items, by_system.get(ours, []), name == ours) for name, items in by_system.items()]
         lines += [table(["system", *COLUMNS, f"{ours}'s ratio (min-max)"], rows), ""]
-    return "\n".join(lines)
+    return "\n".join([*lines, _summary(report, ours), "", _costs(report, ours), ""])
+
+
+def _median(items: list[Result], field: str) -> float:
+    return float(statistics.median(item[field] for item in items))
+
+
+def _summary(report: Result, ours: str) -> str:
+    others = [name for name in report["notes"] if name != ours]
+    rows = []
+    for group, by_system in grouped(report).items():
+        if items := by_system.get(ours):
+            row = [", ".join(group), f"{_median(items, 'per_second'):,.0f}", f"{_median(items, 'p50_ms'):.1f}"]
+            ratios = (ratios_of(items, by_system.get(name, [])) for name in others)
+            rows.append(row + [f"{statistics.median(found):.2f}" if found else "" for found in ratios])
+    return table([ours, "messages/s", "p50, ms", *(f"ratio to {name}" for name in others)], rows)
+
+
+def _costs(report: Result, ours: str) -> str:
+    rows = []
+    for (kind, workload), by_system in grouped(report).items():
+        if kind == CYCLE and (items := by_system.get(ours)) and "manager_cpu_us" in items[0]:
+            times = [_median(items, field) for field in ("manager_cpu_us", "node_cpu_us")]
+            shares = (_median(items, field) for field in ("between_regions_per_body_byte", "written_per_body_byte"))
+            sizes = [share * items[0]["body_bytes"] for share in shares]
+            rows.append([workload, *(f"{value:,.0f}" for value in times + sizes)])
+    heads = ["cost per cycle", "manager CPU, µs", "node CPU, µs", "bytes between regions", "bytes to all disks"]
+    return table(heads, rows) if rows else ""
 
 
 def _row(name: str, items: list[Result], ours: list[Result], is_ours: bool) -> list[str]:
@@ -64,7 +99,7 @@ def _row(name: str, items: list[Result], ours: list[Result], is_ours: bool) -> l
         digits = _DIGITS.get(field, _DIGITS_DEFAULT)
         cells.append(f"{statistics.median(values) / scale:,.{digits}f}" if values else "")
     rates = {item["round"]: item["per_second"] for item in items}
-    ratios = [item["per_second"] / rates[item["round"]] for item in ours if rates.get(item["round"])]
+    ratios = ratios_of(ours, items)
     if ratios and not is_ours:
         cells.append(f"{statistics.median(ratios):.2f} x ({min(ratios):.2f}-{max(ratios):.2f})")
     else:

@@ -34,11 +34,11 @@ def spawn(command: list[str], log: Path, environment: dict[str, str] | None = No
         )
 
 
-async def end(processes: list[subprocess.Popen[bytes]]) -> None:
+async def end(processes: list[subprocess.Popen[bytes]], first: signal.Signals = signal.SIGTERM) -> None:
     """Ends all processes in the groups of these processes."""
     for process in processes:
         with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGTERM)
+            os.killpg(process.pid, first)
     for process in processes:
         with suppress(subprocess.TimeoutExpired):
             await asyncio.to_thread(process.wait, STOP_SECONDS_MAX)
@@ -97,7 +97,9 @@ class Spawned:
         self._processes: list[subprocess.Popen[bytes]] = []
 
     async def stop(self) -> None:
-        await end(self._processes)
+        """Kills them: nobody needs their data, and a graceful shutdown with many queues takes long."""
+        await end(self._processes, signal.SIGKILL)
+        self._processes.clear()
 
     def pids(self) -> list[int]:
         return group(self._processes)

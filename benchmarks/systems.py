@@ -25,6 +25,8 @@ from shadowq_tools.local_cluster.ports import free_ports
 from tests.postgres_server import ABSENT, NodeOptions, PostgresServer, options_for, programs
 
 REPLICAS = 3
+FEW_QUEUES_MAX = 10
+"""More queues are not deleted one by one: their cluster serves one workload, and is then discarded."""
 GROUPS = 1_000
 """Message groups of a FIFO queue: so many that callers do not wait for each other."""
 
@@ -34,6 +36,9 @@ class Caller(Protocol):
 
     async def take(self, count: int) -> int:
         """Receives and deletes up to ``count`` messages. Returns their number, which is 0 after a timeout."""
+
+    async def stop_consuming(self) -> None:
+        """The server delivers nothing until the next ``take``."""
 
 
 class System(Protocol):
@@ -57,6 +62,9 @@ class System(Protocol):
 
     def regions(self) -> Regions:
         """The processes by region. Empty for a system with one process."""
+
+    def roles(self) -> dict[str, int]:
+        """The processes whose CPU time is also reported separately, for sizing."""
 
     async def open(self, stack: AsyncExitStack, callers: int, queues: int = 1, *, fifo: bool = False) -> list[Caller]:
         """At least ``callers`` callers on empty queues, and at least one per queue. ``stack`` closes them."""
@@ -101,6 +109,9 @@ class SqsCaller:
                 raise RuntimeError(f"entries failed: {answer}")
         return len(handles)
 
+    async def stop_consuming(self) -> None:
+        """SQS delivers only on request."""
+
 
 class FifoCaller(SqsCaller):
     """Every message has a new deduplication id. The messages use GROUPS groups in turn."""
@@ -138,16 +149,16 @@ class SqsSystem:
     def regions(self) -> Regions:
         return {}
 
+    def roles(self) -> dict[str, int]:
+        return {}
+
     def attributes(self) -> dict[str, str]:
         """Attributes of all its queues."""
         return {}
 
     async def open(self, stack: AsyncExitStack, callers: int, queues: int = 1, *, fifo: bool = False) -> list[Caller]:
-        """If there are many queues, the next workload uses them again. Then a few messages may still be in them."""
         client = await stack.enter_async_context(SqsClient(self.endpoint, callers))
-        names = [f"bench-many-{number}" for number in range(queues)]
-        if queues == 1:
-            names = [f"bench-{next(self._numbers)}"]
+        names = [f"bench-{next(self._numbers)}" for _ in range(queues)]
         attributes = self.attributes() | {"VisibilityTimeout": "3600"} | ({"FifoQueue": "true"} if fifo else {})
         urls = [await client.create_queue(name + (".fifo" if fifo else ""), **attributes) for name in names]
         kind = FifoCaller if fifo else SqsCaller
@@ -172,6 +183,11 @@ class ShadowQ(SqsSystem):
 
     def pids(self) -> list[int]:
         return [pid for pid in self.cluster.pids.values() if pid is not None]
+
+    def roles(self) -> dict[str, int]:
+        """The owner and the primary."""
+        pids = {kind: self.cluster.pids[f"{kind}-{self.cluster.regions[0]}"] for kind in ("manager", "node")}
+        return {kind: pid for kind, pid in pids.items() if pid is not None}
 
     def attributes(self) -> dict[str, str]:
         """Without delays between regions, ShadowQ might place the primary in another region than the client's."""

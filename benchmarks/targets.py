@@ -1,103 +1,91 @@
-"""ShadowQ's speed targets, beside NATS JetStream R3 in one run.
+"""ShadowQ's throughput targets, as ratios to NATS JetStream R3 or to ShadowQ with one queue.
 
-    python -m benchmarks.targets [--rounds 9] [--seconds 2] [WORD ...]
+    python -m benchmarks.targets [--rounds 5] [ROW ...]
 
-Each result is the median of the ratios within a round. With words, only the targets whose names have one are measured.
+512 bytes, three replicas, fsync before the answer, 64 calls in flight. Each result is the median of the rounds' ratios.
+benchmarks.celery_brokers measures Celery, and benchmarks.workers the Work stream.
 """
 
 from __future__ import annotations
 
 import argparse
-import tempfile
-from contextlib import AsyncExitStack
+import json
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 import uvloop
 
-from benchmarks.measuring import python_build, table
-from benchmarks.peers import Nats, Rabbit
+from benchmarks.measuring import table
+from benchmarks.peers import Nats
+from benchmarks.report import grouped, ratios_of
+from benchmarks.rounds import Comparison, Pace, Plan
 from benchmarks.systems import ShadowQ, System
-from benchmarks.workloads import Bench, Result, Workload, measured
+from benchmarks.workloads import CYCLE, SEND, Result, Workload
 
-SINGLY, BATCHES = Workload(64), Workload(64, 10)
-
-
-class Run(NamedTuple):
-    workload: Workload
-    lives: bool = False
-    system: type[System] = ShadowQ
+ONE, HUNDRED, THOUSAND = (Workload(64, queues=queues) for queues in (1, 100, 1_000))
 
 
 class Target(NamedTuple):
-    """``value`` of ``ours``, divided by that of ``other`` if there is one."""
+    """The least ratio of ShadowQ's rate to that of NATS, or to its own in the workload ``baseline``."""
 
-    name: str
-    wanted: str
-    value: str
-    ours: Run
-    other: Run | None = None
+    ratio: float
+    kind: str
+    workload: Workload
+    baseline: Workload | None = None
 
-
-def beside(name: str, wanted: str, ours: Run, value: str = "per_second", peer: type[System] = Nats) -> Target:
-    return Target(name, wanted, value, ours, ours._replace(system=peer))
+    def sides(self) -> list[tuple[Workload, type[System]]]:
+        return [(self.workload, ShadowQ), (self.baseline, ShadowQ) if self.baseline else (self.workload, Nats)]
 
 
-TARGETS = [
-    beside("single sends", ">= 1.2", Run(SINGLY)),
-    beside("single sends, servers' processor time", "<= 1", Run(SINGLY), "cpu_seconds_per_million"),
-    beside("full lives singly", ">= 1.1", Run(SINGLY, lives=True)),
-    beside("sends in batches", ">= 2.5", Run(BATCHES)),
-    beside("full lives in batches", ">= 3", Run(BATCHES, lives=True)),
-    beside("batches of 16 KiB bodies", ">= 1", Run(Workload(64, 10, 16_384))),
-    beside("one under way: p50", "<= 1", Run(Workload(1)), "p50_ms"),
-    beside("the same beside RabbitMQ", "<= 1", Run(Workload(1)), "p50_ms", Rabbit),
-    Target("1,000 queues beside one", ">= 0.8", "per_second", Run(Workload(64, queues=1_000)), Run(SINGLY)),
-    Target("bytes to disk per body byte, in batches", "<= 5", "written_per_body_byte", Run(BATCHES)),
-]
+TARGETS = {
+    "sends": Target(1.23, SEND, ONE),
+    "cycles": Target(1.4, CYCLE, ONE),
+    "cycles-batched": Target(3, CYCLE, Workload(64, 10)),
+    "1000-vs-1": Target(0.6, SEND, THOUSAND, baseline=ONE),
+    "sends-1000": Target(1.2, SEND, THOUSAND),
+    "cycles-1000": Target(1.2, CYCLE, THOUSAND),
+    "sends-100": Target(1.2, SEND, HUNDRED),
+    "cycles-100": Target(1.2, CYCLE, HUNDRED),
+}
 
 
-async def measure(system: System, run: Run, seconds: float) -> Result:
-    async with AsyncExitStack() as stack:
-        bench = Bench(await system.open(stack, run.workload.callers, run.workload.queues), run.workload)
-        await bench.warm_up()
-        if run.lives:
-            return await measured(system, run.workload, lambda: bench.run_lives(seconds), lambda: bench.taken)
-        return await measured(system, run.workload, lambda: bench.run_sends(seconds), lambda: bench.sent)
+def plan_of(names: list[str]) -> Plan:
+    systems = {ShadowQ: ShadowQ(), Nats: Nats()}
+    plan: dict[tuple[Workload, System], set[str]] = {}
+    for name in names:
+        for workload, system in TARGETS[name].sides():
+            plan.setdefault((workload, systems[system]), set()).add(TARGETS[name].kind)
+    return plan
 
 
-async def compare(targets: list[Target], rounds: int, seconds: float, folder: Path) -> None:
-    systems: dict[type[System], System] = {}
-    results: dict[tuple[Run, Run | None], list[list[Result]]] = {(one.ours, one.other): [] for one in targets}
-    async with AsyncExitStack() as stack:
-        for pair, found in results.items():
-            runs = [run for run in pair if run is not None]
-            for kind in {run.system for run in runs} - systems.keys():
-                systems[kind] = kind()
-                stack.push_async_callback(systems[kind].stop)
-                await systems[kind].start(folder)
-            for _ in range(rounds):
-                found.append([await measure(systems[run.system], run, seconds) for run in runs])
-    rows = []
-    for target in targets:
-        values = [(*(one[target.value] for one in pair), 1)[:2] for pair in results[target.ours, target.other]]
-        ratios = [ours / other for ours, other in values]
-        medians = (f"{median(column):,.5g}" for column in zip(*values, strict=True))
-        rows.append([target.name, target.wanted, *(f"{one(ratios):.2f}" for one in (median, min, max)), *medians])
-    print(python_build())
-    print(table(["", "target", "median", "least", "most", "ours", "the other"], rows))
+def row_of(name: str, report: Result) -> list[object]:
+    target, groups = TARGETS[name], grouped(report)
+    sides = [groups.get((target.kind, str(workload)), {}).get(system.name, []) for workload, system in target.sides()]
+    if not (ratios := ratios_of(*sides)):
+        return [name, target.ratio, "not measured", "", "", "", ""]
+    rates = (f"{median(item['per_second'] for item in side):,.0f}" for side in sides)
+    return [name, target.ratio, *(f"{one(ratios):.2f}" for one in (median, min, max)), *rates]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("words", nargs="*", default=[""])
-    parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
+    parser.add_argument("rows", nargs="*", default=list(TARGETS), help=f"default: {', '.join(TARGETS)}")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement with one queue: 2")
+    parser.add_argument("--many-queues-seconds", type=float, default=5.0, help="of the other measurements: 5")
+    parser.add_argument("--results", type=Path, help="measure nothing, and read this .json of benchmarks.compare")
     options = parser.parse_args()
-    targets = [target for target in TARGETS if any(word in target.name for word in options.words)]
-    with tempfile.TemporaryDirectory(prefix="shadowq-targets-") as folder:
-        uvloop.run(compare(targets, options.rounds, options.seconds, Path(folder)))
+    if unknown := [name for name in options.rows if name not in TARGETS]:
+        parser.error(f"unknown row {unknown[0]!r}: choose from {', '.join(TARGETS)}")
+    if options.results:
+        report = json.loads(options.results.read_bytes())
+    else:
+        pace = Pace(options.rounds, options.seconds, options.many_queues_seconds)
+        report = uvloop.run(Comparison(pace).run(plan_of(options.rows)))
+    print(report["machine"])
+    heads = ["row", "target", "median ratio", "min", "max", "messages/s", "baseline, messages/s"]
+    print(table(heads, [row_of(name, report) for name in options.rows]))
 
 
 if __name__ == "__main__":

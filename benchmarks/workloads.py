@@ -1,8 +1,8 @@
 """The workloads of a comparison, and how one of them is measured on one system.
 
 Model: a Workload has a number of concurrent callers, messages per call, bytes per message, queues, FIFO or not, and a
-depth. Three kinds are measured, on new queues: sends; receives with deletes; and full lives, which are all three
-together. A workload with a depth measures only full lives, on a queue that is filled once and keeps its depth.
+depth. Three kinds are measured, on new queues: sends; receives with deletes; and cycles, which are all three
+together. A workload with a depth measures only cycles, on a queue that is filled once and keeps its depth.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from benchmarks.measuring import Timings, Usage, run_concurrently
+from benchmarks.measuring import Timings, Usage, cpu_seconds, run_concurrently
 from benchmarks.systems import Caller, System
 from benchmarks.traffic import Traffic
 
-SEND, TAKE, LIFE = "send", "receive+delete", "full life"
+SEND, TAKE, CYCLE = "send", "receive+delete", "cycle"
 WARM_UP_CALLS = 20
 EMPTY_TAKES_MAX = 3
 FILLERS = 16
@@ -57,7 +57,7 @@ WORKLOADS: dict[str, list[Workload]] = {
     "main": [Workload(1), Workload(64), Workload(64, 10)],
     "callers": [Workload(1, 10), Workload(8), Workload(8, 10), Workload(256), Workload(256, 10)],
     "sizes": [Workload(64, batch, size) for size in (100, 16_384) for batch in (1, 10)],
-    "queues": [Workload(64, queues=queues) for queues in (10, 100, 1_000)],
+    **{f"{queues}-queues": [Workload(64, queues=queues)] for queues in (10, 100, 1_000)},
     "fifo": [Workload(callers, batch, fifo=True) for callers in (1, 64) for batch in (1, 10)],
     "depth": [Workload(64, depth=depth) for depth in (10_000, 1_000_000)],
 }
@@ -70,6 +70,7 @@ class Bench:
     """Runs one workload on open queues, and counts its messages."""
 
     def __init__(self, callers: list[Caller], workload: Workload) -> None:
+        self._callers = callers
         self._turn = itertools.cycle(callers)
         self._workload = workload
         self._batch = workload.batch
@@ -80,10 +81,18 @@ class Bench:
     async def warm_up(self) -> None:
         """Uses every queue once, because the first use is slow: a manager must take the queue over."""
         calls = max(min(WARM_UP_CALLS, self._workload.callers), self._workload.queues)
-        await run_concurrently(
-            self._workload.callers, lambda: next(self._turn).send(self._batch, self._body), calls=calls
-        )
-        await run_concurrently(self._workload.callers, lambda: next(self._turn).take(self._batch), calls=calls)
+        await run_concurrently(self._workload.callers, self.life, calls=calls)
+        self.sent = self.taken = self._empty = 0
+
+    async def measure(self, system: System, kind: str, seconds: float) -> Result:
+        """Receives need the backlog of a measurement of sends."""
+        sent, taken = self.sent, self.taken
+        if kind == SEND:
+            for caller in self._callers:
+                await caller.stop_consuming()
+            return await measured(system, self._workload, lambda: self.run_sends(seconds), lambda: self.sent - sent)
+        run = self.run_takes if kind == TAKE else self.run_lives
+        return await measured(system, self._workload, lambda: run(seconds), lambda: self.taken - taken)
 
     async def send(self) -> None:
         await next(self._turn).send(self._batch, self._body)
@@ -131,21 +140,14 @@ class Bench:
         return await run_concurrently(self._workload.callers, self.life, seconds=seconds)
 
 
-async def run_workload(system: System, workload: Workload, seconds: float) -> dict[str, Result]:
-    """Measures each kind of the workload on new queues."""
-    results: dict[str, Result] = {}
+async def run_workload(system: System, workload: Workload, kinds: Collection[str], seconds: float) -> dict[str, Result]:
+    """Measures these kinds on new queues. Cycles come first, because they leave the queues empty."""
+    wanted = {*kinds, SEND} if TAKE in kinds else kinds
+    possible = [SEND] if system.sends_only else [CYCLE, SEND, TAKE]
     async with AsyncExitStack() as stack:
         bench = Bench(await system.open(stack, workload.callers, workload.queues, fifo=workload.fifo), workload)
         await bench.warm_up()
-        results[SEND] = await measured(system, workload, lambda: bench.run_sends(seconds), lambda: bench.sent)
-        if system.sends_only:
-            return results
-        results[TAKE] = await measured(system, workload, lambda: bench.run_takes(seconds), lambda: bench.taken)
-    async with AsyncExitStack() as stack:
-        bench = Bench(await system.open(stack, workload.callers, workload.queues, fifo=workload.fifo), workload)
-        await bench.warm_up()
-        results[LIFE] = await measured(system, workload, lambda: bench.run_lives(seconds), lambda: bench.taken)
-    return results
+        return {kind: await bench.measure(system, kind, seconds) for kind in possible if kind in wanted}
 
 
 class DeepQueues:
@@ -155,11 +157,13 @@ class DeepQueues:
         self._stack = stack
         self._filled: dict[tuple[str, Workload], list[Caller]] = {}
 
-    async def run_workload(self, system: System, workload: Workload, seconds: float) -> dict[str, Result]:
-        """Measures full lives of messages at this depth."""
-        callers = await self._callers(system, workload)
-        bench = Bench(callers, workload)
-        return {LIFE: await measured(system, workload, lambda: bench.run_lives(seconds), lambda: bench.taken)}
+    async def run_workload(
+        self, system: System, workload: Workload, kinds: Collection[str], seconds: float
+    ) -> dict[str, Result]:
+        """Measures only cycles, which keep the depth."""
+        if CYCLE not in kinds:
+            return {}
+        return {CYCLE: await Bench(await self._callers(system, workload), workload).measure(system, CYCLE, seconds)}
 
     async def _callers(self, system: System, workload: Workload) -> list[Caller]:
         callers = self._filled.get((system.name, workload))
@@ -182,12 +186,15 @@ async def measured(
     """Calls ``run()`` and measures its cost. ``messages_of()`` returns the number of its messages."""
     regions = system.regions()
     traffic, before = Traffic.of(regions), Usage.of(system.pids())
+    roles = {role: (pid, cpu_seconds(pid)) for role, pid in system.roles().items()}
     timings = await run()
+    spent_s = {role: cpu_seconds(pid) - before_s for role, (pid, before_s) in roles.items()}
     after, traffic_after = Usage.of(system.pids()), Traffic.of(regions)
     messages = messages_of()
     body_bytes = max(messages, 1) * workload.size
     result = {
         "messages": messages,
+        "body_bytes": workload.size,
         "seconds": timings.elapsed,
         "per_second": messages / timings.elapsed,
         "p50_ms": timings.quantile_ms(0.5),
@@ -197,6 +204,7 @@ async def measured(
         "written_per_body_byte": (after.written_bytes - before.written_bytes) / body_bytes,
         "peak_bytes": after.peak_bytes,
     }
+    result |= {f"{role}_cpu_us": seconds / max(messages, 1) * 1e6 for role, seconds in spent_s.items()}
     if regions:
         result["between_regions_per_body_byte"] = traffic_after.since(traffic) / body_bytes
     return result

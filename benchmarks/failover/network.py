@@ -28,7 +28,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Self
 
-from benchmarks.spawning import Absent, spawn
+from benchmarks.spawning import Absent, group, spawn
 from shadowq_tools.local_cluster import child
 
 REGIONS = ("a", "b", "c")
@@ -176,6 +176,9 @@ class Processes:
                 os.killpg(self._running[key].pid, signal.SIGKILL)
         for key in chosen:
             self._running.pop(key).wait()
+
+    def pids(self) -> list[int]:
+        return group(list(self._running.values()))
 
     def check(self) -> None:
         """Raises RuntimeError if a process has ended by itself."""
