@@ -4,7 +4,7 @@
 
 One process does what a node does, without a network: it appends entries of 20 messages, applies them, and writes them
 to a LogStore. Prints bytes written to disk per byte of a body (of /proc/self/io, so the directory must be on a real
-disk), and processor time per message. The last lines are for opening the store again, and for emptying the queue.
+disk), and CPU time per message. The last lines are for opening the store again, and for emptying the queue.
 """
 
 from __future__ import annotations

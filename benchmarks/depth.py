@@ -1,9 +1,9 @@
-"""Whether a queue's depth matters: latency, memory and restart time, then a copy, expiry, and the disk afterwards.
+"""Whether a queue's depth matters: latency, memory and restart time, then a rebuild, expiry and a purge.
 
     python -m benchmarks.depth [--messages 10000 1000000 10000000] [--fifo] [--operations 2000] [--body 512]
 
 Starts a local cluster and fills a queue in batches of ten. At each depth it kills a node and starts it again, and
-compares the queue with a shallow one, in turns. The stores' files are dropped from the page cache before both.
+compares the queue with a shallow one, alternately. The stores' files are dropped from the page cache before both.
 Ten million messages need some 25 GB of disk.
 """
 
@@ -102,7 +102,7 @@ class Bench:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def restart(self, node: str) -> list[str]:
-        """After a kill -9: the seconds until it is ready, and its processor time."""
+        """After a kill -9: the seconds until it is ready, and its CPU time."""
         self.cluster.kill(node)
         self.drop_caches()
         began = time.perf_counter()
@@ -181,9 +181,9 @@ async def run(options: argparse.Namespace) -> None:
                 bench.filled_s = time.perf_counter()
                 rows.append([*await bench.at_depth(deep, shallow, depth), f"{filled.per_second * BATCH:,.0f}"])
                 print(*rows[-1], sep=" | ", flush=True)
-            heads = ["waiting", "memory, MiB", "disk, MiB", "ready after kill -9, s", "... processor, s"]
+            heads = ["backlog", "memory, MiB", "disk, MiB", "ready after kill -9, s", "... CPU time, s"]
             print(table([*heads, "receive p50 / p99, ms", "... of a shallow queue", "filled per s"], rows), flush=True)
-            if options.messages[-1] > STANDARD_WINDOW_MESSAGES:
+            if options.messages[-1] > STANDARD_WINDOW_MESSAGES and not options.table_only:
                 await bench.copy(deep)
                 await bench.expire(deep, shallow)
                 await bench.purge(deep)
@@ -193,6 +193,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--messages", type=int, nargs="+", default=[10_000, 1_000_000], help="depths, rising")
     parser.add_argument("--fifo", action="store_true")
+    parser.add_argument("--table-only", action="store_true", help="skip the rebuild of a replica, expiry and purge")
     parser.add_argument("--operations", type=int, default=2_000, help="receives at each depth")
     parser.add_argument("--body", type=int, default=512, help="bytes")
     parser.add_argument("--data", type=Path, help="the cluster's data directory (default: a temporary one)")

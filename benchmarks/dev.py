@@ -1,4 +1,4 @@
-"""``shadowq dev`` beside moto's server: what a developer or a test waits for.
+"""``shadowq dev`` compared with moto's server: what a developer or a test waits for.
 
     python -m benchmarks.dev [--rounds 5] [--operations 1000]
 
@@ -35,7 +35,7 @@ def commands(port: int) -> dict[str, list[str]]:
 
 
 async def measure(command: list[str], port: int, operations: int, log: Path) -> list[float]:
-    """Until the first queue exists: seconds, processor seconds, MiB. For a message: milliseconds, processor ones.
+    """Until the first queue exists: seconds, CPU seconds, MiB. For a message: milliseconds, CPU ones.
 
     A message is sent, received and deleted.
     """
@@ -74,7 +74,7 @@ async def run(rounds: int, operations: int) -> None:
     rows = []
     for name, measured in found.items():
         rows.append([name, *(f"{median(values):.2f}" for values in zip(*measured, strict=True))])
-    print(table(["", "start, s", "processor, s", "memory, MiB", "message, ms", "processor, ms"], rows))
+    print(table(["", "start, s", "CPU time, s", "memory, MiB", "cycle, ms", "CPU time, ms"], rows))
 
 
 if __name__ == "__main__":

@@ -99,7 +99,7 @@ def begins(values: list[float], threshold: float) -> list[int]:
 
 
 def predictions(intervals: Intervals, period: int, network: Network) -> Iterator[tuple[str, list[list[float]], float]]:
-    """For each forecast: its name, what it predicted after each interval, and its processor time per interval."""
+    """For each forecast: its name, what it predicted after each interval, and its CPU time per interval."""
     alone, competing = Learned(network, period), Learned(network, period)
     forecasts = {
         "last value": LastValue(),
@@ -158,7 +158,7 @@ def main(seed: int) -> None:
             if name in CHOICES:
                 raised.setdefault(history, {})[name] = alarms(values, predicted, threshold)
         errors[history] = {name: f"{one / found['last value']:.2f}" for name, one in found.items()}
-    print_table(errors | {"processor time per interval": costs})
+    print_table(errors | {"CPU time per interval": costs})
     print_table(raised)
 
 

@@ -2,7 +2,7 @@
 
     python -m benchmarks.many_queues [--queues 100000] [--etcd-members 3] [--data DIR] [STEP ...]
 
-Starts a local cluster, and takes the steps in the given order. Beside each step, a bystander sends to a queue of its
+Starts a local cluster, and takes the steps in the given order. During each step, a canary sends to a queue of its
 own 20 times a second. All steps together take half an hour and 8 GiB. With ``--data``, a later run can leave out
 ``create`` and ``use``.
 """
@@ -29,10 +29,23 @@ from shadowq.protocol.limits import MIB
 from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import LocalCluster
 
-STEPS = ("create", "use", "listing", "status", "idle", "scrape", "consumers", "delete", "node", "manager", "restart")
+STEPS = (
+    "create",
+    "use",
+    "listing",
+    "status",
+    "memory",
+    "idle",
+    "scrape",
+    "consumers",
+    "delete",
+    "node",
+    "manager",
+    "restart",
+)
 SAMPLE = 500
 """After a fault, so many queues are chosen by chance, and used."""
-BYSTANDER_PAUSE_S = 0.05
+CANARY_PAUSE_S = 0.05
 WATCH_S = 10.0
 IDLE_MINUTES = 7
 """Beyond the end of sessions and of the window for retries, and a round of each periodic check of five minutes."""
@@ -66,6 +79,10 @@ class Steps:
         async with self._watched("status"):
             report = await asyncio.to_thread(status.collect, self._cluster)
             print(*status.render(report).splitlines()[-3:])
+
+    async def memory(self) -> None:
+        memory = by_kind(self._cluster, resident_bytes)
+        print("memory, all processes of a kind:", ", ".join(f"{kind} {memory[kind] / MIB:.0f} MiB" for kind in KINDS))
 
     async def idle(self) -> None:
         for minute in range(1, IDLE_MINUTES + 1):
@@ -139,8 +156,8 @@ class Steps:
 
     @contextlib.asynccontextmanager
     async def _watched(self, what: str) -> AsyncIterator[list[CallError]]:
-        """Prints how long the block took, and how the bystander fared. Yields the list of all calls that failed."""
-        url, timings, errors = await self._client.create_queue("bystander"), Timings(), list[CallError]()
+        """Prints how long the block took, and how the canary fared. Yields the list of all calls that failed."""
+        url, timings, errors = await self._client.create_queue("canary"), Timings(), list[CallError]()
         ended = False
 
         async def send() -> None:
@@ -151,15 +168,15 @@ class Steps:
                 except CallError as error:
                     errors.append(error)
                 timings.seconds.append(time.monotonic() - before_s)
-                await asyncio.sleep(BYSTANDER_PAUSE_S)
+                await asyncio.sleep(CANARY_PAUSE_S)
 
-        bystander, began_s = asyncio.create_task(send()), time.monotonic()
+        canary, began_s = asyncio.create_task(send()), time.monotonic()
         try:
             yield errors
         finally:
             ended, seconds = True, time.monotonic() - began_s
-            await bystander
-        waits = f"bystander ms p50 {timings.quantile_ms(0.5):.0f} max {timings.quantile_ms(1):.0f}"
+            await canary
+        waits = f"canary ms p50 {timings.quantile_ms(0.5):.0f} max {timings.quantile_ms(1):.0f}"
         print(f"{what}: {seconds:.1f} s, {waits}, {len(errors)} calls failed", *errors[:1], flush=True)
 
     async def _print_cost(self, what: str, seconds: float = WATCH_S) -> None:

@@ -259,7 +259,7 @@ class Rabbit(ReplicatedPeer):
                 "RABBITMQ_PID_FILE": str(home / f"{number}.pid"),
                 "RABBITMQ_ENABLED_PLUGINS_FILE": str(home / "plugins"),
                 "RABBITMQ_CONFIG_FILE": str(config),
-                # idle schedulers must not use processor time that other systems need
+                # idle schedulers must not use CPU time that other systems need
                 "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none",
             }
             self._processes.append(spawn([str(server)], folder / f"rabbit-{number}.log", environment))

@@ -1,7 +1,7 @@
 """What a deep queue costs in PostgreSQL: python -m benchmarks.postgres_depth [--rows 1000000].
 
 Prints the time of opening, reading, dropping and erasing, with few rows and with many. They should be about the same.
-Then the server's processor time for an append while a long transaction, such as a backup, keeps old row versions.
+Then the server's CPU time for an append while a long transaction, such as a backup, keeps old row versions.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def depth(server: PostgresServer, rows: int) -> None:
 
 
 def long_transaction(server: PostgresServer) -> None:
-    print("the server's processor time for an append")
+    print("the server's CPU time for an append")
     database = server.new_database()
     store = open_or_replace(server.location(database), NAME, server.folder / database)[0]
     with closing(store), server.connect(database) as backup:

@@ -2,7 +2,7 @@
 
     python -m benchmarks.queues [--queues 10000] [--operations 2000] [--data DIR]
 
-Starts a local cluster, and measures operations on one queue, memory, and idle processor time in three situations: there
+Starts a local cluster, and measures operations on one queue, memory, and idle CPU time in three situations: there
 are no other queues; the others exist; the others have been used once. Only then do nodes have replicas of them.
 """
 
@@ -47,7 +47,7 @@ class Stage:
         self.resident: dict[str, int] = {}
         self.idle_cpu: dict[str, float] = {}
         self.cpu_us: dict[str, float] = {}
-        """Processor time of an operation in microseconds. Other work on the machine changes it little."""
+        """CPU time of an operation in microseconds. Other work on the machine changes it little."""
 
 
 async def operations(client: SqsClient, url: str, count: int) -> dict[str, Timings]:

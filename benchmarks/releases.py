@@ -1,10 +1,10 @@
-"""CPU time per operation and throughput, beside an earlier commit: has the path of a message become more expensive?
+"""CPU time per operation and throughput, compared with an earlier commit.
 
-    python -m benchmarks.releases [COMMIT] [--work lives] [--rounds 40] [--calls 256] [--in-flight 64]
+    python -m benchmarks.releases [COMMIT] [--work cycles] [--rounds 40] [--calls 256] [--in-flight 64]
 
 ``COMMIT`` is the last release by default. Its cluster and this checkout's run side by side. In each round, one after
 the other does the work: first with one call in flight, then with 64. So other load on the machine affects both alike.
-The results are the medians of all rounds, and of the ratios within a round. ``--work``: full lives of messages, or only
+The results are the medians of all rounds, and of the ratios within a round. ``--work``: cycles, or only
 sends. With ``--trace-percent``, this checkout runs with tracing on, and without a limit on traces.
 """
 
@@ -56,7 +56,7 @@ async def send(client: SqsClient, url: str) -> None:
     await client.send(url, BODY)
 
 
-WORKS: dict[str, Callable[[SqsClient, str], Awaitable[None]]] = {"lives": life, "sends": send}
+WORKS: dict[str, Callable[[SqsClient, str], Awaitable[None]]] = {"cycles": life, "sends": send}
 
 
 async def run(
@@ -120,7 +120,7 @@ def main() -> None:
     last = [release.commit for release in load_releases() if release.commit][-1]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", nargs="?", default=last, help="the full hash (default: the last release)")
-    parser.add_argument("--work", choices=WORKS, default="lives")
+    parser.add_argument("--work", choices=WORKS, default="cycles")
     parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--calls", type=int, default=256, help="per round, with 64 in flight")
     parser.add_argument("--in-flight", type=int, nargs="+", default=IN_FLIGHT, metavar="CALLS", help="default: 1 64")

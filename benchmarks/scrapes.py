@@ -4,7 +4,7 @@
 
 Starts a local cluster, and uses each queue once, so that it has an owner. Then one client sends: in turn while nobody
 reads the metrics, and while the pages of all managers and nodes are read every so many seconds. Prometheus does
-so every 15 to 60 seconds. The result is the ratio of the two, for each pair of turns.
+so every 15 to 60 seconds. The result is the ratio of the two, for each pair of measurements.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ QUANTILES = (0.5, 0.99, 0.999)
 
 
 class Reader:
-    """Reads all pages again and again, by curl, which hardly takes processor time from the cluster and its client.
+    """Reads all pages again and again, by curl, which hardly takes CPU time from the cluster and its client.
 
     ``seconds`` and ``sizes`` have how long each page took, and its bytes.
     """
@@ -93,17 +93,17 @@ async def compare(
         [f"every {interval_s:g} s", f"p{100 * quantile:g}", *(f"{one(found):.2f}" for one in (median, min, max))]
         for (interval_s, quantile), found in ratios.items()
     ]
-    print("\n" + table(["metrics are read", "send", "median", "least", "most"], rows))
+    print("\n" + table(["metrics are read", "send", "median", "min", "max"], rows))
     print(f"\n{len(reader.seconds)} pages of up to {max(reader.sizes):,} bytes", end="")
-    print(f", each in {median(reader.seconds) * 1e3:.0f} ms (median), {max(reader.seconds) * 1e3:.0f} (most)")
+    print(f", each in {median(reader.seconds) * 1e3:.0f} ms (median), {max(reader.seconds) * 1e3:.0f} (max)")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--queues", type=int, default=10_000)
     parser.add_argument("--rounds", type=int, default=8)
-    parser.add_argument("--seconds", type=float, default=15.0, help="of each turn")
-    parser.add_argument("--intervals", type=float, nargs="+", default=[1.0, 15.0], help="seconds between two readings")
+    parser.add_argument("--seconds", type=float, default=15.0, help="of each measurement")
+    parser.add_argument("--intervals", type=float, nargs="+", default=[1.0, 15.0], help="seconds between two scrapes")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="shadowq-scrapes-") as folder:
         uvloop.run(run(Path(folder), options))

@@ -1,7 +1,7 @@
 """What several shards of a queue gain and cost.
 
     python -m benchmarks.shards latency     regions 40 and 80 ms apart, one shard and three, also with Acknowledge=first
-    python -m benchmarks.shards cost        processor time per message, with as many shards as managers
+    python -m benchmarks.shards cost        CPU time per message, with as many shards as managers
 
 Queues with one shard and with several are in the same cluster, and are measured in turn.
 """

@@ -101,7 +101,7 @@ def time_check() -> None:
 
 
 async def serve_for(authenticator: SignatureAuthenticator | None, seconds: float) -> tuple[float, float]:
-    """(requests per second, processor time of one in µs), the client's part included."""
+    """(requests per second, CPU time of one in µs), the client's part included."""
     loop = asyncio.get_running_loop()
     queues: Any = Queues()
     server = HttpServer(SqsEndpoint(queues, SqsConfig(), authenticator), ConnectionBounds())
@@ -140,7 +140,7 @@ def main() -> None:
             found.setdefault(name, []).append(uvloop.run(serve_for(authenticator, seconds)))
     for name, runs in found.items():
         rates = ", ".join(f"{rate:,.0f}" for rate, _ in runs)
-        print(f"{name}: {rates} requests/s; at best {min(cost for _, cost in runs):.0f} µs of processor each")
+        print(f"{name}: {rates} requests/s; at best {min(cost for _, cost in runs):.0f} µs of CPU time each")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
 """Compares a node's stores with plain SQLite in the same run: python -m benchmarks.store [--seconds 2].
 
-Prints transactions and log entries per second, processor time per transaction, and the median, 99th percentile and
-maximum of a write's time. Other work on the machine changes the processor time little. Plain SQLite has one table, WAL,
+Prints transactions and log entries per second, CPU time per transaction, and the median, 99th percentile and
+maximum of a write's time. Other work on the machine changes the CPU time little. Plain SQLite has one table, WAL,
 and an fsync per transaction (synchronous=FULL). PostgreSQL takes part if it is installed; its server's
-processor time is not counted.
+CPU time is not counted.
 """
 
 from __future__ import annotations

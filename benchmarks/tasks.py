@@ -1,7 +1,7 @@
 """What priorities and fairness do to waiting times, and what tasks cost.
 
 python -m benchmarks.tasks waits                        # the state machine in virtual time, so the same everywhere
-python -m benchmarks.tasks costs [--rounds 10]          # a local cluster: processor time, beside a plain queue
+python -m benchmarks.tasks costs [--rounds 10]          # a local cluster: CPU time, relative to a plain queue
 python -m benchmarks.tasks delays [--messages 1000000]  # a local cluster: memory and restart with long delays
 """
 
@@ -128,7 +128,7 @@ async def print_costs(bench: Bench) -> None:
             await run_concurrently(FILLERS, partial(lives, bench.client, urls[name], entry), calls=200)
             spent[name].append(sum(by_kind(bench.cluster, cpu_seconds).values()) - before)
     rows = [[name, f"{sum(seconds) / sum(spent['plain']):.1f}"] for name, seconds in spent.items()]
-    print(table(["full lives in batches of ten", "processor time of all servers"], rows))
+    print(table(["cycles in batches of ten", "CPU time of all servers"], rows))
 
 
 async def print_delays(bench: Bench) -> None:
@@ -140,7 +140,7 @@ async def print_delays(bench: Bench) -> None:
         await run_concurrently(FILLERS, partial(send, bench.client, url, entry, "x"), calls=(depth - sent) // BATCH)
         memory, sent = resident_bytes(bench.cluster.pids[bench.nodes[0]]), depth
         rows.append([f"{depth:,}", f"{memory / MIB:.0f}", *await asyncio.to_thread(bench.restart, bench.nodes[-1])])
-    print(table(["delayed", "memory, MiB", "ready after kill -9, s", "... processor, s"], rows))
+    print(table(["delayed", "memory, MiB", "ready after kill -9, s", "... CPU time, s"], rows))
 
 
 async def on_a_cluster(options: argparse.Namespace) -> None:

@@ -1,4 +1,4 @@
-"""What usage costs: processor time per request and per save, and bytes per hour. ``python -m benchmarks.usage``"""
+"""What usage costs: CPU time per request and per save, and bytes per hour. ``python -m benchmarks.usage``"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The longest call of any client when a region fails: at a distance, silently, with its member of etcd.
 
 Needs root on Linux. Prints a Markdown table, and each run to stderr. The exit status is 1 if a row could not be
-measured, or if a call to ShadowQ failed, or it lost or doubled a message; boto3 without the proxy is only
+measured, or if a call to ShadowQ failed, or it lost or duplicated a message; boto3 without the proxy is only
 there for contrast. benchmarks/README.md has the method.
 """
 
@@ -30,7 +30,7 @@ from benchmarks.spawning import Absent
 from shadowq.open_files import allow_open_files
 
 SYSTEMS: dict[str, type[Cluster]] = {"shadowq": ShadowQ, "nats": Nats, "rabbitmq": Rabbit}
-COUNTS = ("slowest message, s", "messages", "failed calls", "lost", "doubled")
+COUNTS = ("slowest message, s", "messages", "failed calls", "lost", "duplicated")
 
 
 def positive(text: str) -> float:
