@@ -53,7 +53,7 @@ async def run(options: argparse.Namespace, systems: list[System]) -> Result:
         options.many_queues_seconds,
         QUICK_SECONDS_MAX if options.quick else float("inf"),
     )
-    comparison = Comparison(pace, with_wrk=WRK in options.kinds and wrk.installed())
+    comparison = Comparison(pace, with_wrk=WRK in options.kinds and wrk.installed(), keep=options.keep)
     report = comparison.report
     report["distance_ms"] = options.distance_ms
     if not wrk.installed():
@@ -90,6 +90,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, help="5, or 3 if quick")
     parser.add_argument("--seconds", type=float, help="of each measurement: 2, or 0.5 if quick")
     parser.add_argument("--many-queues-seconds", type=float, default=5.0, help="the same with 100 queues or more: 5")
+    parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the servers' data and logs there")
     options = parser.parse_args()
     near = [SYSTEMS[name]() for name in options.systems]
     try:

@@ -48,7 +48,8 @@ class Pace:
 class Comparison:
     """A failure is recorded in the report, and does not end the run."""
 
-    def __init__(self, pace: Pace, *, with_wrk: bool = False) -> None:
+    def __init__(self, pace: Pace, *, with_wrk: bool = False, keep: Path | None = None) -> None:
+        self._keep = keep
         self._pace = pace
         self._with_wrk = with_wrk
         self.report: Result = {
@@ -132,8 +133,8 @@ class Comparison:
                     self._record(system, workload, kind, number, await bench.measure(system, kind, seconds))
 
     async def _start(self, stack: AsyncExitStack, system: System) -> bool:
-        """Whether it has started. ``stack`` stops it and removes its data."""
-        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="shadowq-compare-"))
+        """Whether it has started. ``stack`` stops it."""
+        folder = self._folder(stack)
         stack.push_async_callback(system.stop)
         try:
             await system.start(Path(folder))
@@ -144,6 +145,12 @@ class Comparison:
         self.report["notes"][system.name] = system.note
         print(f"{system.name}: up", flush=True)
         return True
+
+    def _folder(self, stack: AsyncExitStack) -> str:
+        if self._keep is None:
+            return stack.enter_context(tempfile.TemporaryDirectory(prefix="shadowq-compare-"))
+        self._keep.mkdir(parents=True, exist_ok=True)
+        return tempfile.mkdtemp(dir=self._keep.resolve())
 
     @contextlib.asynccontextmanager
     async def _guarded(self, system: System, workload: Workload, limit_s: float) -> AsyncIterator[None]:

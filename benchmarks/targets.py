@@ -75,6 +75,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement with one queue: 2")
     parser.add_argument("--many-queues-seconds", type=float, default=5.0, help="of the other measurements: 5")
     parser.add_argument("--results", type=Path, help="measure nothing, and read this .json of benchmarks.compare")
+    parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the servers' data and logs there")
     options = parser.parse_args()
     if unknown := [name for name in options.rows if name not in TARGETS]:
         parser.error(f"unknown row {unknown[0]!r}: choose from {', '.join(TARGETS)}")
@@ -82,7 +83,7 @@ def main() -> None:
         report = json.loads(options.results.read_bytes())
     else:
         pace = Pace(options.rounds, options.seconds, options.many_queues_seconds)
-        report = uvloop.run(Comparison(pace).run(plan_of(options.rows)))
+        report = uvloop.run(Comparison(pace, keep=options.keep).run(plan_of(options.rows)))
     print(report["machine"])
     heads = ["row", "target", "median ratio", "min", "max", "messages/s", "baseline, messages/s"]
     print(table(heads, [row_of(name, report) for name in options.rows]))
