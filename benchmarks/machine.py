@@ -127,11 +127,7 @@ def main() -> None:
     def alone(place: int) -> Content:
         return Content(body, group_id=f"group {place}", deduplication_id=f"id {place}")
 
-    for batch in (10, 1):
-        measure(f"standard, {batch} at a time", standard, batch, 100_000, plain)
-    measure("FIFO groups of 10, 10 at a time", fifo, 10, 20_000, grouped)
-    for batch in (10, 1):
-        measure(f"FIFO groups of 1, {batch} at a time", fifo, batch, 20_000, alone)
+    # Memory comes first: later, messages would reuse what the other measurements have freed.
     sys.stdout.flush()
     for batch in (10, 1):
         child = os.fork()
@@ -140,6 +136,11 @@ def main() -> None:
             sys.stdout.flush()
             os._exit(0)
         os.waitpid(child, 0)
+    for batch in (10, 1):
+        measure(f"standard, {batch} at a time", standard, batch, 100_000, plain)
+    measure("FIFO groups of 10, 10 at a time", fifo, 10, 20_000, grouped)
+    for batch in (10, 1):
+        measure(f"FIFO groups of 1, {batch} at a time", fifo, batch, 20_000, alone)
 
 
 if __name__ == "__main__":
