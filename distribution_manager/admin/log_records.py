@@ -73,6 +73,11 @@ def records(logged: LoggedEntry, *, fifo: bool, bodies: bool) -> Iterator[LogRec
 def _by_request(operation: commands.Operation, described: LogRecord) -> Iterator[tuple[int, LogRecord]]:
     """A bundle is shown as its client has sent it. It may have lost messages if its queue was replaced meanwhile."""
     requests = operation.request, *operation.bundled
+    if operation.bundled and isinstance(operation.command, commands.Receive):
+        for place, request in enumerate(requests):
+            own = {name: described[name][place : place + 1] for name in ("given", "again") if name in described}
+            yield request, described | own | {"max_messages": 1}
+        return
     if not operation.bundled or len(requests) != len(described.get("messages", ())):
         yield operation.request, described
         return

@@ -53,6 +53,14 @@ def _attempt(headers: Mapping[str, str]) -> int:
     return FIRST_ATTEMPT + retries * (_REPEATS_MAX + 1) + repeats
 
 
+def first_attempts(invocations: list[Invocation]) -> Invocation | None:
+    """For a bundle of these calls. None: one of them is a retry."""
+    calls, attempts = zip(*invocations, strict=True)
+    if max(attempts) > FIRST_ATTEMPT:
+        return None
+    return (b"".join([call or NO_FINGERPRINT for call in calls]), FIRST_ATTEMPT) if any(calls) else NO_INVOCATION
+
+
 def without(invocation: Invocation, failed: list[bool]) -> Invocation:
     """For the valid messages of a call or bundle. Which are valid may change between attempts, with the queue."""
     calls, attempt = invocation

@@ -35,6 +35,7 @@ from distribution_manager.queues.message_rules import (
     check_receive,
     check_references,
     check_task_texts,
+    default_wait_ms,
     errors_of,
 )
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
@@ -211,7 +212,7 @@ class MessageCalls(QueueFinder):
         The permission is checked again while it waits, and before it answers. Raises the errors of ``check_again``.
         """
         if wait_ms is None:
-            wait_ms = 1000 * int(queue.attributes.get("ReceiveMessageWaitTimeSeconds", 0))
+            wait_ms = default_wait_ms(queue)
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         call, attempt = invocation if self._core.env.version > 2 else NO_INVOCATION

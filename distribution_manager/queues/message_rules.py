@@ -133,6 +133,10 @@ def check_message(queue: QueueMetadata, content: Content, size_bytes: int) -> No
         )
 
 
+def default_wait_ms(queue: QueueMetadata) -> int:
+    return 1000 * int(queue.attributes.get("ReceiveMessageWaitTimeSeconds", 0))
+
+
 def check_receive(max_messages: int, visibility_timeout_ms: int | None, wait_ms: int, attempt_id: str = "") -> None:
     """Raises InvalidReceiveError; InvalidMessageError for the attempt id."""
     if attempt_id:

@@ -245,6 +245,8 @@ class Watch(Value, frozen=True, tag=51):
 
 
 class Receive(Attempted, frozen=True, tag=4):
+    """One client call, or a bundle of ``max_messages`` calls that get one message each, in their order."""
+
     max_messages: int = 1
     visibility_timeout_ms: int | None = None
     """None: the queue's."""

@@ -230,7 +230,37 @@ class Client:
                 attempt = f"{self.name}.{self.world.number()}"
         self._attempt_again = None
         visible_ms = max(self.random.choice(VISIBLE_MS), self.world.plan.visible_ms_min)
-        self.receive(name, visible_ms, self.random.choice(self.waits_ms), attempt)
+        if self.world.plan.bundles and not name.endswith(".fifo") and self._identifies() and self.random.random() < 0.4:
+            self._receive_bundle(name, visible_ms)
+        else:
+            self.receive(name, visible_ms, self.random.choice(self.waits_ms), attempt)
+
+    def _receive_bundle(self, name: str, visible_ms: int) -> None:
+        """One of its calls misses the answer and is retried, while the others keep their messages."""
+        calls = [_fingerprint(f"receive {self.world.number()}") for _ in range(self.random.choice((2, 3, 10)))]
+        command, place = Receive(len(calls), visible_ms, calls=b"".join(calls)), self.random.randrange(len(calls))
+        op = self._op("receive")
+        op.visible_ms = visible_ms
+
+        def work(backend: Backend, op: Op, answer: Callable[[str, Any], None]) -> None:
+            backend.execute(name, op, command, 0, answer)
+
+        def ended(op: Op, value: Any) -> None:
+            if op.status == "ok":
+                others = list(value[2].messages)
+                if len(others) > max(place, 1):
+                    own = others.pop(place)
+                    missed = replace(op, number=self.world.number(), status="unknown", abandoned=True)
+                    missed.call, missed.unseen = calls[place], [(own.key, own.delivery)]
+                    self.world.history.ops.append(missed)
+                self.got(name, op, Batch(others))
+                if len(value[2].messages) == 1 and place == 0:  # without it, the bundle would look empty
+                    self._think()
+                    return
+            retry = Receive(1, visible_ms, calls=calls[place], attempt=FIRST_ATTEMPT + 1)
+            self._attempt_receive(name, retry, 0, op.invoked_us)
+
+        self.ask(op, self._perhaps_abandoned(work), ended, self.world.consumers_manager)
 
     def receive(self, name: str, visible_ms: int, wait_ms: int, attempt: str) -> None:
         call = _fingerprint(f"receive {self.world.number()}") if self._identifies() else b""

@@ -98,7 +98,7 @@ BALANCE_PROFILES = {
 }
 """Each is one of these other profiles, with several nodes in its regions."""
 BUNDLE_PROFILES = ("all", "all", "deep", "tasks", "tasks", "shards", "calm-shards", "async", "calm-async", "single")
-"""The profile ``bundles`` is one of these, with sends and deletes as large as a manager makes them of single calls."""
+"""The profile ``bundles`` is one of these, with operations as large as a manager makes them of single calls."""
 FILE_PROFILES = ("all", "nodes", "disks", "deep", "deep", "tails", "healing", "relearn", "tasks", "shards", "bundles")
 """The profile ``files`` is one of these, on the store of production."""
 MODELLED_KINDS = frozenset({"node_corrupt", "node_damage"})

@@ -67,4 +67,11 @@ RETRY_MUTATIONS = (
         "if False:",
         "none",
     ),
+    Mutation(
+        "retries: a receive recalls the messages of its whole bundle",
+        f"{NODE}/machine/call_log.py",
+        "if is_bundle(self.calls) else",
+        "if False else",
+        "bundles",
+    ),
 )

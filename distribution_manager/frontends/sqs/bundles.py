@@ -1,4 +1,4 @@
-"""Joins a client's single sends into one operation, and likewise its single deletes.
+"""Joins a client's single sends into one operation, and likewise its single receives and deletes.
 
 Model: calls that come in one turn (driver.py), from one caller, for one queue, wait until the end of the turn. That
 delays no call: nothing leaves the manager earlier. Their queue is then found once, and access is checked once. Those
@@ -29,13 +29,16 @@ from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, drop_tracebacks
 from distribution_manager.queues.message_rules import messages_max
 from distribution_manager.queues.results import RefusalReason
-from distribution_manager.request_log import HUNG_UP
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX
 
-Outcome: TypeAlias = ApiResult | Exception | None
+Outcome: TypeAlias = ApiResult | BaseException | None
 """What became of one call of a bundle."""
 
 _BODY = attrgetter("request.body")
+_NOT_FOR_ALL = (RefusalReason.FULL, RefusalReason.RETRIED)
+"""Refusals of a bundle that some of its calls may not get alone. A queue may have a size that this manager has not
+heard of, and room for some messages. Or only one of the calls has been retried."""
 
 _log = logging.getLogger(__name__)
 
@@ -45,18 +48,21 @@ class Bundling(NamedTuple):
 
     ``shard_of``: the shard of a request, if its queue has several. None: the request has to go alone.
     ``run``: carries out the calls as one operation. If it returns None, or raises SqsError or InvalidMessageError, it
-    has done nothing.
+    has done nothing. If it has fewer outcomes than calls, the last calls go on alone.
+    ``suits``: whether a request waits for a bundle at all.
     """
 
     shard_of: Callable[[QueueMetadata, Any], ShardKey | None]
     run: Callable[[list[Call], QueueMetadata], Later[list[Outcome]] | None]
+    calls_max: int = BUNDLE_MESSAGES_MAX
+    suits: Callable[[Any], bool] = lambda request: True
 
 
 class Endpoint(Protocol):
     def run_alone(self, call: Call) -> Later[None]: ...
 
-    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
-        """Responds to each call whose client waits. It gets an outcome for each, or one error."""
+    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome]) -> None:
+        """Responds to each call whose client waits."""
 
 
 class Bundles:
@@ -83,7 +89,10 @@ class Bundles:
         waiting, self._waiting = self._waiting, {}
         for bundling, calls in waiting.values():
             try:
-                self._make_bundles(bundling, calls)
+                if len(calls) == 1:
+                    self._run_alone(calls)
+                else:
+                    self._make_bundles(bundling, calls)
             except Exception as error:
                 _give_up(calls, error)
 
@@ -96,7 +105,7 @@ class Bundles:
             self._run_alone(calls)
             return
         for some in (calls,) if queue.shards == 1 else self._by_shard(bundling, queue, calls):
-            for bundle in _split(some, queue):
+            for bundle in _split(some, min(bundling.calls_max, messages_max(queue))):
                 self._run(bundling, queue, bundle)
 
     def _by_shard(self, bundling: Bundling, queue: QueueMetadata, calls: list[Call]) -> Iterable[list[Call]]:
@@ -127,27 +136,27 @@ class Bundles:
 
     def _answer(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
         try:
-            if isinstance(outcomes, OperationRefusedError) and outcomes.reason is RefusalReason.FULL and len(calls) > 1:
-                # this manager has not heard of the queue's size yet: there may be room for some of the messages
+            if isinstance(outcomes, OperationRefusedError) and outcomes.reason in _NOT_FOR_ALL and len(calls) > 1:
                 drop_tracebacks(outcomes)
                 self._run_alone(calls)
+            elif isinstance(outcomes, BaseException):
+                self._endpoint.answer_bundle(calls, [outcomes] * len(calls))
             else:
-                self._endpoint.answer_bundle(calls, outcomes)
+                self._endpoint.answer_bundle(calls[: len(outcomes)], outcomes)
+                self._run_alone(calls[len(outcomes) :])
         except (Exception, asyncio.CancelledError) as error:
             _give_up(calls, error)
 
     def _run_alone(self, calls: list[Call]) -> None:
         for call in calls:
-            if call.record.status != HUNG_UP:
+            if not call.has_hung_up:
                 call.work_alone = self._endpoint.run_alone(call)
 
 
-def _split(calls: list[Call], queue: QueueMetadata) -> list[list[Call]]:
+def _split(calls: list[Call], calls_max: int) -> list[list[Call]]:
     """Into bundles that one operation can hold, judged by the largest request."""
-    if len(calls) == 1:
-        return [calls]
     largest_bytes = max(1, *map(len, map(_BODY, calls)))
-    count = max(1, min(messages_max(queue), MESSAGE_BYTES_MAX // largest_bytes))
+    count = max(1, min(calls_max, MESSAGE_BYTES_MAX // largest_bytes))
     return [calls[start : start + count] for start in range(0, len(calls), count)]
 
 

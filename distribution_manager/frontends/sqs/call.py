@@ -39,6 +39,7 @@ from distribution_manager.queues.errors import (
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
+from distribution_manager.queues.invocations import Invocation, invocation_of
 from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
@@ -49,6 +50,9 @@ RECENT_MAX = 10_000
 """How many names each ``Recent`` keeps at most. Beyond that, the oldest is dropped before its time."""
 NAMES_MAX = 1_000
 """Entries in a request's list of attribute names, tag keys or accounts."""
+DRAINED_SECONDS = 1
+"""A queue that had too few messages for a bundle of receives gets no other for this long. The calls that were left over
+have lost a round trip."""
 
 
 class Recent:
@@ -83,6 +87,19 @@ class Shared:
         self.now_ms = now_ms or (lambda: time.time_ns() // 1_000_000)
         self.purged = Recent(config.purge_interval_seconds)
         self.deleted = Recent(config.name_reuse_seconds)
+        self.drained = Recent(DRAINED_SECONDS)
+
+
+class SharedWork(msgspec.Struct):
+    """It is cancelled when the last of its clients has hung up."""
+
+    work: Later[Any]
+    clients: int
+
+    def leave(self) -> None:
+        self.clients -= 1
+        if not self.clients:
+            self.work.cancel()
 
 
 class Call(msgspec.Struct, eq=False):
@@ -115,13 +132,24 @@ class Call(msgspec.Struct, eq=False):
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
     work_alone: Later[None] | None = None
     """Set if the call has waited for a bundle, and then had to go alone: see bundles.py."""
+    bundle: SharedWork | None = None
+    """Set if the call is a receive that has been in a bundle."""
+
+    @property
+    def has_hung_up(self) -> bool:
+        return self.record.status == HUNG_UP
+
+    def invocation(self, content: str) -> Invocation:
+        return invocation_of(self.request.headers, self.principal.access_key_id, content)
 
     def cancel(self) -> None:
-        """The client has hung up. A bundle goes on, since other clients may wait for it."""
-        if self.work_alone is None:
-            self.log_hang_up()
-        else:
+        """The client has hung up. A bundle goes on for its other clients."""
+        if self.work_alone is not None:
             self.work_alone.cancel()
+            return
+        self.log_hang_up()
+        if self.bundle is not None:
+            self.bundle.leave()
 
     def log(self) -> None:
         """The call has ended."""

@@ -146,7 +146,7 @@ class SqsEndpoint:
             self._end_without_call(record, began_s)
             respond(request, response)
             return None
-        if operation.bundling is None or trace is not None:
+        if operation.bundling is None or trace is not None or not operation.bundling.suits(asked):
             return self.run_alone(call, trace)
         self._bundles.add(operation.bundling, call)
         return call
@@ -199,11 +199,10 @@ class SqsEndpoint:
         self._count(call, call.used, code, [record.seconds])
         return response
 
-    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome] | BaseException) -> None:
+    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome]) -> None:
         """The calls that have succeeded are logged and counted together."""
-        each = [outcomes] * len(calls) if isinstance(outcomes, BaseException) else outcomes
         now_s, unix_s, succeeded = time.perf_counter(), time.time(), []
-        for call, outcome in zip(calls, each, strict=True):
+        for call, outcome in zip(calls, outcomes, strict=True):
             record = call.record
             if record.status == HUNG_UP:
                 continue
@@ -213,6 +212,8 @@ class SqsEndpoint:
                 record.queue, record.unix_s, record.seconds = call.queue_name, unix_s, now_s - call.began_s
                 call.respond(call.request, _success(call, outcome))
                 succeeded.append(call)
+                if self._traced is not None:
+                    self._traced.deliver(call, None)
         if succeeded:
             records = [call.record for call in succeeded]
             if self._request_log is not None:

@@ -1,25 +1,19 @@
-"""Sending and receiving messages. Deleting them and changing their visibility is in ``received_messages.py``."""
+"""SendMessage, alone or in a bundle (bundles.py), and SendMessageBatch."""
 
 from __future__ import annotations
 
-from hashlib import sha256
 from typing import TypeAlias
 
 from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.shard_layout import has_size
-from distribution_manager.core.cluster.task_options import PROGRESS
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
-from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, check_count, refusal_error, sqs_error
+from distribution_manager.frontends.sqs.call import Call, refusal_error, sqs_error
 from distribution_manager.frontends.sqs.digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.models import (
-    AttributeValue,
     FailedEntry,
-    ReceivedMessage,
-    ReceiveMessageRequest,
-    ReceiveMessageResult,
     SendEntry,
     SendMessageBatchRequest,
     SendMessageBatchResult,
@@ -30,40 +24,31 @@ from distribution_manager.frontends.sqs.models import (
 from distribution_manager.frontends.sqs.validation import (
     DELAY_SECONDS_MAX,
     TRACE_HEADER,
-    WAIT_SECONDS_MAX,
     attributes_size,
     check_batch,
     check_range,
-    check_visibility,
     trace_header,
     user_attributes,
 )
 from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.later import Later
-from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.invocations import NO_FINGERPRINT, Invocation, invocation_of
+from distribution_manager.queues.invocations import first_attempts
 from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
 from distribution_manager.queues.message_rules import (
-    Attribute,
     check_id,
     content_bytes,
     errors_of,
     pack_attributes,
-    unpack_attributes,
 )
 from distribution_manager.queues.option_validation import may_ask
-from distribution_manager.queues.results import Message, RefusalReason, SentMessage
+from distribution_manager.queues.results import RefusalReason, SentMessage
 from distribution_manager.queues.texts import utf8_length
-from shadowq.protocol.commands import FIRST_ATTEMPT, Content, ShardKey
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.commands import Content, ShardKey
 
 Prepared: TypeAlias = tuple[Content, str, str | None, str | None]
 """(message, MD5 of its body, of its attributes, of its system attributes)"""
 _HTTP_TRACE = "x-amzn-trace-id"
-
-
-# --- sending -------------------------------------------------------------------------------------------------------
 
 
 def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) -> Later[SendMessageResult]:
@@ -75,12 +60,8 @@ def send_message(call: Call, queue: QueueMetadata, request: SendMessageRequest) 
             raise result
         return result
 
-    invocation = _invocation(call, _essence(prepared))
+    invocation = call.invocation(_essence(prepared))
     return call.queues.send(queue, [prepared[0]], call.principal, call.conditions, invocation).then(answer)
-
-
-def _invocation(call: Call, content: str) -> Invocation:
-    return invocation_of(call.request.headers, call.principal.access_key_id, content)
 
 
 def _essence(prepared: Prepared) -> str:
@@ -97,14 +78,10 @@ def _send_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]
     # a queue with a size may have room for one message, but not for all
     if has_size(queue) or may_ask(contents) or any(errors_of(queue, contents)):
         return None
-    key, fingerprints = calls[0].principal.access_key_id, []
-    for call, one in zip(calls, prepared, strict=True):
-        fingerprint, attempt = invocation_of(call.request.headers, key, _essence(one))
-        if attempt > FIRST_ATTEMPT:
-            return None
-        fingerprints.append(fingerprint)
-    joined = b"".join([one or NO_FINGERPRINT for one in fingerprints]) if any(fingerprints) else b""
-    sending = calls[0].queues.send_checked(queue, contents, calls[0].principal, (joined, FIRST_ATTEMPT))
+    invocation = first_attempts(list(map(Call.invocation, calls, map(_essence, prepared))))
+    if invocation is None:
+        return None
+    sending = calls[0].queues.send_checked(queue, contents, calls[0].principal, invocation)
     return sending.then(lambda outcomes: list(map(_send_result, calls, prepared, outcomes)))
 
 
@@ -170,7 +147,7 @@ def send_message_batch(
 
     if not contents:
         return Later.done(answer([]))
-    invocation = _invocation(call, "\n".join([_essence(prepared) for _, prepared in valid]))
+    invocation = call.invocation("\n".join([_essence(prepared) for _, prepared in valid]))
     return call.queues.send(queue, contents, call.principal, call.conditions, invocation).then(answer)
 
 
@@ -257,131 +234,3 @@ def _http_trace(call: Call) -> str:
     if header.isascii() and header.isprintable() and len(header) <= TRACE_HEADER_CHARACTERS_MAX:
         return header
     return ""
-
-
-# --- receiving -----------------------------------------------------------------------------------------------------
-
-SYSTEM_ATTRIBUTES = frozenset(
-    {
-        "All",
-        "AWSTraceHeader",
-        "ApproximateFirstReceiveTimestamp",
-        "ApproximateReceiveCount",
-        "DeadLetterQueueSourceArn",
-        "MessageDeduplicationId",
-        "MessageGroupId",
-        "SenderId",
-        "SentTimestamp",
-        "SequenceNumber",
-    }
-)
-_EVERY_ATTRIBUTE = frozenset({"All", "*", ".*"})
-
-
-def receive_message(call: Call, queue: QueueMetadata, request: ReceiveMessageRequest) -> Later[ReceiveMessageResult]:
-    count, visibility, wait = request.max_number_of_messages, request.visibility_timeout, request.wait_time_seconds
-    if count is None:
-        count = 1
-    check_range(count, 1, BATCH_MESSAGES_MAX, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")
-    if visibility is not None:
-        check_visibility(visibility)
-    if wait is not None:
-        check_range(wait, 0, WAIT_SECONDS_MAX, "WaitTimeSeconds", "Must be >= 0 and <= 20, if provided.")
-    attempt_id = request.receive_request_attempt_id or "" if queue.fifo else ""  # SQS ignores it otherwise
-    if attempt_id:
-        check_id(attempt_id, "ReceiveRequestAttemptId")
-    names, filters = _system_names(request), request.message_attribute_names
-    if filters:
-        check_count(filters, NAMES_MAX, "MessageAttributeNames")
-
-    def answer(received: list[Message]) -> ReceiveMessageResult:
-        call.received = received
-        messages = []
-        for message in received:
-            content = message.content
-            call.used.received += 1
-            call.used.received_bytes += content_bytes(content)
-            attributes = _filtered(_attributes_of(message), filters) if filters else []
-            messages.append(
-                ReceivedMessage(
-                    message.message_id,
-                    message.receipt,
-                    text_md5(content.body),
-                    content.body,
-                    _system_attributes(call, queue, message, names) if names else None,
-                    attributes_md5(attributes) if attributes else None,
-                    {name: _value(data_type, value) for name, data_type, value in attributes} if attributes else None,
-                )
-            )
-        return ReceiveMessageResult(messages or None)
-
-    return call.queues.receive(
-        queue,
-        call.principal,
-        max_messages=count,
-        visibility_timeout_ms=None if visibility is None else visibility * 1000,
-        wait_ms=None if wait is None else wait * 1000,
-        attempt_id=attempt_id,
-        client=call.request.remote or "",
-        conditions=call.conditions,
-        invocation=_invocation(call, f"receive {count} {visibility} {attempt_id}"),
-    ).then(answer)
-
-
-def _system_names(request: ReceiveMessageRequest) -> frozenset[str]:
-    """The names of both parameters: AttributeNames is the older name of MessageSystemAttributeNames.
-
-    SQS also takes the names of queue attributes, which no message has.
-    """
-    names = [*(request.message_system_attribute_names or ()), *(request.attribute_names or ())]
-    if not names:
-        return frozenset()
-    check_count(names, NAMES_MAX, "AttributeNames")
-    for name in names:
-        if name not in SYSTEM_ATTRIBUTES and name not in READABLE:
-            raise unknown_attribute(name)
-    return SYSTEM_ATTRIBUTES if "All" in names else SYSTEM_ATTRIBUTES.intersection(names)
-
-
-def _system_attributes(call: Call, queue: QueueMetadata, message: Message, names: frozenset[str]) -> dict[str, str]:
-    content = message.content
-    attributes = {
-        "SenderId": content.sender_id,
-        "SentTimestamp": str(message.sent_ms),
-        "ApproximateReceiveCount": str(message.receive_count),
-        "ApproximateFirstReceiveTimestamp": str(message.first_received_ms),
-    }
-    if content.group_id:
-        attributes["MessageGroupId"] = content.group_id
-    if queue.fifo:
-        attributes["MessageDeduplicationId"] = content.deduplication_id or sha256(content.body.encode()).hexdigest()
-        attributes["SequenceNumber"] = f"{message.sequence_number:020d}"
-    if content.trace_header:
-        attributes[TRACE_HEADER] = content.trace_header
-    if message.source:
-        attributes["DeadLetterQueueSourceArn"] = call.shared.config.arn(message.source)
-    if names is SYSTEM_ATTRIBUTES:
-        return attributes
-    return {name: value for name, value in attributes.items() if name in names}
-
-
-def _attributes_of(message: Message) -> list[Attribute]:
-    attributes = unpack_attributes(message.content.attributes)
-    if message.progress:
-        return sorted([*(one for one in attributes if one[0] != PROGRESS), (PROGRESS, "String", message.progress)])
-    return attributes
-
-
-def _filtered(attributes: list[Attribute], filters: list[str]) -> list[Attribute]:
-    """``filters``: names; ``All``, ``*`` or ``.*`` for all attributes; ``prefix.*`` for names with that prefix."""
-    if not _EVERY_ATTRIBUTE.isdisjoint(filters):
-        return attributes
-    exact = frozenset(filters)
-    prefixes = tuple(name[:-2] for name in filters if name.endswith(".*"))
-    return [attribute for attribute in attributes if attribute[0] in exact or attribute[0].startswith(prefixes)]
-
-
-def _value(data_type: str, value: str | bytes) -> AttributeValue:
-    if isinstance(value, bytes):
-        return AttributeValue(data_type, binary_value=value)
-    return AttributeValue(data_type, value)

@@ -15,6 +15,7 @@ from distribution_manager.frontends.sqs import (
     models,
     queues,
     received_messages,
+    receives,
     tags_and_permissions,
 )
 from distribution_manager.frontends.sqs.bundles import Bundling
@@ -73,7 +74,7 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
         ("ListQueueTags", tags_and_permissions.list_queue_tags),
         ("PurgeQueue", received_messages.purge_queue),
     ],
-    models.ReceiveMessageRequest: [("ReceiveMessage", _on_queue(messages.receive_message))],
+    models.ReceiveMessageRequest: [("ReceiveMessage", _on_queue(receives.receive_message))],
     models.RemovePermissionRequest: [("RemovePermission", tags_and_permissions.remove_permission)],
     models.SendMessageBatchRequest: [("SendMessageBatch", _on_queue(messages.send_message_batch))],
     models.SendMessageRequest: [("SendMessage", _on_queue(messages.send_message))],
@@ -83,7 +84,11 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
     models.UntagQueueRequest: [("UntagQueue", tags_and_permissions.untag_queue)],
 }
 
-_BUNDLINGS = {"SendMessage": messages.SENDS, "DeleteMessage": received_messages.DELETES}
+_BUNDLINGS = {
+    "SendMessage": messages.SENDS,
+    "ReceiveMessage": receives.RECEIVES,
+    "DeleteMessage": received_messages.DELETES,
+}
 
 OPERATIONS: dict[str, ApiOperation] = {
     name: ApiOperation(

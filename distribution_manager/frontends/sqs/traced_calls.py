@@ -13,7 +13,6 @@ import asyncio
 import random
 import time
 from collections.abc import Awaitable, Callable
-from contextvars import copy_context
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -155,10 +154,9 @@ class TracedCalls:
 
     def _receive(self, call: Call, work: Awaitable[models.ApiResult | None]) -> Later[models.ApiResult | None]:
         """A receive that is not traced may get messages that are."""
-        context = copy_context()  # it has the request's ORIGIN
 
         def received(result: models.ApiResult | None) -> models.ApiResult | None:
-            context.run(self._deliver, call, None)
+            self.deliver(call, None)
             return result
 
         return Later.of(work).then(received)
@@ -179,7 +177,7 @@ class TracedCalls:
                 span.set_attribute("messaging.message.id", result.message_id)
             elif failed := models.worst_failure(result):
                 _note_error(span, failed.code, sender=failed.sender_fault)
-            self._deliver(call, span)
+            self.deliver(call, span)
             return result
         finally:
             ORIGIN.reset(before)
@@ -187,7 +185,8 @@ class TracedCalls:
             span.end()
             self._on_traced(operation.name, time.perf_counter() - call.began_s, call.record.trace_id)
 
-    def _deliver(self, call: Call, receive: Span | None) -> None:
+    def deliver(self, call: Call, receive: Span | None) -> None:
+        """Adds a span to the trace of each message that the call has received."""
         for message in call.received:
             sender = read_x_ray(message.content.trace_header)
             if sender is None or not sender.sampled:
@@ -215,7 +214,7 @@ def _facts(call: Call) -> dict[str, str]:
     facts = {
         "messaging.system": "aws_sqs",
         "messaging.destination.name": call.queue_name,
-        "aws.request_id": ORIGIN.get().request_id,
+        "aws.request_id": call.record.request_id,
         "client.address": call.request.remote,
         "shadowq.access_key_id": call.principal.access_key_id,
     }

@@ -36,6 +36,10 @@ class Record(Value, frozen=True):
     sent: Sent | None = None
     handles: list[tuple[int, int]] = []
 
+    def handles_of(self, place: int) -> list[tuple[int, int]]:
+        """A call of a bundle has got the message at its own place, or none."""
+        return self.handles[place : place + 1] if is_bundle(self.calls) else self.handles
+
 
 class _Calls(Value, frozen=True):
     """A Record whose other fields are skipped."""
@@ -170,6 +174,10 @@ class CallLog:
 
     def checkpoint_written(self) -> None:
         self._writing = {}
+
+
+def is_bundle(calls: bytes) -> bool:
+    return len(calls) > FINGERPRINT_BYTES
 
 
 def split(calls: bytes) -> list[bytes]:

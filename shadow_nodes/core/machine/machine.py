@@ -236,7 +236,7 @@ class Machine:
         state = self._state
         if state.sealed and isinstance(command, Send | Receive | Delete | ChangeVisibility | Purge | Redrive | Cancel):
             return _SEALED
-        if isinstance(command, Receive):  # the most frequent, as receives are not bundled; patterns are slow
+        if isinstance(command, Receive):  # the most frequent, as their bundles are small; patterns are slow
             return receiving.receive(state, command)
         match command:
             case Send():

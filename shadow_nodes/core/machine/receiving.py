@@ -10,6 +10,7 @@ from __future__ import annotations
 from operator import attrgetter
 
 from shadow_nodes.core.machine import retries, window
+from shadow_nodes.core.machine.call_log import is_bundle
 from shadow_nodes.core.machine.dedup_window import Attempt
 from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
@@ -164,7 +165,10 @@ def _give_again(state: State, command: Receive, until_ms: int) -> list[Received]
     """Delivers messages again that this receive got before, if they are still in flight.
 
     A retry shortens no timeout: it may come late, when its client has the messages from another retry.
+    A bundle gets none: the retry of one call may hold a message that would now go to another call.
     """
+    if is_bundle(command.calls):
+        return []
     renewed: list[Received] = []
     for key, number in command.again:
         message = state.find(key)

@@ -56,7 +56,7 @@ def _recall(state: State, command: Recall) -> Recalled | Sent | Refused:
     bars.raise_to(command.call, attempt, state.now_ms)
     handles = [
         (key, number)
-        for key, number in (() if record is None else record.handles)
+        for key, number in (() if record is None else record.handles_of(place))
         if (message := state.find(key)) is not None and message.delivery.number == number
     ]
     return Recalled(attempt, _used_shards(state), handles)

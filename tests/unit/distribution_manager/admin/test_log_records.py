@@ -234,3 +234,11 @@ def test_each_request_of_a_bundle_has_a_record() -> None:
         (2, "12", "ok", [{"number": 1, "delivery": 1}]),
         (3, "14", "refused", [{"number": 2, "delivery": 1, "refused": "HANDLE_EXPIRED"}]),
     ]
+
+
+def test_each_receive_of_a_bundle_has_a_record_with_its_own_message() -> None:
+    entry = Entry(4, 12, 1, [Session(LIFE, 0)], [Operation(0, 100, Receive(3), 1, 0x11, (0x12, 0x13))])
+    outcomes: dict[int, OperationOutcome] = {0: Given([(5, 1, (9, 1, 0)), (6, 1, (9, 1, 1))])}
+    found = records(LoggedEntry(entry, outcomes, {1: Caller(1, "", "", "c", "p")}), fifo=False, bodies=False)
+    shown = [(one["request_id"][-2:], one["max_messages"], [got["number"] for got in one["given"]]) for one in found]
+    assert shown == [("11", 1, [5]), ("12", 1, [6]), ("13", 1, [])]

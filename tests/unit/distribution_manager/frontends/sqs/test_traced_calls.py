@@ -96,6 +96,16 @@ async def test_a_messages_own_header_is_the_parent_and_stays_as_it_is(manager: M
     assert await endpoint.received_header() == header
 
 
+async def test_each_receive_of_a_bundle_has_the_span_of_its_own_delivery(manager: MemoryManager) -> None:
+    endpoint = Endpoint(manager, 0)
+    ids = [(await endpoint.call("SendMessage", {"traceparent": f"{W3C}-01"}, MessageBody=x))["MessageId"] for x in "ab"]
+    await asyncio.gather(endpoint.received_header(), endpoint.received_header())
+    assert len(manager.waits_ms) == 1
+    delivered = [span.attributes for span in endpoint.spans() if span.name == "deliver"]
+    assert [one["messaging.message.id"] for one in delivered] == ids
+    assert [one["aws.request_id"] for one in delivered] == [one.request_id for one in endpoint.log.successes][2:]
+
+
 async def test_the_share_and_the_limit_hold(manager: MemoryManager, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(random, "random", random.Random(1).random)
     monkeypatch.setattr("time.monotonic", lambda: 1.0)

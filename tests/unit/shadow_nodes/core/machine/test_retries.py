@@ -146,6 +146,27 @@ def test_a_retried_receive_raises_no_receive_count_and_shortens_no_timeout() -> 
     assert shard.summary().next_ready_ms == shard.now + 60_000
 
 
+@pytest.mark.parametrize("messages", [1, 2, 3])
+def test_each_receive_of_a_bundle_recalls_only_the_message_at_its_place(messages: int) -> None:
+    shard = upgraded()
+    shard.do(Send([Content("x")] * messages))
+    got = handles(shard.do(Receive(3, calls=call(0) + call(1) + call(2))))
+    shard.restart()
+    assert [shard.do(Recall(call(place), 2)).handles for place in range(3)] == [got[:1], got[1:2], got[2:]]
+
+
+def test_a_repeated_bundle_moves_a_message_to_another_call_only_after_its_timeout() -> None:
+    shard, calls = upgraded(), call(0) + call(1)
+    shard.do(Send([Content("x")] * 2))
+    first, second = handles(shard.do(Receive(2, 1_000, calls=calls)))
+    shard.do(Delete([first]))
+    repeated = Receive(2, 1_000, again=[first, second], calls=calls)
+    assert handles(shard.do(repeated)) == []
+    shard.now += 1_000
+    assert handles(shard.do(repeated)) == [second]
+    assert [shard.do(Recall(call(place), 2)).handles for place in range(2)] == [[second], []]
+
+
 def test_a_retried_receive_does_not_get_what_another_receive_has_got_since() -> None:
     shard = upgraded()
     shard.send("x")
