@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 
 from msgspec.structs import replace
 
@@ -67,7 +67,7 @@ from shadowq.protocol.commands import (
     Submit,
 )
 from shadowq.protocol.errors import RejectedError
-from shadowq.protocol.ids import encode_handle, message_id, message_ids
+from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, message_id, message_ids
 from shadowq.protocol.tasks import Status, WorkReport
 
 NO_CONDITIONS: Mapping[str, str] = {}
@@ -467,6 +467,7 @@ def _unknown_places(result: Result | None) -> list[int]:
     return [place for place, refusal in enumerate(outcomes) if refusal is Refusal.UNKNOWN_MESSAGE]
 
 
+@lru_cache(SHARDS_CACHED_MAX)
 def _first_sequence_number(shard: ShardKey) -> int:
     return number_of(shard) * SEQUENCE_NUMBERS_PER_SHARD
 

@@ -22,7 +22,8 @@ NOTICE_COUNTER = 1 << (COUNTER_BITS - 1)
 
 _BYTES = [f"{byte:02x}" for byte in range(256)]
 _HANDLE = struct.Struct(">QHQI")
-_CHECKSUM = struct.Struct(">I")
+_CHECKED_HANDLE = struct.Struct(">QHQIIB")
+"""With a checksum, and a zero that fills the last characters."""
 SHARDS_CACHED_MAX = 2_048
 """Each takes some 250 bytes."""
 HANDLE_LENGTH = 36
@@ -73,8 +74,9 @@ def encode_handle(shard: ShardKey, key: int, delivery: int) -> str:
     both alphabets, so this needs no cluster version.
     """
     queue_id, number = _numbers_of(shard)
-    packed = _HANDLE.pack(queue_id, number, key, delivery)
-    return binascii.b2a_base64(packed + _CHECKSUM.pack(crc32(packed)) + b"\0", newline=False).decode()
+    checksum = crc32(_HANDLE.pack(queue_id, number, key, delivery))
+    packed = _CHECKED_HANDLE.pack(queue_id, number, key, delivery, checksum, 0)
+    return binascii.b2a_base64(packed, newline=False).decode()
 
 
 def decode_handle(handle: str) -> tuple[ShardKey, int, int] | None:
@@ -83,10 +85,9 @@ def decode_handle(handle: str) -> tuple[ShardKey, int, int] | None:
         return None
     try:
         raw = binascii.a2b_base64(handle.encode("ascii").translate(_TO_PLAIN_BASE64), strict_mode=True)
-    except (binascii.Error, ValueError):
+        queue_id, number, key, delivery, checksum, padding = _CHECKED_HANDLE.unpack(raw)
+    except (ValueError, struct.error):
         return None
-    packed, checksum = raw[: _HANDLE.size], raw[_HANDLE.size : _HANDLE.size + 4]
-    if _CHECKSUM.pack(crc32(packed)) != checksum or raw[-1] != 0:
+    if padding or crc32(raw[: _HANDLE.size]) != checksum:
         return None
-    queue_id, number, key, delivery = _HANDLE.unpack(packed)
     return _shard_key(queue_id, number), key, delivery

@@ -167,18 +167,14 @@ def _check_whole_batch(queue: QueueMetadata, entries: list[SendEntry]) -> None:
             raise invalid_parameter("The request must contain the parameter MessageGroupId.")
         if fifo and entry.message_deduplication_id is None and not by_content:
             raise invalid_parameter(RefusalReason.DEDUPLICATION_ID_MISSING.value)
-        size += _size(entry)
+        size += utf8_length(entry.message_body)
+        if entry.message_attributes:  # system attributes do not count
+            size += attributes_size(entry.message_attributes)
     if size > MESSAGE_BYTES_MAX:
         raise SqsError(
             errors.BATCH_TOO_LONG,
             f"Batch requests cannot be longer than {MESSAGE_BYTES_MAX} bytes. You have sent {size} bytes.",
         )
-
-
-def _size(message: SendMessageRequest | SendEntry) -> int:
-    """Bytes of the body and of the message attributes. System attributes do not count."""
-    attributes = message.message_attributes
-    return utf8_length(message.message_body or "") + (attributes_size(attributes) if attributes else 0)
 
 
 def _prepare(call: Call, queue: QueueMetadata, message: SendMessageRequest | SendEntry) -> Prepared:

@@ -40,6 +40,8 @@ def delete_message(call: Call, queue: QueueMetadata, request: DeleteMessageReque
         if error := _delete_result(call, refusals[0]):
             raise error
 
+    if found := handle_of(queue, receipt):
+        return call.queues.delete_handles(queue, found[0], [found[1]], call.principal).then(answer)
     return delete_or_cancel(call, queue, [receipt]).then(answer)
 
 
@@ -165,6 +167,8 @@ def _batch_result(
     error_of: Callable[[RefusalReason, str], SqsError],
 ) -> BatchResult:
     """``ids``, ``receipts`` and ``refusals``: of the entries that were executed. ``failed``: the others."""
+    if ids and not any(refusals):
+        return BatchResult(list(map(IdEntry, ids)), failed or None)
     successful = []
     for entry_id, receipt, refusal in zip(ids, receipts, refusals, strict=True):
         if refusal is None:
