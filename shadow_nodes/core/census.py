@@ -38,8 +38,10 @@ class Census:
 
     @property
     def quarantined(self) -> list[ShardKey]:
-        self._count()
-        return sorted(self._quarantined)
+        """It counts nothing anew, since every ping asks for it."""
+        touched = self._pending.touched
+        untouched = [shard for shard in self._quarantined if shard not in touched]
+        return sorted(untouched + [replica.shard for replica in touched.values() if replica.quarantined])
 
     def largest(self, count: int) -> list[ShardKey]:
         """The shards with most contents in memory."""

@@ -42,6 +42,8 @@ class MemoryRoom(NamedTuple):
 
     def has_room_for_entries(self, size_bytes: int, unwritten_bytes: int) -> bool:
         """``unwritten_bytes``: of the entries that wait for the disk already."""
+        if unwritten_bytes < UNWRITTEN_BYTES_MIN:
+            return True
         room_bytes = max(UNWRITTEN_BYTES_MIN, self.spare_bytes // UNWRITTEN_FACTOR)
         return not size_bytes or unwritten_bytes < room_bytes * (2 if size_bytes <= SMALL_APPEND_BYTES_MAX else 1)
 

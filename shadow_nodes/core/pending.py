@@ -56,7 +56,7 @@ class Pending:
 
     def changed(self, replica: Replica) -> None:
         self.touched[replica.shard] = replica
-        if replica.dirty:
+        if replica.is_dirty():
             self.dirty[replica.shard] = replica
 
     def touch(self, replica: Replica) -> None:

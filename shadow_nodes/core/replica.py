@@ -76,6 +76,10 @@ DELIVERED_FIRST_BYTES = 4 * CHECKPOINT_COPIED_BYTES_MAX
 """If a checkpoint would copy so much from other rows into the outbox's, it waits while the log is short. All shards
 would wait for its write, and most of those messages are delivered meanwhile."""
 
+SMALL_ENTRY_BYTES_MAX = 4 * KIB
+SMALL_ENTRIES_PER_CHECK = 8
+"""See ``Replica.checkpoint_can_wait``."""
+
 LOG_PER_COPIED_BYTE = 32
 """See ``Replica.waits_for_sessions``."""
 
@@ -90,8 +94,15 @@ class EntryResults(msgspec.Struct):
     room_bytes: int = RESULTS_BYTES_MAX
     """For further results. Negative: they do not fit, and none is kept."""
 
-    def add(self, seq: int, results: list[Result | None]) -> None:
-        found = [(seq, index, result) for index, result in enumerate(results) if result is not None]
+    def add(self, entry: Entry, results: list[Result | None], machine: Machine) -> None:
+        """The machine has just applied the entry."""
+        for index, last in machine.dead_letters:
+            self.dead_letters.append((entry.seq, index, last))
+        for operation in entry.operations:
+            self.awaited = self.awaited or type(operation.command) not in ANSWERED_BY_COMMIT or machine.settings.fifo
+        if results.count(None) == len(results):
+            return
+        found = [(entry.seq, index, result) for index, result in enumerate(results) if result is not None]
         self.room_bytes -= sum(result_bytes(result) for _, _, result in found)
         if self.room_bytes < 0:
             self.results.clear()
@@ -207,6 +218,8 @@ class Replica:
 
     def _too_late(self, time_ms: int, now: Now) -> bool:
         """Whether the present owner's time is too far ahead of this node's clocks."""
+        if time_ms <= self._clock.allowed_ms:
+            return False
         if self.machine.version == 1:
             return time_ms > now.clock_ms + CLOCK_SKEW_MAX_MS
         return self._clock.too_late(time_ms, self.time_ms, self.unix_offset_ms, now)
@@ -408,11 +421,7 @@ class Replica:
             self._log_bytes += unapplied.size_bytes
             self._outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
             if results is not None:
-                results.add(number, outcomes)
-                results.dead_letters += [(number, i, last) for i, last in self.machine.dead_letters]
-                results.awaited |= self.machine.settings.fifo or not ANSWERED_BY_COMMIT.issuperset(
-                    type(operation.command) for operation in unapplied.entry.operations
-                )
+                results.add(unapplied.entry, outcomes, self.machine)
 
     def apply_tail(self) -> None:
         """Only in a store that is given up (salvage.py). Nobody will ever say whether these entries were committed."""
@@ -568,9 +577,17 @@ class Replica:
             self._write = ShardWrite(self.shard)
         return self._write
 
-    @property
-    def dirty(self) -> bool:
+    def is_dirty(self) -> bool:
         return self._write is not None or self.checkpoint_due
+
+    def checkpoint_can_wait(self) -> bool:
+        """Whether it only writes one small entry. Another entry or a commit notice will follow that."""
+        entries = () if self._write is None else self._write.entries
+        return (
+            len(entries) == 1
+            and len(entries[0].data) <= SMALL_ENTRY_BYTES_MAX
+            and entries[0].seq % SMALL_ENTRIES_PER_CHECK > 0
+        )
 
     @property
     def checkpoint_due(self) -> bool:

@@ -20,9 +20,11 @@ only expire messages, and a wrong clock must not do that."""
 
 
 class ShardClock:
-    __slots__ = ("_awaits_time", "_heard", "_promised")
+    __slots__ = ("_awaits_time", "_heard", "_promised", "allowed_ms")
 
     def __init__(self) -> None:
+        self.allowed_ms = 0
+        """No time up to this one is ``too_late``: it has been checked, by a clock that cannot go back."""
         self._heard: tuple[int, int] | None = None
         """The shard's time when it was last heard, and our monotonic clock then."""
         self._promised: tuple[int, Now] | None = None
@@ -53,12 +55,12 @@ class ShardClock:
 
         If only our Unix clock says what the time is, it may be wrong. The owner has asked all replicas.
         """
-        self._promised = shard_ms, now
+        self._promised, self.allowed_ms = (shard_ms, now), 0
         self._awaits_time = self._heard is None
 
     def confirm(self, shard_ms: int, now: Now) -> None:
         """The time is known to be right. The present owner's entries are measured from here."""
-        self._promised = shard_ms, now
+        self._promised, self.allowed_ms = (shard_ms, now), 0
         self._awaits_time = False
 
     def too_late(self, time_ms: int, newest_ms: int, unix_offset_ms: int, now: Now) -> bool:
@@ -71,5 +73,6 @@ class ShardClock:
         if self._promised is None:  # restarted since
             self._promised = max(newest_ms, now.clock_ms - unix_offset_ms), now
         shard_ms, then = self._promised
+        self.allowed_ms = shard_ms + now.monotonic_ms - then.monotonic_ms + CLOCK_SKEW_MAX_MS
         passed_ms = max(now.monotonic_ms - then.monotonic_ms, now.clock_ms - then.clock_ms)
         return time_ms > shard_ms + passed_ms + passed_ms // RATE_TOLERANCE + CLOCK_SKEW_MAX_MS

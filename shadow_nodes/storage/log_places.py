@@ -46,10 +46,13 @@ class Run:
 
     def takes(self, position: Position, place: Place) -> bool:
         """Whether this entry can be its next one."""
+        places = self.places
         return (
-            position == self.position(self.end_seq + 1)
-            and segment_of(place) == self.segment
-            and len(self.places) < RUN_ENTRIES_MAX
+            position.seq == self.first_seq + len(places)
+            and position.epoch == self.epoch
+            and position.attempt == self.attempt
+            and segment_of(place) == segment_of(places[0])
+            and len(places) < RUN_ENTRIES_MAX
         )
 
     def add(self, place: Place, data_bytes: int) -> None:
@@ -76,15 +79,15 @@ class LogPlaces:
 
     def add(self, position: Position, place: Place, data_bytes: int) -> None:
         """Adds an entry after the one before it. Those that the log has from there on are dropped."""
-        if self.runs and self.runs[-1].end_seq >= position.seq:
+        if self.runs and self.runs[-1].takes(position, place):
+            self.runs[-1].add(place, data_bytes)
+        elif self.runs and self.runs[-1].end_seq >= position.seq:
             self.cut(position.seq - 1)
-        last = self.runs[-1] if self.runs else None
-        if last is None or not last.takes(position, place):
-            last = Run(position)
-            last.add(place, data_bytes)
-            self.runs = [*self.runs, last]
+            self.add(position, place, data_bytes)
         else:
-            last.add(place, data_bytes)
+            run = Run(position)
+            run.add(place, data_bytes)
+            self.runs = [*self.runs, run]
 
     def put(self, moved: Run) -> None:
         """Adds moved entries. They replace those that are there."""
