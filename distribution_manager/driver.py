@@ -12,6 +12,7 @@ import asyncio
 import logging
 import secrets
 import time
+from collections import deque
 from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
@@ -44,6 +45,9 @@ TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long. A pause that has begun
 may take it RETURN_MS_MAX beyond that time."""
+TURN_STEPS_MAX = 24
+"""Nor once it has so many last steps: each is for another queue or caller, so waiting would save few entries. More
+steps are sent in parts of about this size. The nodes then write one part while the manager prepares the next."""
 RETURN_SHARE = 1.0
 RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
@@ -107,7 +111,7 @@ class ManagerDriver:
         """Until then, a turn with fewer calls pauses: see RETURN_SHARE."""
         self._pause: asyncio.TimerHandle | None = None
         self._turn_until_ms = 0
-        self._last_steps: list[Callable[[], None]] = []
+        self._last_steps: deque[Callable[[], None]] = deque()
         self._answers: list[tuple[Later[Answer], Answer, Request]] = []
         """They are given out while the core does not run: whoever gets one may call the core."""
         self._alarm: asyncio.TimerHandle | None = None
@@ -211,8 +215,11 @@ class ManagerDriver:
 
     def at_end_of_turn(self, step: Callable[[], None]) -> None:
         """What the step submits still belongs to this turn."""
-        self.enter()
+        if not self._in_turn:
+            self.enter()
         self._last_steps.append(step)
+        if self._pause is not None and len(self._last_steps) >= TURN_STEPS_MAX:
+            self._end_pause()
 
     def count_call(self) -> None:
         """A client's call belongs to this turn, even if it is submitted only at its end."""
@@ -223,7 +230,8 @@ class ManagerDriver:
     def _end_round(self, calls_before: int) -> None:
         """Ends the turn, unless its calls can expect more to join them."""
         now, calls = self.now(), self._calls
-        if not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms >= self._turn_until_ms:
+        is_wide = len(self._last_steps) >= TURN_STEPS_MAX
+        if is_wide or not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms >= self._turn_until_ms:
             self._flush(now)
         elif calls > calls_before or self._answers:
             self._loop.call_soon(self._end_round, calls)
@@ -253,8 +261,7 @@ class ManagerDriver:
     def _flush(self, now: Now) -> None:
         try:
             self.core.turn(now)
-            while self._last_steps:
-                self._last_steps.pop(0)()
+            self._run_last_steps()
             self._in_turn, self._calls = False, 0
             self.core.flush()
             self._carry_out(self.core.take_work())
@@ -262,6 +269,16 @@ class ManagerDriver:
         except Exception:
             log.exception("a turn of the core failed, and what it had to do is lost")
             self.on_fatal()
+
+    def _run_last_steps(self) -> None:
+        steps, unsent = self._last_steps, 0
+        while steps:
+            if unsent >= TURN_STEPS_MAX and len(steps) >= TURN_STEPS_MAX // 2:
+                self.core.flush()
+                self._carry_out(self.core.take_work())
+                unsent = 0
+            steps.popleft()()
+            unsent += 1
 
     def _carry_out(self, work: Work) -> None:
         """Each peer gets one frame with all its messages."""
@@ -365,9 +382,9 @@ class ManagerDriver:
         self.enter()
         self.core.node_messages(node, messages)
         for message in messages:
-            if isinstance(message, Inspected):
+            if type(message) is Inspected:
                 self.on_inspected(node, message)
-            elif isinstance(message, Welcome):
+            elif type(message) is Welcome:
                 self.on_greeted(node)
 
     def _manager_up(self, manager: str, greeting: Greeting) -> None:

@@ -81,20 +81,18 @@ class Bundles:
         if (found := self._waiting.get(key)) is not None:
             found[1].append(call)
         else:
-            if not self._waiting:
-                self._driver.at_end_of_turn(self._close)
             self._waiting[key] = bundling, [call]
+            self._driver.at_end_of_turn(partial(self._close, key))
 
-    def _close(self) -> None:
-        waiting, self._waiting = self._waiting, {}
-        for bundling, calls in waiting.values():
-            try:
-                if len(calls) == 1:
-                    self._run_alone(calls)
-                else:
-                    self._make_bundles(bundling, calls)
-            except Exception as error:
-                _give_up(calls, error)
+    def _close(self, key: Hashable) -> None:
+        bundling, calls = self._waiting.pop(key)
+        try:
+            if len(calls) == 1:
+                self._run_alone(calls)
+            else:
+                self._make_bundles(bundling, calls)
+        except Exception as error:
+            _give_up(calls, error)
 
     def _make_bundles(self, bundling: Bundling, calls: list[Call]) -> None:
         try:

@@ -191,3 +191,17 @@ async def test_a_turn_without_calls_never_pauses(turns: Turns) -> None:
     await turns.answer(10)
     turns.driver.enter()
     assert await turns.call(0)
+
+
+@pytest.mark.parametrize(("steps", "sent_after"), [(24, [24]), (35, [35]), (64, [24, 48, 64])])
+async def test_a_turn_for_many_queues_is_sent_in_parts_without_a_pause(
+    turns: Turns, steps: int, sent_after: list[int]
+) -> None:
+    await turns.answer(TURN_CALLS_MAX)
+    step, flushed = Mock(), []
+    turns.flushes.side_effect = lambda: flushed.append(step.call_count)
+    for _ in range(steps):
+        turns.driver.count_call()
+        turns.driver.at_end_of_turn(step)
+    await turns.call(0)
+    assert flushed == sent_after
