@@ -17,6 +17,7 @@ from distribution_manager.core.cluster.manager_messages import ManagerMessage
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
+from distribution_manager.core.commit_notices import CommitNotices
 from distribution_manager.core.events import Event, OwnerEvent
 from distribution_manager.core.idleness import Idleness
 from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
@@ -78,6 +79,7 @@ class Environment:
         self.leaving_until_ms = 0
         """Until then, this process is about to stop: it acknowledges no send before its commit."""
         self.timers = Timers()
+        self.commit_notices = CommitNotices(self.timers, lambda: self.now.monotonic_ms)
         self.work = Work()
         self.reported: list[OwnerEvent] = []
         """What owners have reported since the last flush."""
@@ -218,4 +220,8 @@ class Environment:
 
     def flush_soon(self, shard: ShardKey) -> None:
         """The shard's owner is flushed at the end of this turn."""
-        self.timers.changed[shard] = None
+        self.timers.changed[shard] = False
+
+    def sequence_soon(self, shard: ShardKey) -> None:
+        """The same, for a new operation. If nothing else happens to the shard in this turn, its alarm stays right."""
+        self.timers.changed.setdefault(shard, True)

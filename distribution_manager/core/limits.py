@@ -114,8 +114,9 @@ PRIMARY_SILENT_MS = 1_000
 """A primary that has sent nothing about a busy shard for this long is replaced, even if its link is up."""
 COMMIT_NOTICE_MS = 500
 """Replicas learn of a commit with the next append, or after this long if there is none. Only the replica that computes
-a result learns of it at once. A message to each replica would double the work for a queue that is used now and then:
-see benchmarks/README.md."""
+a result learns of it at once. A message to each replica would double the work for a queue that is used now and then."""
+SUMMARY_AGE_MS = 1_000
+"""While a shard gets only sends, its owner wants a summary when the last one is this old. Metrics lag by that much."""
 CONFIRMED_RESULT_BYTES_MIN = 64 * KIB
 CONFIRM_RESULTS_MS = 500
 """Replicas keep a result until a later operation confirms it. For one of this size, a Tick does so after this long."""

@@ -86,6 +86,8 @@ from shadowq.now import Now
 from shadowq.protocol.commands import Command, Receive, Send, ShardKey, Submit
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
+    Appended,
+    Applied,
     Confirmed,
     FromReplica,
     Inspected,
@@ -99,7 +101,8 @@ from shadowq.protocol.node_messages import (
     Welcome,
 )
 
-FROM_REPLICA = get_args(FromReplica)
+FROM_REPLICA = (Appended, Applied, *get_args(FromReplica))
+"""The most frequent first."""
 
 
 class CoreConfig(msgspec.Struct, frozen=True):
@@ -122,6 +125,7 @@ class ManagerCore:
         me = ManagerProcess(manager=config.manager, process_id=config.process_id)
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
+        env.commit_notices.send = self._send_commit_notice
         self.reach = Reach(env)
         self.router = Router(
             env, self.ownership.own, self.ownership.disowned, self.ownership.unreached, self.ownership.next_owner
@@ -204,11 +208,11 @@ class ManagerCore:
             if self._in_question or self._managers_in_question:
                 self._reroute()
             shards, timers.changed = timers.changed, {}
-            for shard in shards:
+            for shard, only_new_operations in shards.items():
                 owner = owners.get(shard)
                 if owner is not None:
                     self.ownership.active[shard] = owner
-                    if owner.flush():
+                    if owner.flush(only_new_operations):
                         self._read_index.want(shard)
         self._read_index.begin()
         if self.router.is_busy:
@@ -230,6 +234,10 @@ class ManagerCore:
                 target()
             elif (owner := self.ownership.owners.get(target)) is not None:
                 owner.due()
+
+    def _send_commit_notice(self, shard: ShardKey) -> None:
+        if (owner := self.ownership.owners.get(shard)) is not None:
+            owner.send_commit_notice()
 
     def tick(self) -> None:
         """Sends heartbeats, drops silent nodes, ends late requests. To be called about every HEARTBEAT_INTERVAL_MS."""

@@ -23,7 +23,8 @@ class Timers:
     """``changed``: the shards whose owners are flushed at the end of this turn, in order."""
 
     def __init__(self) -> None:
-        self.changed: dict[ShardKey, None] = {}
+        self.changed: dict[ShardKey, bool] = {}
+        """Whether each has only got new operations."""
         self._heap: list[_Item] = []
         self._alarms: dict[ShardKey, tuple[int, int]] = {}
         """The time and number of each valid alarm."""

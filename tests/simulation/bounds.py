@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from distribution_manager.core import ownership, timers
+from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector
 from distribution_manager.core.placement import node_balance, node_gaps, node_rates, repair
-from distribution_manager.core.shard import early_acks, leader, log_fetch, replication, sequencer
+from distribution_manager.core.shard import early_acks, log_fetch, replication, sequencer
 from distribution_manager.core.sharding import keeper
 from shadow_nodes.core import copies, node, replica
 from shadow_nodes.core.machine import kept_results, machine, outbox, paged_queue, receiving, state, tree, window
@@ -40,11 +40,12 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "task_work_per_batch": [(task_timers, "WORK_PER_BATCH")],
     "outbox_full": [(task_timers, "OUTBOX_FULL_MESSAGES"), (reporting, "OUTBOX_FULL_MESSAGES")],
     "learner_timeout_ms": [(repair, "LEARNER_TIMEOUT_MS")],
-    "commit_notice_ms": [(leader, "COMMIT_NOTICE_MS")],
+    "commit_notice_ms": [(commit_notices, "COMMIT_NOTICE_MS")],
     "first_links_ms": [(failure_detector, "FIRST_LINKS_MS")],
     "shards_at_once": [
         (ownership, "IDLE_OWNERS_TOLD_MAX"),
         (timers, "TIMERS_PER_TURN_MAX"),
+        (commit_notices, "TIMERS_PER_TURN_MAX"),
         (node, "SHARDS_LISTED_PER_TICK"),
     ],
     "layout_step_ms": [(keeper, "LAYOUT_STEP_MS")],

@@ -36,9 +36,12 @@ class JointQuorum(msgspec.Struct, frozen=True):
 
     def held(self, matched: Callable[[ReplicaId], int]) -> int:
         """The last entry that a quorum of each set holds. ``matched``: the last entry that a replica holds."""
+        if len(self.sets) == 1:
+            return held_by_quorum(self.sets[0], matched)
         return min([held_by_quorum(voters, matched) for voters in self.sets], default=0)
 
 
 def held_by_quorum(voters: tuple[ReplicaId, ...], matched: Callable[[ReplicaId], int]) -> int:
-    held = sorted([matched(replica) for replica in voters])
-    return held[len(held) - quorum(len(held))]
+    held = [matched(replica) for replica in voters]
+    held.sort()
+    return held[-quorum(len(held))]

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from functools import lru_cache
 from typing import Annotated, Literal, TypeVar, get_args
 
 import msgspec
@@ -49,6 +50,7 @@ Role = Literal["look", "read", "operate", "administer"]
 """Of an operator. Each includes those before it."""
 ROLES: tuple[Role, ...] = get_args(Role)
 
+SHARED_SETS_MAX = 1_024
 _QUEUE_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
 SHARD_PATTERN = re.compile(r"[0-9a-f]{16}/(0|[1-9][0-9]*)", re.ASCII)
 _NAME_PATTERNS = {"meta": _QUEUE_ID, "graves": _QUEUE_ID, "moves": _QUEUE_ID, "shards": SHARD_PATTERN}
@@ -439,7 +441,13 @@ def decode_shard(key: str, value: bytes) -> ShardRecord:
     record = decode_record(ShardRecord, key, value)
     if not record.replicas:
         raise unreadable(key, "ShardRecord", "it names no replicas")
-    return record
+    return msgspec.structs.replace(record, replicas=_shared(record.replicas))
+
+
+@lru_cache(SHARED_SETS_MAX)
+def _shared(replicas: tuple[ReplicaId, ...]) -> tuple[ReplicaId, ...]:
+    """One object for all shards on the same nodes. With many busy shards, cache misses are a manager's main cost."""
+    return replicas
 
 
 def check_name(name: str, queue: QueueMetadata) -> None:

@@ -89,7 +89,7 @@ class PromotionConfig(msgspec.Struct, frozen=True):
 class _WatchedShard:
     """What earlier checks of a shard have found."""
 
-    def __init__(self, leader: Leader, timing: SignalTiming) -> None:
+    def __init__(self, leader: Leader) -> None:
         self.leader = leader
         self.gauges = {signal: Gauge(signal) for signal in Signal}
         self.latency: Outlook | None = None
@@ -103,7 +103,6 @@ class _WatchedShard:
         """What was committed at the check before the last one, and at the last one."""
         self.compared_ms = -FOLLOW_INTERVAL_MS
         """When the distances from the clients were last compared."""
-        leader.ack_latencies = AckLatencies(timing.window_ms)
 
 
 class Promoter:
@@ -192,7 +191,7 @@ class Promoter:
         now_ms = self._env.now.monotonic_ms
         watched = self._watched.get(leader.shard)
         if watched is None or watched.leader is not leader:
-            watched = self._watched[leader.shard] = _WatchedShard(leader, self.config.timing)
+            watched = self._watched[leader.shard] = _WatchedShard(leader)
         if now_ms - watched.checked_ms < CHECK_INTERVAL_MS:
             return
         watched.checked_ms = now_ms
@@ -317,6 +316,8 @@ class Promoter:
             return self._node_loads.value(watched.leader.record.primary, signal)
         if signal is Signal.MESSAGE_RATE:
             return message_rate(watched.leader, self.config.timing, now_ms), self.outlooks.peak(watched.leader.shard)
+        if watched.leader.ack_latencies is None:
+            watched.leader.ack_latencies = AckLatencies(self.config.timing.window_ms)
         value = watched.leader.ack_latencies.p99_ms(now_ms)
         if watched.latency is None and value:
             watched.latency = Outlook(self.config.timing, now_ms)

@@ -7,8 +7,8 @@ committed. The way between client and owner is not part of it.
 
 from __future__ import annotations
 
-import math
 from array import array
+from bisect import bisect_left
 from collections import deque
 
 BUCKETS_PER_OCTAVE = 4
@@ -22,15 +22,16 @@ SAMPLES_MIN = 20
 PERCENTILE = 0.99
 
 
-def bucket_of(latency_ms: float) -> int:
-    """The first bucket whose bound is not below the latency."""
-    if latency_ms <= 1:
-        return 0
-    return min(BUCKETS - 1, math.ceil(BUCKETS_PER_OCTAVE * math.log2(latency_ms)))
-
-
 def bound_of(bucket: int) -> float:
     return float(2 ** (bucket / BUCKETS_PER_OCTAVE))
+
+
+_BOUNDS = [bound_of(bucket) for bucket in range(BUCKETS - 1)]
+
+
+def bucket_of(latency_ms: float) -> int:
+    """The first bucket whose bound is not below the latency."""
+    return bisect_left(_BOUNDS, latency_ms)
 
 
 class AckLatencies:

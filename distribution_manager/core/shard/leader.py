@@ -28,11 +28,11 @@ from distribution_manager.core.events import (
 )
 from distribution_manager.core.limits import (
     CLOCK_DOUBT_TIMEOUT_MS,
-    COMMIT_NOTICE_MS,
     HANDOFF_PAUSE_MS,
     OUTBOX_MESSAGES_MAX,
     PROMOTE_AFTER_MS,
     RESULT_BOUND_MS,
+    SUMMARY_AGE_MS,
     TAKEOVER_RETRY_MS,
 )
 from distribution_manager.core.routing.request import Request, if_it_names_shards
@@ -105,8 +105,8 @@ class Leader:
         self.traffic = traffic
         self.serving = False
         self.deposed = False
-        self.ack_latencies = AckLatencies()
-        """placement/promoter.py replaces them when it begins to watch the shard."""
+        self.ack_latencies: AckLatencies | None = None
+        """placement/promoter.py sets it, if the queue has a threshold for them."""
         self.replication = Replication(self.shard, self.token, env, takeover.log.base, takeover.log.entries)
         self._env = env
         self._began_ms = takeover.began_ms
@@ -126,7 +126,7 @@ class Leader:
         self._logged_queue_version = takeover.log.queue_version
         self._housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
         self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if self._settings.schedules else None
-        self._committed_ms = 0
+        self._summarized_ms = 0
         self._clock_doubts: set[str] = set()
         self._open(takeover, metadata, cause)
 
@@ -188,6 +188,8 @@ class Leader:
             self._watchers.waiting.append(request)
         else:
             self._sequencer.offer(request)
+            self._env.sequence_soon(self.shard)
+            return
         self._env.flush_soon(self.shard)
 
     def drain(self) -> list[Request]:
@@ -374,7 +376,7 @@ class Leader:
             if message.holder is not None:  # etcd may still name us, and we would take the shard back
                 self._env.directory.hint(self.shard, message.promised.epoch, holder_of(message))
         else:
-            self.replication.link_up(node)
+            self.link_up(node)
 
     def _appended(self, node: str, message: Appended) -> None:
         replication, results = self.replication, self._results
@@ -387,15 +389,27 @@ class Leader:
             self._commit()
         if replication.acting == "" or (not self.serving and results.bypassed and node == results.primary):
             results.choose()
+            self._env.flush_soon(self.shard)
         if not kept_up:
             # it has just caught up; a change of the replica set may wait for that: see membership.py
             self._env.wake(self.shard, self._env.now.monotonic_ms)
-        if committed or not kept_up or not self.serving:
-            # otherwise this answer changes nothing, and a flush would find nothing to do
+        if not kept_up or not self.serving or (committed and self._waits_for_commits()):
             self._env.flush_soon(self.shard)
+
+    def _waits_for_commits(self) -> bool:
+        """Whether a flush may find work after a commit. With many queues it seldom does."""
+        sequencer = self._sequencer
+        has_work = sequencer.waiting or sequencer.internal or sequencer.early_acks or self._watchers
+        return bool(has_work) or self._waits_for_results()
+
+    def _waits_for_results(self) -> bool:
+        """Whether the acting replica has to learn of each commit at once."""
+        summary = self._receives.summary
+        return self._results.waiting or len(self._receives) > 0 or (summary is not None and summary.passes_on)
 
     def _gap(self, node: str, message: Gap) -> None:
         self.replication.gap(node, message)
+        self._env.flush_soon(self.shard)
 
     def _clock_refused(self, node: str, message: ClockRefused) -> None:
         """The shard's time is too far ahead of a node's clock. The next owner sets it by the replicas' clocks."""
@@ -452,6 +466,7 @@ class Leader:
     def _summarized(self, node: str, summary: Summary) -> None:
         if self._results.bypassed and self.is_current_voter(node):
             self._results.heard(node)  # it was only slow; in an idle queue, no Appended will show that
+        self._summarized_ms = self._env.now.monotonic_ms
         self._housekeeping.summarized(summary)
         if self._sequencer.early_acks is not None:
             self._sequencer.early_acks.summary = self._receives.summary or summary
@@ -473,13 +488,15 @@ class Leader:
     def _commit(self) -> None:
         """Entries are committed. Acknowledges operations without a result, and waits for the results of the others."""
         env, commit_seq = self._env, self.replication.commit_seq
-        self._committed_ms = env.now.monotonic_ms
+        now_ms = env.now.monotonic_ms
+        env.commit_notices.committed(self.shard, now_ms)
         if self.membership.awaits(commit_seq):
-            env.wake(self.shard, self._committed_ms)
+            env.wake(self.shard, now_ms)
         without_result = _WITHOUT_RESULT_FIFO if self._settings.fifo else _WITHOUT_RESULT
         for item in self._sequencer.committed(commit_seq):
-            env.on_commit(len(item.requests), self._committed_ms - item.since_ms)
-            self._measure(item)
+            env.on_commit(len(item.requests), now_ms - item.since_ms)
+            if self.ack_latencies is not None:
+                self.ack_latencies.add(now_ms - _began_ms(item), len(item.requests), now_ms)
             awaited = []
             for index, request in enumerate(item.requests):
                 if type(request.command) in without_result:
@@ -491,15 +508,6 @@ class Leader:
         if self._sequencer.early_acks is not None:
             self._read_index.waiting += self._sequencer.early_acks.committed(commit_seq)
 
-    def _measure(self, item: UnderWay) -> None:
-        """All operations of an entry get the latency of the first one that is not a receive.
-
-        A receive may have waited for messages, so its own time says nothing.
-        """
-        timed = (request.arrived_ms for request in item.requests if not isinstance(request.command, Receive))
-        since_ms = next(timed, item.since_ms)
-        self.ack_latencies.add(self._committed_ms - since_ms, len(item.requests), self._committed_ms)
-
     # --- read index ------------------------------------------------------------------------------------------------
 
     def begin_read_index(self, number: int) -> None:
@@ -508,7 +516,7 @@ class Leader:
 
     def refused_read_index(self, node: str) -> None:
         """A node has promised another token than ours. Its answer to a Fence will say whether we were replaced."""
-        self.replication.link_up(node)
+        self.link_up(node)
 
     def confirmed_read_index(self, number: int, node: str) -> None:
         """A node has confirmed our token in this round."""
@@ -525,25 +533,32 @@ class Leader:
 
     # --- turns and time --------------------------------------------------------------------------------------------
 
-    def flush(self) -> bool:
+    def flush(self, only_new_operations: bool) -> bool:
         """Ends a turn: puts waiting operations into entries, as far as the bounds allow, and sends them.
 
         Returns whether a request waits for the next round of the read index.
         """
-        replication, results, wanted = self.replication, self._results, False
+        replication = self.replication
         if self.serving:
             self._attend_receives()
             for seq, commands in self._sequencer.sequence(replication):
                 self._receives.sequenced(seq, commands)
             if self._watchers:
                 self._attend_watchers(self._watchers)
-            wanted = self._read_index.wanted
-        replication.stream()
-        summary = self._receives.summary
-        if results.waiting or len(self._receives) or not self.serving or (summary and summary.passes_on):
+        waits = not self.serving or self._waits_for_results()
+        replication.stream(wants_results=waits or self._needs_summary())
+        if waits:
             replication.send_commit(replication.acting)
-        self._set_alarm()
-        return wanted
+        if waits or self._sequencer.waiting or not only_new_operations:
+            self._set_alarm()
+        return self.serving and self._read_index.wanted
+
+    def _needs_summary(self) -> bool:
+        """The effect of plain sends is known without one. The notice of the last commit brings one in any case."""
+        sequencer, summary = self._sequencer, self._receives.summary
+        if summary is None or summary.seq < sequencer.only_sends_after or summary.layout or sequencer.early_acks:
+            return True
+        return self._env.now.monotonic_ms >= self._summarized_ms + SUMMARY_AGE_MS
 
     def _attend_watchers(self, watchers: Watchers) -> None:
         if watchers.waiting:  # a delete may have freed a group, which only a replica can tell
@@ -563,7 +578,6 @@ class Leader:
     def due(self) -> None:
         """Called at the time asked for with ``wake``."""
         env, replication, results = self._env, self.replication, self._results
-        now_ms = env.now.monotonic_ms
         if self._sequencer.blocked:
             self._sequencer.drop_finished()
             self._receives.drop_finished()
@@ -573,7 +587,7 @@ class Leader:
         replication.retry()
         if self.membership.end_pacing() | self.membership.go_on():
             self._set_changed()
-        if now_ms - self._committed_ms >= COMMIT_NOTICE_MS:
+        if self.shard not in env.commit_notices:  # a replica that has just caught up has missed the notice
             replication.send_commit_to_all()
         results.chase(opening=not self.serving)
         if self._read_index.under_way:
@@ -595,11 +609,9 @@ class Leader:
             self._env.report(RecordIdle(self.shard))
 
     def _set_alarm(self) -> None:
-        """Asks to be woken at the next timeout. Written for speed: every flush calls it."""
+        """Asks to be woken at the next timeout."""
         now_ms = self._env.now.monotonic_ms
         alarm_ms = self._queue_alarm(now_ms)
-        if self.replication.commit_unsent:
-            alarm_ms = min(alarm_ms, self._committed_ms + COMMIT_NOTICE_MS)
         if self._results.waiting or self._read_index.under_way or not self.serving:
             alarm_ms = min(alarm_ms, now_ms + RESULT_BOUND_MS)
         if self.replication.awaits_follower:
@@ -690,6 +702,17 @@ class Leader:
         if self.replication.advance():
             self._commit()
         self._env.flush_soon(self.shard)
+
+
+def _began_ms(item: UnderWay) -> int:
+    """All operations of an entry get the latency of the first one that is not a receive.
+
+    A receive may have waited for messages, so its own time says nothing.
+    """
+    for request in item.requests:
+        if not isinstance(request.command, Receive):
+            return request.arrived.monotonic_ms
+    return item.since_ms
 
 
 _HANDLERS: dict[type, Callable[..., None]] = {

@@ -160,7 +160,7 @@ class ShardOwner:
 
     # --- turns and time --------------------------------------------------------------------------------------------
 
-    def flush(self) -> bool:
+    def flush(self, only_new_operations: bool) -> bool:
         """At the end of a turn. Returns whether a request waits for the next round of the read index."""
         self.read_news()
         state = self.state
@@ -169,7 +169,12 @@ class ShardOwner:
         if state.deposed:
             self.lose()
             return False
-        return state.flush()
+        return state.flush(only_new_operations)
+
+    def send_commit_notice(self) -> None:
+        self.read_news()
+        if isinstance(self.state, Leader) and not self.state.deposed:
+            self.state.replication.send_commit_to_all()
 
     def due(self) -> None:
         """Called at the time asked for with ``wake``."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 
 import msgspec
+from msgspec.structs import replace
 
 from distribution_manager.core.cluster.quorum import JointQuorum, held_by_quorum
 from distribution_manager.core.cluster.records import ReplicaId
@@ -30,6 +31,8 @@ LEARNING_WINDOW_BYTES_MAX = 8 * MIB
 """The window for a replica that copies from another node. The copy ends a little before our newest entries."""
 
 _KEPT_BYTES_MAX = {FollowerState.AWAY: AWAY_WINDOW_BYTES_MAX, FollowerState.LEARNING: LEARNING_WINDOW_BYTES_MAX}
+_AWAY, _STREAMING = FollowerState.AWAY, FollowerState.STREAMING
+"""Python 3.11 is slow to find a member of an enum, and each entry needs these a dozen times."""
 
 
 class WindowEntry(msgspec.Struct, frozen=True, gc=False):
@@ -89,9 +92,11 @@ class Replication:
     def _trim(self) -> None:
         needed, bytes_max, one_is_away = self.commit_seq, WINDOW_BYTES_MAX, False
         for follower in self.followers.values():
-            needed = min(needed, follower.matched)
-            bytes_max = min(bytes_max, _KEPT_BYTES_MAX.get(follower.state, WINDOW_BYTES_MAX))
-            one_is_away |= follower.state is FollowerState.AWAY
+            if follower.matched < needed:
+                needed = follower.matched
+            if follower.state is not _STREAMING:
+                bytes_max = min(bytes_max, _KEPT_BYTES_MAX.get(follower.state, WINDOW_BYTES_MAX))
+                one_is_away |= follower.state is _AWAY
         if one_is_away:
             bytes_max = min(bytes_max, AWAY_WINDOWS_BYTES_MAX - self._env.away_windows_bytes + self._away_bytes)
         window = self.window
@@ -167,14 +172,14 @@ class Replication:
         """The follower lacks the entry before those that it was sent. One gap may be reported several times: only the
         first report counts."""
         follower = self.followers.get(node)
-        if follower is None or follower.state is not FollowerState.STREAMING:
+        if follower is None or follower.state is not _STREAMING:
             return
         self._resume_from(follower, message.committed.seq)
 
     def refused(self, node: str) -> None:
         """The follower has refused entries. ``retry`` will ask it again."""
         follower = self.followers.get(node)
-        if follower is not None and follower.state is FollowerState.STREAMING:
+        if follower is not None and follower.state is _STREAMING:
             follower.probe(self._env.now.monotonic_ms)
 
     def _resume_from(self, follower: Follower, seq: int) -> None:
@@ -208,15 +213,16 @@ class Replication:
             self._env.send(follower.node, Learn(self.shard, self.token, address))
 
     def _can_be_source(self, follower: Follower) -> bool:
-        return follower.state in {FollowerState.STREAMING, FollowerState.PROBING} and follower.matched >= self.base.seq
+        return follower.state in {_STREAMING, FollowerState.PROBING} and follower.matched >= self.base.seq
 
     def appended(self, node: str, message: Appended) -> bool:
         """A follower holds our log up to ``message.seq``. Returns whether more is committed now."""
         follower = self.followers.get(node)
-        if follower is None or follower.state is FollowerState.AWAY:
+        if follower is None or follower.state is _AWAY:
             return False
-        follower.matched = max(follower.matched, message.seq)
-        if follower.state is not FollowerState.STREAMING:
+        if message.seq > follower.matched:
+            follower.matched = message.seq
+        if follower.state is not _STREAMING:
             follower.next_seq = follower.matched + 1
             if self.position_at(follower.matched) is None:
                 self._copy_from_another(follower)
@@ -257,11 +263,20 @@ class Replication:
 
     # --- sending ---------------------------------------------------------------------------------------------------
 
-    def stream(self) -> None:
-        """Sends new entries to every follower that keeps up."""
+    def stream(self, *, wants_results: bool = True) -> None:
+        """Sends new entries to every follower that keeps up. ``wants_results``: of the commits that go with them."""
+        last_seq, newest = self.last.seq, None
         for follower in self.followers.values():
-            if follower.state is FollowerState.STREAMING and follower.next_seq <= self.last.seq:
+            if follower.next_seq > last_seq or follower.state is not _STREAMING:
+                continue
+            if follower.next_seq < last_seq or not self.window:
                 self._send_entries(follower)
+                continue
+            if newest is None:  # mostly, all followers lack just this entry
+                previous = self.window[-2].position if len(self.window) > 1 else self.base
+                newest = self._append_after(previous, [self.window[-1].data])
+            self._send(follower, newest, wants_results)
+            follower.next_seq += 1
 
     def _send_entries(self, follower: Follower) -> None:
         while follower.next_seq <= self.last.seq:
@@ -270,15 +285,13 @@ class Replication:
                 self._copy_from_another(follower)
                 return
             entries = self._entries_from(follower.next_seq)
-            self._send_append(follower, previous, entries)
+            self._send(follower, self._append_after(previous, entries))
             follower.next_seq += len(entries)
             if follower.state is FollowerState.PROBING:
                 return
 
     def _entries_from(self, seq: int) -> list[bytes]:
         count = self.last.seq - seq + 1
-        if count == 1:
-            return [self.window[-1].data]
         entries: list[bytes] = []
         size_bytes = 0
         for place in range(-count, 0):  # indexing near the end of a deque is fast; an iterator would start at the front
@@ -289,35 +302,30 @@ class Replication:
             entries.append(item.data)
         return entries
 
-    def _send_append(self, follower: Follower, previous: Position, entries: list[bytes]) -> None:
-        acting = follower.node == self.acting
-        follower.commit_sent = self.known_committed
+    def _append_after(self, previous: Position, entries: list[bytes]) -> Append:
         shard_ms = self._env.now.monotonic_ms + self.clock_offset_ms
-        append = Append(self.shard, self.token, previous, entries, follower.commit_sent, acting, shard_ms)
+        return Append(self.shard, self.token, previous, entries, self.known_committed, False, shard_ms)
+
+    def _send(self, follower: Follower, append: Append, wants_results: bool = True) -> None:
+        follower.commit_sent = append.commit_seq
+        if wants_results and follower.node == self.acting:
+            append = replace(append, want_results=True)
         self._env.send(follower.node, append)
 
     def send_commit(self, node: str) -> None:
         """Sends a follower the commit position, if it has not got it yet."""
         follower = self.followers.get(node)
-        if follower is None or follower.state is not FollowerState.STREAMING:
+        if follower is None or follower.state is not _STREAMING:
             return
         if follower.commit_sent >= self.known_committed:
             return
         previous = self.position_at(min(follower.next_seq - 1, self.last.seq))
         if previous is not None:
-            self._send_append(follower, previous, [])
+            self._send(follower, self._append_after(previous, []))
 
     def send_commit_to_all(self) -> None:
         for node in self.followers:
             self.send_commit(node)
-
-    @property
-    def commit_unsent(self) -> bool:
-        known = self.known_committed
-        for follower in self.followers.values():  # a plain loop is fastest, and this runs at every flush
-            if follower.commit_sent < known and follower.state is FollowerState.STREAMING:
-                return True
-        return False
 
     def retry(self) -> bool:
         """Repeats what was not answered in time. Returns whether any linked follower still does not keep up."""
@@ -325,7 +333,7 @@ class Replication:
         still_open = False
         for follower in self.followers.values():
             state = follower.state
-            if state is FollowerState.STREAMING or not self._env.linked(follower.node):
+            if state is _STREAMING or not self._env.linked(follower.node):
                 continue
             still_open = True
             bound_ms = LEARN_RETRY_MS if state is FollowerState.LEARNING else TAKEOVER_RETRY_MS
@@ -337,12 +345,12 @@ class Replication:
 
     def keeps_up(self, node: str) -> bool:
         follower = self.followers.get(node)
-        return follower is not None and follower.state is FollowerState.STREAMING
+        return follower is not None and follower.state is _STREAMING
 
     @property
     def all_keep_up(self) -> bool:
         for follower in self.followers.values():  # noqa: SIM110 - a plain loop is fastest, and a scrape asks all shards
-            if follower.state is not FollowerState.STREAMING:
+            if follower.state is not _STREAMING:
                 return False
         return True
 
@@ -350,7 +358,7 @@ class Replication:
     def awaits_follower(self) -> bool:
         """Whether ``retry`` may have something to repeat. It has nothing for a node without a link."""
         for follower in self.followers.values():  # a plain loop is fastest, and this runs at every flush
-            if follower.state is not FollowerState.STREAMING and self._env.linked(follower.node):
+            if follower.state is not _STREAMING and self._env.linked(follower.node):
                 return True
         return False
 
@@ -368,7 +376,7 @@ class Replication:
         found = [
             follower
             for follower in self.followers.values()
-            if follower.state is FollowerState.STREAMING
+            if follower.state is _STREAMING
             and voters.get(follower.node) == follower.incarnation
             and follower.matched >= seq
         ]

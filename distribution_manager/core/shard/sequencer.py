@@ -75,8 +75,11 @@ class Sequencer:
         """None unless the queue is, or has been, asynchronous."""
         self.offered_until_ms = 0
         """Until then, another manager is expected to take the shard over."""
+        self.only_sends_after = 0
+        """Entries after this one have nothing but sends without options."""
         self._env = env
-        self._internal: list[Command] = []
+        self.internal: list[Command] = []
+        """The owner's own commands for the next entry."""
         self._internal_counter = 0
         self._callers = Callers()
         self._under_way: deque[UnderWay] = deque()
@@ -123,8 +126,8 @@ class Sequencer:
 
     def add(self, command: Command) -> None:
         """Adds a command of the owner itself to the next entry. It is not repeated if the shard is lost."""
-        if command not in self._internal:
-            self._internal.append(command)
+        if command not in self.internal:
+            self.internal.append(command)
 
     def seal(self) -> None:
         """Refuses everything that waits, except for further Seals: the manager that sent the first one may have died
@@ -158,9 +161,9 @@ class Sequencer:
     def sequence(self, replication: Replication) -> list[tuple[int, list[Command]]]:
         """Makes as many entries as the bounds allow. Returns their sequence numbers and commands."""
         made = []
-        while (self.waiting or self._internal) and self._may_make_entry():
+        while (self.waiting or self.internal) and self._may_make_entry():
             requests = self._take()
-            if requests or self._internal:
+            if requests or self.internal:
                 made.append(self.append(replication, requests))
         return made
 
@@ -239,7 +242,7 @@ class Sequencer:
                 self._env.on_traced(replication.shard, replication.token, seq, origin.trace)
             caller = self._callers.number(request.key, request.region, seq, origin)
             operations.append(Operation(index, request.counter, request.command, caller, origin.number, origin.bundled))
-        internal, self._internal = self._internal, []
+        internal, self.internal = self.internal, []
         for command in internal:
             index = sessions.setdefault(replication.token.attempt, len(sessions))
             if index == len(marks):
@@ -265,7 +268,11 @@ class Sequencer:
         self._under_way.append(UnderWay(seq, requests, size_bytes, now_ms))
         self._under_way_bytes += size_bytes
         self._sequenced_ms = now_ms
-        return seq, [operation.command for operation in operations]
+        commands = [operation.command for operation in operations]
+        for command in commands:
+            if type(command) is not Send:
+                self.only_sends_after = seq
+        return seq, commands
 
     def _first_node(self, early_acks: EarlyAcks, seq: int, requests: list[Request], operations: list[Operation]) -> str:
         now_ms = self._env.now.monotonic_ms

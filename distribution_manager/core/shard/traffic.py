@@ -142,13 +142,11 @@ class Traffic:
         self._operations_before += operations
         self._messages_before += self._messages
         self._ended.append((operations, self._messages))
-        self._ended.extend((0, 0) for _ in range(min(slots - 1, RATE_SLOTS_MAX)))
+        if slots > 1:
+            self._ended.extend([(0, 0)] * min(slots - 1, RATE_SLOTS_MAX))
+        self.inherit(self._counts)
         decay = _DECAY**slots
-        weights = {
-            region: (self._weights.get(region, 0.0) + self._counts.get(region, 0)) * decay
-            for region in {*self._weights, *self._counts}
-        }
-        self._weights = {region: weight for region, weight in weights.items() if weight >= WEIGHT_MIN}
+        self._weights = {region: left for region, one in self._weights.items() if (left := one * decay) >= WEIGHT_MIN}
         self._counts.clear()
         self._messages = 0
         self._until_ms += slots * SLOT_MS
