@@ -103,10 +103,11 @@ class QueuePoll(Consumer):
         """A client's retry first bars the earlier attempts in every shard, and takes over the messages that they got.
 
         Of several shards, one that fails or is silent is left out. A retry that wants no new messages ends with that.
+        If all fail, so does the retry: this manager is cut off, and has barred nothing.
         """
         queue, (key, origin) = self._spread_queue(), self._caller
         shards = [self._home] if queue is None else live_shards_with(queue, self._env.directory.hinted_shards(queue))
-        awaited = set(shards)
+        awaited, failed = set(shards), set[ShardKey]()
 
         def go_on(request: Request) -> None:
             if awaited and not self.ended:
@@ -116,12 +117,14 @@ class QueuePoll(Consumer):
         def back(request: Request, verdict: Verdict, result: Result | None, _: Summary | None) -> None:
             if self.ended or not awaited:
                 return
+            if verdict is Verdict.EXPIRED:
+                failed.add(request.shard)
             if isinstance(result, Recalled) and result.handles:
                 awaited.clear()
                 again = replace(self._command, again=result.handles)
                 self._visit = self._poll(request.shard, again, self._got_again, self.wanted)
                 self._visit.ask()
-            elif queue is None and not isinstance(result, Recalled):
+            elif len(failed) == len(shards) or (queue is None and not isinstance(result, Recalled)):
                 self.end(request, verdict, result)
             elif awaited == {request.shard}:
                 go_on(request)

@@ -113,3 +113,13 @@ def test_earlier_attempts_that_still_wait_take_no_messages_from_a_retry(shards: 
     world.run(1_500)
     assert bodies(waiting[2][0]) == ["x"]
     assert {answer[1] for answers in waiting[:2] for answer in answers} == {Refused(Refusal.RETRIED)}
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_a_retried_receive_that_has_reached_no_shard_fails(shards: int) -> None:
+    """Its manager is back right afterwards. If it went on, the first attempt could take messages that nobody gets."""
+    world = ShardedWorld(shards)
+    world.give("m1", "x")
+    refusals = iter([True] * shards)
+    world.managers["m2"].core.router.refuses = lambda shard: next(refusals, False)
+    assert world.ask(Receive(10, 60_000, calls=CALL, attempt=2), manager="m2")[:2] == (Verdict.EXPIRED, None)
