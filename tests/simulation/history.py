@@ -91,6 +91,8 @@ class Takeover(msgspec.Struct, frozen=True):
     former: str
     former_runs: bool = True
     offered: bool = False
+    doubted: bool = False
+    """A node whose clock is far behind has refused the former owner's time."""
 
 
 class Disturbance(msgspec.Struct):

@@ -13,6 +13,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, decode_record
+from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Token
 from tests.cluster.loop import SECOND
 from tests.simulation.history import Takeover
@@ -43,6 +44,8 @@ class Owners:
         """Since when each owner could have written its record."""
         self._offers: set[tuple[str, int]] = set()
         """(shard, attempt) of each owner that has asked to be replaced."""
+        self._doubted: set[tuple[str, Token]] = set()
+        """Each owner whose time a node with a wrong clock has refused."""
         world.cluster.listeners.append(self._look)
 
     def newest(self) -> list[str]:
@@ -51,6 +54,10 @@ class Owners:
 
     def offered(self, shard: str, record: ShardRecord) -> None:
         self._offers.add((shard, record.attempt))
+
+    def time_refused(self, shard: str, token: Token, node: str) -> None:
+        if self._world.nodes[node].clock.offset_ms < -CLOCK_SKEW_MAX_MS:
+            self._doubted.add((shard, token))
 
     def is_ahead(self, token: Token, record: ShardRecord) -> bool:
         """Whether the token is that of a claim which etcd has yet to hear of."""
@@ -122,5 +129,6 @@ class Owners:
         former = world.managers[before.process.manager]
         runs = former.alive and former.core.env.me == before.process
         offered = (shard, before.token.attempt) in self._offers
-        takeover = Takeover(world.loop.now_us, shard, holder.process.manager, former.name, runs, offered)
+        doubted = (shard, before.token) in self._doubted
+        takeover = Takeover(world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted)
         world.history.takeovers.append(takeover)

@@ -28,7 +28,7 @@ SEEDS = {
     "files": (3, 30),
 }
 """By profile: how many seeds ``make test`` runs, and how many there are with those of ``make test-long``."""
-SHORT_REGRESSIONS = 10
+SHORT_REGRESSIONS = 13
 """``make test`` runs the newest seeds of seeds.txt. Changes of the plan have mostly made other runs of older ones."""
 ROOT = Path(__file__).parents[2]
 

@@ -55,6 +55,12 @@ def test_a_handoff_needs_an_offer_and_the_offer_a_reason() -> None:
     assert not found([taken(30_000, offered=True)], moves_unasked=True)
 
 
+def test_a_refused_time_is_a_reason_only_for_the_owner_to_begin_again() -> None:
+    assert not found([Takeover(SECOND, "q/0", "a", "a", doubted=True)])
+    assert "without a reason" in found([Takeover(SECOND, "q/0", "a", "a")])
+    assert "without a reason" in found([taken(1_000, doubted=True)])
+
+
 def test_no_fault_excuses_a_storm() -> None:
     assert "takeovers within" in found([taken(12_000 + 50 * turn, "ab"[turn % 2]) for turn in range(33)], CUT)
     assert not found([taken(12_000 + 50 * turn, shard=f"q/{turn}") for turn in range(33)], CUT)

@@ -94,6 +94,8 @@ class Watch:
         self.applied: dict[ShardKey, dict[int, Entry]] = {}
         self.results: dict[tuple[int, int], Applied] = {}
         """By (attempt, seq), for the checkers that read logs."""
+        self.made_us: dict[tuple[int, int], int] = {}
+        """When its owner made each entry, by (attempt, seq)."""
         self.commits: dict[ShardKey, int] = {}
         self.committed: dict[ShardKey, dict[int, bytes]] = {}
         self.digests: dict[tuple[ShardKey, int], str] = {}
@@ -142,7 +144,8 @@ class Watch:
 
     def on_results(self, entry: Entry, results: list[Result | None]) -> None:
         """Clients may get their results from any replica."""
-        first = self.results.setdefault((entry.attempt, entry.seq), Applied(self.world.loop.now_us, entry, [*results]))
+        key, now_us = (entry.attempt, entry.seq), self.world.loop.now_us
+        first = self.results.setdefault(key, Applied(now_us, entry, [*results], self.made_us.get(key, now_us)))
         if first.results != results:
             self.violation("agreement", f"entry {entry.seq} has the results {first.results} and {results}")
 
@@ -390,7 +393,15 @@ class WatchedReplication(Replication):
             Watch.current.world.owners.appends(self.shard, self.token, self._env.me)
         if Watch.current is not None and Watch.current.world.losses:
             Watch.current.world.losses.made(self.shard, decode_entry(data))
-        return super().append(data)
+        seq = super().append(data)
+        if Watch.current is not None:
+            Watch.current.made_us[self.token.attempt, seq] = Watch.current.world.loop.now_us
+        return seq
+
+    def refused(self, node: str) -> None:
+        if Watch.current is not None:
+            Watch.current.world.owners.time_refused(self.shard, self.token, node)
+        super().refused(node)
 
     def advance(self) -> bool:
         before = self.commit_seq

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from shadowq.protocol.commands import Entry, Result
 from shadowq.protocol.ids import message_id
+from tests.cluster.loop import MS
 from tests.simulation.checkers import Finding
 from tests.simulation.checkers.common import acknowledged
 from tests.simulation.checkers.holders import check_holders
@@ -32,6 +33,8 @@ class Applied(NamedTuple):
     at_us: int
     entry: Entry
     results: list[Result | None]
+    made_us: int
+    """When its owner made it. Without a quorum, that may be long before."""
 
 
 def check_tasks(
@@ -55,9 +58,12 @@ def check_tasks(
 def _audit(history: History, facts: QueueFacts, log: list[Applied], prompt: bool, calm_us: float) -> Ledger:
     ledger = Ledger(facts.name, prompt)
     audit, owes = Audit(ledger, history.evictions), [set[Message]()]
-    for at_us, entry, results in log:
+    prompt_us, late_us = calm_us, RUN_LATE_MS_MAX * MS
+    for at_us, entry, results, made_us in log:
+        if made_us < calm_us and at_us - made_us > late_us:  # no quorum yet: the drain checks that it returns in time
+            prompt_us = max(prompt_us, at_us + late_us)
         overdue_ms = entry.unix_ms - SCHEDULE_EVERY_MS - RUN_LATE_MS_MAX - history.skew_ms
-        if at_us > calm_us and any(through_ms < overdue_ms for through_ms in audit.schedules.values()):
+        if at_us > prompt_us and any(through_ms < overdue_ms for through_ms in audit.schedules.values()):
             ledger.report("schedules", f"at {entry.unix_ms} they have only run through {audit.schedules}")
         audit.enter(entry, results)
         owes.append({one for one in ledger.owed() if not (facts.retention_ms or one.options.expires_unix_ms)})
