@@ -103,14 +103,15 @@ clean: ## remove virtual environments, caches and build output; data directories
 
 ## Tests that CI runs (ARGS="-k failover" selects some)
 
-test: test-quick test-cluster test-drills test-clients ## the next four targets
+test: test-quick test-cluster test-drills test-clients ## the next four targets: no tests marked "slow" or "long"
 
+# Three workers keep two cores busy: many tests wait for a disk or a timer.
 test-quick: $(READY) postgresql ## tests without clusters (COVERAGE=1 prints branch coverage)
-	$(BIN)/pytest -n 2 -m "not cluster and not clients and not terraform and not chart and not long" $(if $(COVERAGE),--cov --cov-report=term:skip-covered) $(ARGS)
+	$(BIN)/pytest -n 3 -m "not (cluster or clients or terraform or chart or slow or long)" $(if $(COVERAGE),--cov --cov-report=term:skip-covered) $(ARGS)
 
 # Two files at a time: these tests mostly wait for processes.
 test-cluster: $(READY) ## tests with real processes
-	$(BIN)/pytest -n 2 --dist loadfile -m "cluster and not long" --ignore tests/drills --durations=12 $(ARGS)
+	$(BIN)/pytest -n 2 --dist loadfile -m "cluster and not long and not slow" --ignore tests/drills --durations=12 $(ARGS)
 
 # One at a time: drills depend on timing, and put load on their clusters.
 test-drills: $(READY) ## failures under load
@@ -118,10 +119,11 @@ test-drills: $(READY) ## failures under load
 
 # The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
 test-clients: $(READY) ## SQS clients from PyPI and npm
-	$(BIN)/pytest -m clients -rs tests/conformance/clients $(ARGS)
+	$(BIN)/pytest -m "clients and not slow" -rs tests/conformance/clients $(ARGS)
 
-test-slow: $(READY) ## slower drills
-	$(BIN)/pytest -m slow tests/drills $(ARGS)
+# One worker runs the drills, one at a time, while the other runs the rest: see tests/conftest.py.
+test-slow: $(READY) postgresql ## the tests marked "slow"
+	$(BIN)/pytest -n 2 --dist loadgroup -m "slow and not long" -rsfE --durations=12 $(ARGS)
 
 test-console: $(READY) ## the console in headless Chromium (ARGS=--screenshots=DIR saves every page)
 	@$(INSTALL) chromium npm
@@ -138,9 +140,9 @@ test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart 
 
 ## Other tests
 
-test-long: $(READY) postgresql ## the tests marked "long"
+test-long: $(READY) postgresql ## the tests marked "slow" or "long"
 	@$(INSTALL) prometheus prometheus-alertmanager faketime
-	$(BIN)/pytest -m "long and not chart" --durations=12 $(ARGS)
+	$(BIN)/pytest -m "(slow or long) and not chart" --durations=12 $(ARGS)
 
 # For a seed that fails, this prints the command to replay it: see docs/simulation.md.
 MINUTES ?= 10

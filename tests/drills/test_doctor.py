@@ -141,6 +141,7 @@ def test_a_healthy_cluster_under_load(cluster: LocalCluster, busy: None, diagnos
 
 
 @pytest.mark.skipif(not LIBRARIES, reason="without libfaketime: apt-get install libfaketime")
+@pytest.mark.slow
 def test_a_wrong_clock(cluster: LocalCluster, patient: Patient, diagnose: Diagnose) -> None:
     patient.set("node-b", -60)
     patient.set("manager-a", 5)
@@ -149,18 +150,21 @@ def test_a_wrong_clock(cluster: LocalCluster, patient: Patient, diagnose: Diagno
         patient.set("manager-a", 0)
 
 
+@pytest.mark.slow
 def test_a_certificate_that_ends_soon(cluster: LocalCluster, patient: Patient, diagnose: Diagnose) -> None:
     patient.certify(days=5)
     with planted(cluster, diagnose, ("certificate", "manager-c")):
         patient.certify(days=90)
 
 
+@pytest.mark.slow
 def test_a_broken_certificate(cluster: LocalCluster, patient: Patient, diagnose: Diagnose) -> None:
     patient.certificate.write_text("-----BEGIN CERTIFICATE-----\n")
     with planted(cluster, diagnose, ("file", "manager-c")):
         patient.certify(days=90)
 
 
+@pytest.mark.slow
 def test_a_full_disk(cluster: LocalCluster, diagnose: Diagnose, databases: Databases | None) -> None:
     if databases:
         pytest.skip("a node cannot see the disk of its database: test_postgresql.py fills the store instead")
@@ -172,6 +176,7 @@ def test_a_full_disk(cluster: LocalCluster, diagnose: Diagnose, databases: Datab
 
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="without strace")
+@pytest.mark.slow
 def test_a_slow_disk(cluster: LocalCluster, busy: None, diagnose: Diagnose, databases: Databases | None) -> None:
     """strace makes every sync of one node, or of its database, take long."""
     slow = "inject=fsync,fdatasync:delay_exit=400000"
@@ -199,6 +204,7 @@ def test_queues_without_a_quorum(cluster: LocalCluster, diagnose: Diagnose) -> N
         cluster.restart("node-c")
 
 
+@pytest.mark.slow
 def test_a_message_at_which_consumers_fail(cluster: LocalCluster, diagnose: Diagnose) -> None:
     client = make_client(cluster.endpoints["a"])
     url = client.create_queue(QueueName="poisoned")["QueueUrl"]

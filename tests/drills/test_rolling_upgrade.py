@@ -108,6 +108,7 @@ class Cluster:
 
 
 @each_release
+@pytest.mark.slow
 def test_up_back_and_up_again_under_load(former: Release, tmp_path: Path, databases: Databases | None) -> None:
     cluster = Cluster(former, tmp_path, databases)
     with cluster.local, contextlib.closing(Recorder(tmp_path / "history.jsonl")) as recorder:

@@ -151,6 +151,7 @@ def test_data_directory_in_use(foreground: Foreground) -> None:
     assert all(foreground.cluster.pids.values())
 
 
+@pytest.mark.slow
 def test_a_detached_cluster_from_up_to_down(detached: Path) -> None:
     cluster = LocalCluster.attach(detached)
     pids = cluster.pids

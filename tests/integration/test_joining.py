@@ -72,6 +72,7 @@ def nodes(cluster: LocalCluster) -> dict[str, dict[str, Any]]:
     return {row["name"]: row for row in reports[0]["nodes"]}
 
 
+@pytest.mark.slow
 def test_a_region_joins_under_load_and_takes_replicas(tmp_path: Path) -> None:
     with LocalCluster(tmp_path / "data", regions=REGIONS, port=0) as cluster:
         with Load(cluster.endpoints["r1"], "before") as load:

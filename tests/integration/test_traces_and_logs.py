@@ -187,6 +187,7 @@ def test_a_flood_of_garbage_is_counted_on_stderr_and_listed_in_full(cluster: Loc
     until(lambda: sum(line.get("left_out", 0) for line in stderr(cluster, "manager-c")) == count - written)
 
 
+@pytest.mark.slow
 def test_without_the_extra_everything_is_imported_and_the_setting_says_what_to_install() -> None:
     program = (
         "import sys; sys.modules['opentelemetry'] = None; import distribution_manager.manager_process;"

@@ -13,6 +13,7 @@ from tests.simulation.world import World
 
 
 @pytest.mark.parametrize("seed", [1, 2, 6])
+@pytest.mark.slow
 def test_after_the_faults_every_manager_knows_all_latencies(seed: int) -> None:
     world = World(make_plan(seed))
     assert world.run().verdict == "valid"

@@ -33,11 +33,13 @@ def test_an_outage_delays_no_call_for_long(outage: str) -> None:
 
 @pytest.mark.parametrize("queues", [30, pytest.param(100, marks=pytest.mark.long)])
 @pytest.mark.parametrize("outage", ["dark", pytest.param("killed", marks=pytest.mark.long)])
+@pytest.mark.slow
 def test_many_queues_are_taken_over_as_quickly(outage: str, queues: int) -> None:
     assert Script(OUTAGES[outage][0], queues=queues).longest_call_s() <= MANY_QUEUES_S
 
 
 @pytest.mark.parametrize(("minutes", "takeovers_max"), [(1, 0), pytest.param(10, 1, marks=pytest.mark.long)])
+@pytest.mark.slow
 def test_a_little_loss_on_all_links_moves_no_owner(minutes: int, takeovers_max: int) -> None:
     run = Script(fault("light_loss", 60 * minutes), think_us=SECOND)
     assert len(run.history.takeovers) <= takeovers_max

@@ -27,19 +27,22 @@ SEEDS = {
     "bundles": (0, 15),
     "files": (3, 30),
 }
-"""By profile: how many seeds ``make test`` runs, and how many there are with those of ``make test-long``."""
-SHORT_REGRESSIONS = 13
-"""``make test`` runs the newest seeds of seeds.txt. Changes of the plan have mostly made other runs of older ones."""
+"""By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
+QUICK_SEEDS = {"all": 8, **dict.fromkeys(("tasks", "outages", "single", "shards", "async", "repairs", "files"), 1)}
+"""How many of them ``make test`` runs."""
+QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 13
+"""``make test`` and CI run the newest seeds of seeds.txt. Changes of the plan make other runs of older ones."""
 ROOT = Path(__file__).parents[2]
 
 
-def case(seed: int, profile: str, *, is_long: bool) -> object:
-    return pytest.param(seed, profile, marks=[pytest.mark.long] if is_long else [])
+def case(seed: int, profile: str, rank: int, quick: int, short: int) -> object:
+    marks = [pytest.mark.long] if rank > short else [pytest.mark.slow] if rank > quick else []
+    return pytest.param(seed, profile, marks=marks)
 
 
 def first_seeds() -> list[object]:
     return [
-        case(seed, profile, is_long=seed > short)
+        case(seed, profile, seed, QUICK_SEEDS.get(profile, 0), short)
         for profile, (short, total) in SEEDS.items()
         for seed in range(1, total + 1)
     ]
@@ -49,8 +52,10 @@ def regressions() -> list[object]:
     """Each line of seeds.txt has the form ``seed profile: what the bug was``."""
     lines = (Path(__file__).parent / "seeds.txt").read_text().splitlines()
     named = [line.partition(":")[0].split() for line in lines if line and not line.startswith("#")]
-    older = len(named) - SHORT_REGRESSIONS
-    return [case(int(seed), profile, is_long=place < older) for place, (seed, profile) in enumerate(named)]
+    return [
+        case(int(seed), profile, len(named) - place, QUICK_REGRESSIONS, SHORT_REGRESSIONS)
+        for place, (seed, profile) in enumerate(named)
+    ]
 
 
 @pytest.mark.parametrize(("seed", "profile"), first_seeds())

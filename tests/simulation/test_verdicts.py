@@ -36,6 +36,7 @@ def said(run: Script) -> str:
 
 
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.slow
 def test_verdicts_during_an_outage(case: str) -> None:
     faults, expected = CASES[case]
     assert said(Script(*faults, think_us=SECOND // 2)) == expected

@@ -24,6 +24,7 @@ def test_boto3(endpoint: str, queues: tuple[str, str]) -> None:
 
 
 @pytest.mark.parametrize(("name", "protocol"), [("botocore-query", "query"), ("aiobotocore", "json")])
+@pytest.mark.slow
 def test_botocore(clients: Clients, endpoint: str, queues: tuple[str, str], name: str, protocol: str) -> None:
     python, environment = clients.python(name)
     report = json.loads(run([*python, str(HERE / "run_botocore.py"), endpoint, *queues], environment))

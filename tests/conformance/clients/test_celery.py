@@ -64,6 +64,7 @@ def wait_for(holds: Callable[[], bool], what: str, *logs: Path) -> None:
         time.sleep(POLL_S)
 
 
+@pytest.mark.slow
 def test_no_task_is_lost_or_run_twice(clients: Clients, cluster: LocalCluster, tmp_path: Path) -> None:
     python, environment = clients.python("celery")
     owner, *others = cluster.endpoints.values()

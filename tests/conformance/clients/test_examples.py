@@ -14,6 +14,7 @@ EXAMPLES = Path(__file__).parents[3] / "docs" / "examples"
 
 
 @pytest.mark.clients
+@pytest.mark.slow
 def test_examples(clients: Clients) -> None:
     _, environment = clients.python("examples")
     options = ["-p", "no:cacheprovider", "--config-file", os.devnull, "--rootdir", str(EXAMPLES)]

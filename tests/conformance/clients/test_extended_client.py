@@ -14,6 +14,7 @@ from .conftest import HERE, Clients, run
 pytestmark = [pytest.mark.clients, pytest.mark.timeout(900)]
 
 
+@pytest.mark.slow
 def test_messages_and_their_payloads_are_deleted_together(
     clients: Clients, benches: dict[str, Bench], endpoint: str, queues: tuple[str, str]
 ) -> None:

@@ -31,6 +31,7 @@ def check(bench: Bench, url: str, answers: list[Any], lost: list[str]) -> None:
     assert (counts["ApproximateNumberOfMessages"], counts["ApproximateNumberOfMessagesNotVisible"]) == ("0", "3")
 
 
+@pytest.mark.clients
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_boto3(benches: dict[str, Bench], protocol: str, tmp_path: Path) -> None:
     bench, session = benches[protocol], botocore.session.Session()

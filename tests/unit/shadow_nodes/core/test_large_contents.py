@@ -222,6 +222,7 @@ Cause = Callable[[Node, int], list[Command]]
     [(exhausted, 1), (redriven, 1)]
     + [(cause, 2) for cause in (exhausted, redriven, past_their_deadline, moved_by_an_operator, evicted)],
 )
+@pytest.mark.slow
 def test_an_entry_that_fills_the_outbox_takes_little_memory(node: Node, cause: Cause, version: int) -> None:
     commands = cause(node, version)
     with little_memory():

@@ -216,6 +216,7 @@ def test_a_copy_that_is_not_installed_gives_its_segments_back(tmp_path: Path, en
 
 
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.slow
 def test_random_queues_keep_their_contents(tmp_path: Path, seed: int) -> None:
     """Two queues share the segments. After each step, what is stored refers to exactly the segments it needs."""
     chance = random.Random(seed)
@@ -291,6 +292,7 @@ def test_a_purge_that_spares_later_messages_reads_few_rows(tmp_path: Path, monke
     queue.store.close()
 
 
+@pytest.mark.slow
 def test_a_crash_at_any_step_loses_no_content(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The files are copied before and after each step that makes something durable, or removes it."""
     path_dir, crashes = tmp_path / "live", tmp_path / "crashes"
@@ -384,6 +386,7 @@ def test_contents_can_be_read_while_another_thread_moves_them(tmp_path: Path, ea
     queue.store.close()
 
 
+@pytest.mark.slow
 def test_closing_the_store_ends_a_snapshot_and_condemns_nothing(tmp_path: Path) -> None:
     queue = Queue(LogStore(tmp_path))
     queue.send_many(50)

@@ -250,6 +250,7 @@ def make_write(  # noqa: PLR0911 - one for each kind of step
 @pytest.mark.parametrize("kind", [*KINDS[:-1], pytest.param("postgres", marks=pytest.mark.long)])
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=st.lists(STEP, max_size=40))
+@pytest.mark.slow
 def test_random_histories_are_read_back_unchanged(
     kind: str,
     steps: list[tuple[str, int, int, int]],

@@ -150,6 +150,7 @@ def check(store: Store, written: Written) -> None:
     assert [len(found) for found in digests.values()] == [1] * len(written.expected), "replicas agree"
 
 
+@pytest.mark.slow
 def test_messages_deliveries_ids_and_the_log_are_as_the_prerelease_had_them(tree: Path, tmp_path: Path) -> None:
     written = write(tree, tmp_path, HISTORIES)
     store, replaced = open_or_replace(tmp_path)

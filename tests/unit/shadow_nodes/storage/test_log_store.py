@@ -326,6 +326,7 @@ def test_a_store_keeps_its_format_until_the_upgrade_is_finished(former: tuple[Pa
 
 
 @pytest.mark.parametrize("step", range(7))
+@pytest.mark.slow
 def test_a_crash_while_the_format_changes_loses_nothing(
     former: tuple[Path, list[object]], step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -145,6 +145,7 @@ def test_a_damaged_pack_is_noticed(tmp_path: Path, damage: str, error: type[Exce
 @pytest.mark.parametrize(
     "seed", [seed if seed < 4 else pytest.param(seed, marks=pytest.mark.long) for seed in range(100)]
 )
+@pytest.mark.slow
 def test_any_change_of_packed_rows_is_read_back(seed: int, tmp_path: Path, small_bounds: None) -> None:
     chance, backlog, most_packs = Random(seed), Backlog(LogStore(tmp_path)), 0
 

@@ -126,6 +126,7 @@ def test_unchanged_files_are_read_completely(live: Specimen, closed: Specimen) -
 
 
 @pytest.mark.parametrize("stale_mark", [False, True])
+@pytest.mark.slow
 def test_flipped_bits_in_the_log_are_noticed(live: Specimen, stale_mark: bool) -> None:
     """With the mark, every flip is noticed. Without it, a flip in the last transaction may silently drop that one."""
     wal = live.files[WAL]
@@ -196,6 +197,7 @@ def test_frames_of_an_older_log_after_the_end_are_ignored(live: Specimen) -> Non
 
 
 @pytest.mark.parametrize("name", ["live", "closed"])
+@pytest.mark.slow
 def test_flipped_bits_in_the_database_are_noticed(name: str, request: pytest.FixtureRequest) -> None:
     """After the first page, a checksum or SQLite proves the damage.
 

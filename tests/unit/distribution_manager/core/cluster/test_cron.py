@@ -48,6 +48,7 @@ def model(zone: ZoneInfo, start_s: int, end_s: int, minutes: set[int], hours: se
     return runs
 
 
+@pytest.mark.slow
 def test_every_zone_on_the_nights_when_its_clocks_change() -> None:
     cases = [(f"{minute} {hour}", {minute}, {hour}, True) for hour in (23, 0, 1, 2, 3) for minute in (0, 45)]
     cases += [

@@ -57,6 +57,7 @@ def wobble(node: Node, random: Random) -> None:
 
 
 @pytest.mark.parametrize("hours", [4, pytest.param(24, marks=pytest.mark.long)])
+@pytest.mark.slow
 def test_a_day_without_a_false_promotion(hours: int) -> None:
     """Or only the hours around the peak."""
     world = LossyWorld()

@@ -54,6 +54,7 @@ def test_it_is_remembered_for_a_while() -> None:
     assert tombstone_key(OTHER_ID) in world.etcd._items
 
 
+@pytest.mark.slow
 def test_etcd_does_not_fill_with_queues_that_live_for_a_moment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deleted_queues, "TOMBSTONES_MAX", 2)
     world = World(managers=2)

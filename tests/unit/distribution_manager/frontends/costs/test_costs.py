@@ -142,6 +142,7 @@ def check_field(runner: asyncio.Runner, protocol: str, path: str, shapes: int) -
 
 
 @pytest.mark.parametrize("protocols", [("json", "query"), ("grpc",), ("head",), ("signed head",)], ids="/".join)
+@pytest.mark.slow
 def test_every_field_costs_in_proportion(runner: asyncio.Runner, protocols: tuple[str, ...]) -> None:
     """The seed chooses a protocol and a shape for each field."""
     chance = random.Random(SEED)

@@ -80,6 +80,9 @@ entries = st.tuples(
 )
 
 
+SEEDS = [*range(20), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(20, 100))]
+
+
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "EXPIRE_PER_ENTRY_MAX", PER_ENTRY)
@@ -198,7 +201,7 @@ def test_the_machine_agrees_with_the_reference(
 
 
 @pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_the_machine_agrees_with_the_reference_on_dense_histories(fifo: bool, seed: int) -> None:
     chance = random.Random(seed)
     steps = dense_steps(chance, 50)
@@ -208,7 +211,7 @@ def test_the_machine_agrees_with_the_reference_on_dense_histories(fifo: bool, se
 
 
 @pytest.mark.parametrize("fifo", [False, True], ids=["standard", "fifo"])
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_a_deep_queue_agrees_with_the_reference(fifo: bool, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = random.Random(seed)
     size = chance.choice([1, 2, 4])
