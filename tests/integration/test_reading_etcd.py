@@ -114,7 +114,6 @@ def test_a_manager_that_has_not_read_etcd_yet(cluster: LocalCluster, pair: tuple
     assert status_over_query(cluster, "far") == 403
 
 
-@pytest.mark.slow
 def test_an_unreadable_value_stops_one_queue_until_it_is_corrected(
     cluster: LocalCluster, pair: tuple[str, str]
 ) -> None:
