@@ -109,9 +109,9 @@ test: test-quick test-cluster test-drills test-clients ## the next four targets:
 test-quick: $(READY) postgresql ## tests without clusters (COVERAGE=1 prints branch coverage)
 	$(BIN)/pytest -n 3 -m "not (cluster or clients or terraform or chart or slow or long)" $(if $(COVERAGE),--cov --cov-report=term:skip-covered) $(ARGS)
 
-# Two files at a time: these tests mostly wait for processes.
+# Three files at a time: these tests mostly wait for processes.
 test-cluster: $(READY) ## tests with real processes
-	$(BIN)/pytest -n 2 --dist loadfile -m "cluster and not long and not slow" --ignore tests/drills --durations=12 $(ARGS)
+	$(BIN)/pytest -n 3 --dist loadfile -m "cluster and not long and not slow" --ignore tests/drills --durations=12 $(ARGS)
 
 # One at a time: drills depend on timing, and put load on their clusters.
 test-drills: $(READY) ## failures under load

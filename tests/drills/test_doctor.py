@@ -135,6 +135,7 @@ def planted(cluster: LocalCluster, diagnose: Diagnose, *expected: tuple[str, str
     wait_for(lambda: not diagnose(cluster), WAIT_S, "a healthy cluster")
 
 
+@pytest.mark.slow
 def test_a_healthy_cluster_under_load(cluster: LocalCluster, busy: None, diagnose: Diagnose) -> None:
     for _ in range(5):
         assert diagnose(cluster) == set()

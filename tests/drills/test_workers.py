@@ -115,6 +115,7 @@ async def test_each_task_is_done_once(cluster: LocalCluster, tasks: int, workers
     print(f"{sum(map(len, runs.values())) - tasks} tasks began again; {ended.total() - tasks} of them had ended")
 
 
+@pytest.mark.slow
 async def test_a_long_task_stays_with_its_worker_when_the_manager_freezes(
     cluster: LocalCluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

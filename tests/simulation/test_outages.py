@@ -26,6 +26,7 @@ MANY_QUEUES_S = 1.5
 
 
 @pytest.mark.parametrize("outage", OUTAGES)
+@pytest.mark.slow
 def test_an_outage_delays_no_call_for_long(outage: str) -> None:
     failure, longest_s = OUTAGES[outage]
     assert Script(failure).longest_call_s() <= longest_s

@@ -70,6 +70,7 @@ def test_seeds_that_once_failed(seed: int, profile: str) -> None:
     assert (report.verdict, report.violations) == ("valid", [])
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_trace_under_any_string_hash() -> None:
     """Compares every frame between processes and every operation of a client."""
     program = (

@@ -53,6 +53,7 @@ def boto(endpoint: str, models: Path | None = None) -> Any:
     return boto3.session.Session(botocore_session=session).client("sqs", endpoint_url=endpoint, config=config)
 
 
+@pytest.mark.slow
 def test_tasks_outlive_owner_and_primary(clients: Clients, tmp_path: Path) -> None:
     program = str(clients.javascript() / "relay.mjs")
     with ExitStack() as stack:

@@ -277,6 +277,7 @@ def test_copies_for_a_queue_that_takes_nothing_leave_the_memory(node: Node) -> N
 
 
 @pytest.mark.parametrize(("version", "task"), [(1, None), (2, None), (3, TaskOptions(priority=1))])
+@pytest.mark.slow
 def test_the_results_of_a_crowd_of_receives_take_little_memory(
     node: Node, version: int, task: TaskOptions | None
 ) -> None:

@@ -144,6 +144,7 @@ def test_flipped_bits_in_the_log_are_noticed(live: Specimen, stale_mark: bool) -
             assert found == REPLACED or position in unknown, position
 
 
+@pytest.mark.slow
 def test_a_truncated_log_is_refused(live: Specimen) -> None:
     """It may be an incomplete copy. And disks that report writes too early may do so on all nodes at once."""
     wal = live.files[WAL]
@@ -230,6 +231,7 @@ def test_a_truncated_database_is_refused(name: str, request: pytest.FixtureReque
     assert specimen.opened({DATABASE: None}) == REFUSED
 
 
+@pytest.mark.slow
 def test_a_missing_or_damaged_mark_is_noticed(live: Specimen) -> None:
     mark = live.files[MARK]
     assert live.opened({MARK: None}) == REFUSED

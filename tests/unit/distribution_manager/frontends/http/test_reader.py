@@ -383,6 +383,7 @@ def messages(draw: st.DrawFn) -> bytes:
 
 @settings(max_examples=400, deadline=None)
 @given(st.lists(messages(), min_size=1, max_size=4).map(b"".join), st.data())
+@pytest.mark.slow
 def test_any_split_gives_the_same_requests(sent: bytes, data: st.DataObject) -> None:
     cuts = sorted(data.draw(st.lists(st.integers(0, len(sent)), max_size=8)))
     whole = read(sent)

@@ -173,6 +173,7 @@ def test_at_the_limit_in_flight_a_receive_is_empty_and_no_message_is_ready(monke
 
 
 @pytest.mark.parametrize(("version", "in_flight"), [(2, 20_000), (3, 20_010)])
+@pytest.mark.slow
 def test_more_than_20_000_messages_are_in_flight_since_version_3(version: int, in_flight: int) -> None:
     shard = fifo()
     shard.do(Upgrade(version))
