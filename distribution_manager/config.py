@@ -361,14 +361,14 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
                     )
         if self.link_listen.is_wildcard and self.advertise_link is None:
             raise ConfigError(
-                f"advertise-link: is needed, because nobody can connect to link-listen {self.link_listen}"
+                f"advertise-link: is required, because nobody can connect to link-listen {self.link_listen}"
             )
         for name, peers in (("advertise-link", [self.advertise_link]), ("nodes", self.nodes), ("etcd", self.etcd)):
             for peer in peers:
                 if peer is not None and not peer.is_connectable:
                     raise ConfigError(f"{name}: {peer} cannot be connected to")
         if self.listen.is_wildcard and self.advertise_endpoint is None:
-            raise ConfigError(f"advertise-endpoint: is needed, because no client can connect to listen {self.listen}")
+            raise ConfigError(f"advertise-endpoint: is required, because no client can connect to listen {self.listen}")
         for name in ("advertise_endpoint", "public_url"):
             url = getattr(self, name)
             if url is not None:
@@ -378,11 +378,11 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         if not self.etcd:
             raise ConfigError("etcd: needs at least one host:port")
         if (self.etcd_cert is None) != (self.etcd_key is None):
-            raise ConfigError("etcd-cert: goes with etcd-key: give both or neither")
+            raise ConfigError("etcd-cert: requires etcd-key: give both or neither")
         if self.etcd_ca is None and (self.etcd_cert is not None or self.etcd_server_name is not None):
-            raise ConfigError("etcd-ca: is needed with etcd-cert and etcd-server-name")
+            raise ConfigError("etcd-ca: is required with etcd-cert and etcd-server-name")
         if (self.etcd_user is None) != (self.etcd_password_file is None):
-            raise ConfigError("etcd-user: goes with etcd-password-file: give both or neither")
+            raise ConfigError("etcd-user: requires etcd-password-file: give both or neither")
         if self.usage_etcd_bytes_max < 0:
             raise ConfigError("usage-etcd-bytes-max: must not be negative")
         if not LEASE_TTL_S_MIN <= self.lease_ttl_s <= LEASE_TTL_S_MAX:
@@ -394,7 +394,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         for name in ("link_tls_cert", "link_tls_key", "link_tls_ca", "keys_file", "key_encryption_file"):
             self._check_file(name)
         if len({self.link_tls_cert is None, self.link_tls_key is None, self.link_tls_ca is None}) > 1:
-            raise ConfigError("link-tls-cert: goes with link-tls-key and link-tls-ca: give all or none")
+            raise ConfigError("link-tls-cert: requires link-tls-key and link-tls-ca: give all or none")
         check_mode(
             "link-tls-mode",
             self.link_tls_mode,
@@ -402,7 +402,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
             has_secret=bool(self.secret_file),
         )
         if not self.require_auth and (self.keys_file or self.key_encryption_file or self.signing_regions):
-            raise ConfigError("require-auth: is needed with keys-file, key-encryption-file and signing-regions")
+            raise ConfigError("require-auth: is required with keys-file, key-encryption-file and signing-regions")
         if not (self.secret_file or self.link_tls_cert or self.allow_anonymous or self.link_listen.is_loopback):
             raise ConfigError(
                 f"link-listen: {self.link_listen} is not loopback, and would be open to unauthenticated clients: "
@@ -443,12 +443,12 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
 
     def _check_clients(self) -> None:
         if (self.tls_cert is None) != (self.tls_key is None):
-            raise ConfigError("tls-cert: goes with tls-key: give both or neither")
+            raise ConfigError("tls-cert: requires tls-key: give both or neither")
         self._check_file("tls_cert")
         self._check_file("tls_key")
         self._check_file("roles_file")
         if self.roles_file and not (self.require_auth and self.secret_file):
-            raise ConfigError("roles-file: needs require-auth, and secret-file, by which credentials are signed")
+            raise ConfigError("roles-file: needs require-auth, and secret-file, which signs the credentials")
         for name in ("listen", "grpc_listen", "websocket_listen"):
             address = getattr(self, name)
             if not (self.require_auth or self.allow_anonymous or address is None or address.is_loopback):

@@ -47,7 +47,7 @@ class ConsoleSettings:
     def check_console(self, *, has_secret: bool) -> None:
         """Raises ConfigError."""
         if (self.console_tls_cert is None) != (self.console_tls_key is None):
-            raise ConfigError("console-tls-cert: goes with console-tls-key: give both or neither")
+            raise ConfigError("console-tls-cert: requires console-tls-key: give both or neither")
         if not 1 <= self.console_session_s <= SESSION_S_MAX:
             raise ConfigError(f"console-session-s: {self.console_session_s} is not within 1 to {SESSION_S_MAX}")
         for url in self.console_urls:
@@ -56,7 +56,7 @@ class ConsoleSettings:
         if self.console_listen is None:
             return
         if not has_secret:
-            raise ConfigError("console-listen: needs secret-file, by which sessions are signed")
+            raise ConfigError("console-listen: needs secret-file, which signs the sessions")
         if not (self.console_listen.is_loopback or self.console_tls_cert or self.console_behind_tls_proxy):
             raise ConfigError(
                 f"console-listen: {self.console_listen} is not loopback, and tokens would travel unencrypted: "

@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 _MOVE_TEXTS = {
     MoveStage.BEGUN: "begun",
     MoveStage.ARRIVED: "succeeded",
-    MoveStage.GIVEN_UP: "been given up",
+    MoveStage.GIVEN_UP: "been abandoned",
 }
 
 
@@ -42,18 +42,18 @@ def log_event(event: Event, key_prefix: str) -> None:  # noqa: PLR0912 (one case
             log.info(text, took_ms, record.primary, extra={"shard": shard, "epoch": record.epoch})
         case RecordChanged(shard, record):
             replicas = ", ".join(replica.node for replica in record.replicas)
-            learner = f", and {record.learner} learns" if record.learner else ""
+            learner = f", and {record.learner} is a learner" if record.learner else ""
             text = "primary %s, replica set %d: %s%s"
             extra = {"shard": shard, "epoch": record.epoch}
             log.info(text, record.primary, record.version, replicas, learner, extra=extra)
         case RecordRestored(shard, record):
             text = (
-                "etcd has an older record of the shard than its owner or its replicas know of, as after a restore from "
-                "a backup; it is put back, with replica set %d: check what else has changed since the backup"
+                "etcd has an older record of the shard than its owner or its replicas know of, as after a restore "
+                "from a backup; it is repaired, with replica set %d: check what else has changed since the backup"
             )
             log.warning(text, record.version, extra={"shard": shard, "epoch": record.epoch})
         case ReplicasMissing(shard, record):
-            text = "lacks replicas, and no other node in reach can take one"
+            text = "is under-replicated, and no other reachable node can take a replica"
             log.warning(text, extra={"shard": shard, "epoch": record.epoch})
         case ShardLost(shard, record):
             log.info("no longer owns a shard", extra={"shard": shard, "epoch": record.epoch})
@@ -61,14 +61,14 @@ def log_event(event: Event, key_prefix: str) -> None:  # noqa: PLR0912 (one case
             _log_move(event)
         case StoreSetBack(node, newest_ms, until_ms):
             text = (
-                "the store of node %s was set back to an older state: it lacks what was written from %s to about %s. "
-                "It has no vote any more, and is filled again by the others. Until then its data stays as it is"
+                "the store of node %s was rolled back to an older state: it lacks what was written from %s to about "
+                "%s. It cannot vote until it has resynced from the others. Its data is kept until then"
             )
             log.warning(text, node, utc_text(newest_ms), utc_text(until_ms))
         case QueueRecordRestored(queue_id):
             text = (
                 "etcd has older attributes and tags of queue %s than its log, as after a restore from a backup; the "
-                "newer ones are put back"
+                "newer ones are restored"
             )
             log.warning(text, queue_id)
         case QueuesUnlisted(count):

@@ -460,7 +460,10 @@ class Manager:
             lease = self.coordination.session
             core = self.driver.core
             if lease is not None and core.directory.synchronized and not core.registered:
-                text = "etcd does not name this process as manager %s: registering again. Has another one this name?"
+                text = (
+                    "etcd does not name this process as manager %s: registering again. Does another manager "
+                    "have the same name?"
+                )
                 log.warning(text, self.config.name)
                 await self._register(lease)
 

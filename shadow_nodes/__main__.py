@@ -102,7 +102,7 @@ async def _serve(settings: NodeSettings) -> None:
     except ConfigError:
         await stop()
         raise
-    log.info("the limit of its memory is %s", server.memory.limit or "not known")
+    log.info("the memory limit is %s", server.memory.limit or "not known")
     log.info("listening on %s, port %d, incarnation %s", settings.listen.host, server.port, store.identity.incarnation)
     await stopping.wait()
     log.info("stopping")
@@ -144,7 +144,7 @@ def _refusal(settings: NodeSettings, error: Exception) -> _CannotStartError:
     log.debug("the store cannot be used", exc_info=error)
     found, data = str(error) or repr(error), settings.data
     if settings.move_store:
-        return _CannotStartError(f"move-store: the move is not finished: {found}; mend that, and run it again")
+        return _CannotStartError(f"move-store: the move is not finished: {found}; fix that, and run it again")
     setting, place = ("data", str(data)) if settings.store is None else ("store", settings.store)
     put_aside = "" if settings.store is None else "rename the schema shadowq and "
     if isinstance(error, CorruptError):

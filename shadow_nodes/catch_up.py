@@ -51,7 +51,7 @@ STALL_SECONDS_MAX = 15.0
 PROGRESS_SECONDS = 30.0
 """A long copy says this often in the node's log how far it is."""
 
-NO_ROOM = "the copy does not fit (%s): delete messages, or enlarge the disk; the node tries again by itself"
+NO_ROOM = "the copy does not fit (%s): delete messages, or enlarge the disk; the node retries automatically"
 PROGRESS = "still copying: %d MiB so far; the estimate was %d MiB or more"
 NO_MEMORY = "this node has too little memory for the copy: delete messages, or give it more memory"
 
@@ -196,7 +196,7 @@ class CatchUp:
         driver = self._driver
         head = unpack_snapshot(await read_part(stream))
         if not isinstance(head, SnapshotHead) or head.shard != pull.shard:
-            raise BrokenStreamError(f"not the head of a snapshot of {pull.shard}")
+            raise BrokenStreamError(f"not the header of a snapshot of {pull.shard}")
         try:
             check_version(head.rows_version)
         except UnreadableError as error:

@@ -78,7 +78,7 @@ class ReplicaRoutes:
         found: list[list[LogEntry] | None] = []
         self._driver.guard(lambda: found.append(self._driver.core.log_for(shard, after_seq)))
         if not found:
-            raise ConnectionResetError("this node stops")
+            raise ConnectionResetError("this node is stopping")
         return found[0]
 
     async def _operations(self, request: web.Request) -> web.Response:

@@ -167,7 +167,7 @@ class NodeSettings(TelemetrySettings):
         _require(
             not self.join or self.advertise is not None or not self.listen.is_wildcard,
             "advertise",
-            f"is needed with join, since nobody can connect to the listen address {self.listen}",
+            f"is required with join, since nobody can connect to the listen address {self.listen}",
         )
         _require(
             self.copy_bytes_per_second >= COPY_BYTES_PER_SECOND_MIN,
@@ -177,7 +177,7 @@ class NodeSettings(TelemetrySettings):
         _require(
             self.memory_max is None or self.memory_max >= MEMORY_MAX_MIN,
             "memory-max",
-            f"it is less than {MEMORY_MAX_MIN // MIB}MiB, so no queue would have room",
+            f"it is less than {MEMORY_MAX_MIN // MIB}MiB, so no queue would fit",
         )
         for name in ("store_password_file", "store_bytes_max", "store_is_durable", "move_store"):
             _require(bool(self.store) or not getattr(self, name), option_name(name), f"needs store = {URL_FORM}")
@@ -185,11 +185,13 @@ class NodeSettings(TelemetrySettings):
         _require(
             self.store_bytes_max is None or self.store_bytes_max >= STORE_BYTES_MAX_MIN,
             "store-bytes-max",
-            f"it is less than {STORE_BYTES_MAX_MIN // MIB}MiB, so no queue would have room",
+            f"it is less than {STORE_BYTES_MAX_MIN // MIB}MiB, so no queue would fit",
         )
-        _require((self.tls_cert is None) == (self.tls_key is None), "tls-cert", "goes with tls-key: give both or none")
+        _require((self.tls_cert is None) == (self.tls_key is None), "tls-cert", "requires tls-key: give both or none")
         _require(self.tls_client_ca is None or self.tls_cert is not None, "tls-client-ca", "needs tls-cert and tls-key")
-        _require(self.tls_cert is None or self.tls_ca is not None, "tls-ca", "is needed with tls-cert, to reach nodes")
+        _require(
+            self.tls_cert is None or self.tls_ca is not None, "tls-ca", "is required with tls-cert, to reach nodes"
+        )
         check_mode(
             "tls-mode",
             self.tls_mode,
@@ -233,7 +235,7 @@ def _options(arguments: Sequence[str]) -> dict[str, object]:
 
 
 def _refuse_password(_: str) -> NoReturn:
-    raise argparse.ArgumentTypeError("lists of processes would show it: use --store-password-file")
+    raise argparse.ArgumentTypeError("it would be visible in the process list: use --store-password-file")
 
 
 def _require(condition: bool, setting: str, problem: str) -> None:

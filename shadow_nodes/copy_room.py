@@ -54,7 +54,7 @@ class CopyRoom:
         room_bytes = max(0, disk.free - floor_bytes - promised_bytes)
         if bytes_min > max(room_bytes, SMALL_COPY_BYTES_MAX):
             raise NoRoomError(
-                f"the queue needs {bytes_min // MIB} MiB or more, the disk has room for {room_bytes // MIB} MiB"
+                f"the queue needs {bytes_min // MIB} MiB or more, the disk has space for {room_bytes // MIB} MiB"
             )
         claim = Claim(bytes_min, floor_bytes)
         if bytes_min:
@@ -66,7 +66,7 @@ class CopyRoom:
         size_bytes = sum(ROW_DISK_BYTES + len(value) for _, _, value in rows)
         is_small = claim.taken_bytes + size_bytes <= SMALL_COPY_BYTES_MAX
         if not is_small and self._disk_space().free - size_bytes < claim.floor_bytes:
-            raise NoRoomError(f"the disk had room for only {claim.taken_bytes // MIB} MiB of the queue")
+            raise NoRoomError(f"the disk had space for only {claim.taken_bytes // MIB} MiB of the queue")
         claim.taken_bytes += size_bytes
 
     def end(self, claim: Claim) -> None:

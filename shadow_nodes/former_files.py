@@ -47,9 +47,9 @@ def refuse_unmarked_copy(data: Path) -> None:
             return  # the clock was set back since, so the times say nothing
         if min(mark_ns, wal_ns) <= max(mark_born_ns, wal_born_ns) and mark_ns < mark_born_ns + MARK_COPIED_NS_MAX:
             raise ConfigError(
-                f"data: the files in {data} may not fit together: they were copied from a node that had not stopped; "
-                "use the original files; only if the node did not run while they were copied, "
-                f"run touch {data / MARK} {data / WAL}"
+                f"data: the files in {data} may be inconsistent: they were copied from a node that had not stopped; "
+                "use the original files; only if the node did not run while they were copied, run touch "
+                f"{data / MARK} {data / WAL}"
             )
 
 
@@ -58,7 +58,7 @@ def check_whole_store(data: Path) -> None:
     try:
         with closing(SqliteStore(data)) as store:
             with store.guarding("checking all files"):
-                refuse_broken_structure(data, UnreadableError("the files do not fit together"))
+                refuse_broken_structure(data, UnreadableError("the files are inconsistent"))
             read_store(store)
     except CorruptError as error:
         condemn(data, str(error))

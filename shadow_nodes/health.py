@@ -32,7 +32,7 @@ class NodeHealth:
         if self._driver.core.store.identity.standing.given_up:
             return given_up_text(self._driver.core.config.node)
         if self._driver.core.out_of_room:
-            return "the disk is full, and a write waits for room"
+            return "the disk is full, and a write waits for free space"
         return self._stalled(READY_WRITE_SECONDS_MAX)
 
     def _stalled(self, seconds_max: float) -> str:

@@ -60,7 +60,7 @@ class Joining:
                 continue
             if reason != self._last_reason:
                 self._last_reason = reason
-                log.warning("not joined, still trying: %s", reason)
+                log.warning("not joined, retrying: %s", reason)
             await asyncio.sleep(pause * random.uniform(0.5, 1.0))
             pause = min(2 * pause, RETRY_SECONDS_MAX)
 
@@ -95,7 +95,7 @@ class Joining:
         if status == http.HTTPStatus.OK:
             return ""
         if status == http.HTTPStatus.UNAUTHORIZED:
-            raise _JoinRefusedError("it has another secret: give the cluster's secret with --secret-file")
+            raise _JoinRefusedError("it has a different secret: give the cluster's secret with --secret-file")
         if status < http.HTTPStatus.INTERNAL_SERVER_ERROR:
             raise _JoinRefusedError(reason_given)
         return f"{endpoint.name}:{endpoint.port}: {reason_given}"
@@ -105,7 +105,7 @@ class Joining:
             announcement = self._announcement()
             identity = announcement.identity
             log.info(
-                "joined cluster %s by way of %s: node %s of region %s at %s",
+                "joined cluster %s through %s: node %s of region %s at %s",
                 identity.cluster,
                 manager,
                 identity.node,

@@ -35,7 +35,7 @@ def settle_name(settings: NodeSettings) -> NodeSettings:
         raise ConfigError(f"data: {path} does not contain a valid node name: write this node's name into it")
     if settings.node not in ("", stored):
         raise ConfigError(
-            f"node: {settings.data} is the data of node {stored}, not of {settings.node}: "
-            "give another --data, or leave --node out"
+            f"node: {settings.data} is the data of node {stored}, not of {settings.node}: give another --data, or "
+            "omit --node"
         )
     return replace(settings, node=stored)

@@ -70,7 +70,7 @@ class RecoveryRoutes:
     def _check_given_up(self) -> None:
         """Reading applies uncommitted entries, which no member of a cluster may do."""
         if not self._core.store.identity.standing.given_up:
-            raise web.HTTPServiceUnavailable(text="its store does not say yet that it is given up")
+            raise web.HTTPServiceUnavailable(text="its store is not yet marked as abandoned")
 
 
 async def _body(request: web.Request, kind: type[T]) -> T:

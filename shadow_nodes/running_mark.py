@@ -79,7 +79,7 @@ def refuse_live_copy(data: Path) -> None:
         check_whole_store(data)
     if mark is not None and has_store(data) and (mark.seal is None or mark.seal != _checksum(data)):
         raise ConfigError(
-            f"data: the files in {data} may not fit together: they were copied from a node that had not stopped, or "
+            f"data: the files in {data} may be inconsistent: they were copied from a node that had not stopped, or "
             "over other files; use the original files, or shadowq restore; only if the node did not run while they "
             f"were copied into an empty directory, remove {data / RUNNING}"
         )

@@ -260,7 +260,12 @@ class NodeServer:
             await socket.read(lambda frame: driver.step(link, decode_to_node(frame)))
         finally:
             driver.disconnected(link)
-            log.info("manager %s is gone: %s", hello.manager, writer.broken or socket.ended or "refused", extra=extra)
+            log.info(
+                "manager %s has disconnected: %s",
+                hello.manager,
+                writer.broken or socket.ended or "refused",
+                extra=extra,
+            )
 
     # --- for operators ---------------------------------------------------------------------------------------------
 
@@ -376,11 +381,15 @@ class NodeServer:
         if load.has_room:
             self.core.store.make_reserve()
         if load.has_room != had_room:
-            state = "the disk has room again" if load.has_room else "the disk is nearly full: queues may not grow"
+            state = (
+                "the disk has free space again" if load.has_room else "the disk is nearly full: sends may be refused"
+            )
             log.warning("%s; %d bytes are free", state, load.disk_free_bytes)
         memory = self.memory.measure(self.core.room.contents_bytes)
         if memory.has_room != self.core.room.memory.has_room:
-            state = "the memory has room again" if memory.has_room else "the memory is nearly full: queues may not grow"
+            state = (
+                "enough memory is free again" if memory.has_room else "the memory is nearly full: sends may be refused"
+            )
             log.warning("%s; the limit is %s", state, self.memory.limit)
         self.core.measured(load if memory.has_room else short_of_memory(load), memory)
         if self.settings.store is not None and time.monotonic() - self._rows_saved_s >= JOBS_VIEW_SECONDS:

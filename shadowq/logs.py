@@ -139,7 +139,7 @@ class LineLimit(logging.Filter):
 
     def _report(self, window: _Window, first: logging.LogRecord) -> None:
         count = window.lines - self._lines_max
-        text = "%d lines were beyond log-lines-per-second; the first was: %s"
+        text = "%d lines were dropped by log-lines-per-second; the first was: %s"
         log.log(first.levelno, text, count, first.getMessage(), extra={"left_out": count})
 
 

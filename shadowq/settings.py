@@ -112,7 +112,7 @@ def parse_settings(kind: type[T], values: Mapping[str, str | bool | None]) -> T:
         given, option = values.get(setting.name), option_name(setting.name)
         if given is None:
             if setting.default is MISSING:
-                raise ConfigError(f"{option}: is needed: {setting.metadata['doc']}")
+                raise ConfigError(f"{option}: is required: {setting.metadata['doc']}")
         elif _is_switch(setting):
             settings[setting.name] = _switch(option, given)
         else:
@@ -177,4 +177,4 @@ def _text(path: Path, setting: Field[Any], value: object) -> str:
     if isinstance(value, int) or (isinstance(value, float) and setting.metadata["parse"] is float):
         return str(value).lower()  # true and false, too
     option = option_name(setting.name)
-    raise ConfigError(f"{option}: is neither a text, a whole number, true, false nor a list of texts (set by {path})")
+    raise ConfigError(f"{option}: must be a string, an integer, a boolean or a list of strings (set by {path})")

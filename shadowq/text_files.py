@@ -62,7 +62,7 @@ def decode(data: bytes, source: object) -> str:
         name = encoding.upper().removesuffix("-SIG")
         raise TextFileError(f"{source} is not {name} in line {line}: save it with the encoding UTF-8") from None
     if "\0" in text:
-        raise TextFileError(f"{source} has zero bytes: it is no text, or has several encodings. Save it as UTF-8")
+        raise TextFileError(f"{source} has NUL bytes: it is not text, or has several encodings. Save it as UTF-8")
     return text
 
 
@@ -110,7 +110,7 @@ def parse_toml(text: str, source: object) -> dict[str, Any]:
     except ValueError as error:
         line = re.search(r"at line (\d+)", str(error))
         hint = look_alike(text, int(line[1])) if line else ""
-        raise TextFileError(f"{source} is not TOML, where texts have quotes: {excerpt(error)}{hint}") from None
+        raise TextFileError(f"{source} is not TOML, where strings need quotes: {excerpt(error)}{hint}") from None
 
 
 def parse_json(text: str, source: object) -> Any:

@@ -22,7 +22,7 @@ from shadowq_dev.settings import Settings
 READY: Final = """\
 ShadowQ is ready at {url} with its queues in {place}; Ctrl-C stops it.
 
-Any SQS client can use it, with any credentials. These variables lead AWS's SDKs to it:
+Any SQS client can use it, with any credentials. These variables point AWS SDKs to it:
 
     export {variables}
 """

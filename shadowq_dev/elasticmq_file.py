@@ -148,7 +148,7 @@ def _redrive(settings: _Section) -> tuple[str, str] | None:
 def _tags(place: str, value: Value) -> dict[str, str]:
     tags = _object(place, value)
     if nested := [name for name, text in tags.items() if not isinstance(text, str)]:
-        raise ValueError(f"{place}.{excerpt(nested[0])} is no text: a name with a dot needs quotes")
+        raise ValueError(f"{place}.{excerpt(nested[0])} is not a string: a name with a dot needs quotes")
     return {name: _text(text) for name, text in tags.items()}
 
 

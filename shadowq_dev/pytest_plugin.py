@@ -22,9 +22,9 @@ REDIRECT = "shadowq_redirect"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addini(QUEUES, "files with the queues that each test with the fixture shadowq finds", type="paths")
-    parser.addini(SEPARATE_REGIONS, "whether each region and each account has queues of its own", type="bool")
-    parser.addini(REDIRECT, "whether clients with an address of their own use the fixture, too", "bool", default=True)
+    parser.addini(QUEUES, "files with queues to create for each test that uses the shadowq fixture", type="paths")
+    parser.addini(SEPARATE_REGIONS, "isolate queues by region and account", type="bool")
+    parser.addini(REDIRECT, "also redirect clients with an explicit endpoint to the fixture", "bool", default=True)
 
 
 @pytest.fixture

@@ -62,7 +62,7 @@ def _declared(name: str, table: Any) -> DeclaredQueue:
     home = home_in_arn(name)
     name = name.rpartition(":")[2] if home else name
     if not is_queue_name(name):
-        raise ValueError(f"{excerpt(name)!r} is not a queue name: take letters, digits, - and _")
+        raise ValueError(f"{excerpt(name)!r} is not a queue name: use letters, digits, - and _")
     for tag, value in tags.items():
         if isinstance(value, dict) and not is_own_tag(tag):
             log.warning("queues: %s: the tag %s gets JSON: a name with a dot needs quotes", name, excerpt(tag))

@@ -45,12 +45,12 @@ class ShadowQ:
 
     @property
     def grpc(self) -> str:
-        """The address for a ``shadowq.Client``. It is served from the first time that it is asked for."""
+        """The address for a ``shadowq.Client``. The server starts on first access."""
         return self._server.grpc or self._run(self._grpc())
 
     @property
     def websocket(self) -> str:
-        """The same for web pages that watch tasks."""
+        """The WebSocket address, for web pages that watch tasks."""
         return self._server.websocket or self._run(self._server.serve_websocket(ANY_PORT))
 
     def messages(self, queue: str, *, region: str = "", account: str = "") -> list[dict[str, Any]]:
@@ -62,11 +62,11 @@ class ShadowQ:
         return self._run(self._server.endpoint.messages(queue, account, region))
 
     def advance(self, seconds: float) -> None:
-        """Makes time pass at once: delays, visibility timeouts, retention, and the waits of long polls."""
+        """Advances the clock for delays, visibility timeouts, retention, and the waits of long polls."""
         self._run(self._server.clusters.advance(round(seconds * 1000)))
 
     def reset(self) -> None:
-        """Deletes all queues, and makes the declared ones again."""
+        """Deletes all queues, and recreates the declared ones."""
         self._run(self._server.clusters.reset())
 
     def stop(self) -> None:

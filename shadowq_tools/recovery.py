@@ -94,7 +94,7 @@ def carry_out(planned: Planned, without: list[str], on_delay: Callable[[str], No
         try:
             attempt = planned.admin.call(routes.RECOVER({"without": ",".join(without)}))
         except (ClusterError, ProtocolError) as error:
-            raise ClusterError(f"{error}. The recovery may not be finished: repeat the command") from error
+            raise ClusterError(f"{error}. The recovery may not be finished: rerun the command") from error
         begun |= attempt.begun
         if attempt.refusal:
             raise ClusterError(f"refused: {attempt.refusal}")
@@ -102,7 +102,7 @@ def carry_out(planned: Planned, without: list[str], on_delay: Callable[[str], No
             return
         if time.monotonic() >= deadline_s:
             if begun:
-                raise ClusterError(f"the recovery is not finished: {attempt.delay}. Repeat the command")
+                raise ClusterError(f"the recovery is not finished: {attempt.delay}. Rerun the command")
             raise ClusterError(f"refused, and nothing is changed: {attempt.delay}")
         if attempt.delay not in told:
             told.add(attempt.delay)

@@ -29,4 +29,4 @@ def age(manager: str | None, etcd: EtcdState | None) -> list[str]:
     """A sentence if the manager answers from its copy of etcd."""
     if not etcd or not etcd.get("age_s"):
         return []
-    return [f"{manager} cannot reach etcd: what it knows of queues, keys and members is {etcd['age_s']} s old"]
+    return [f"{manager} cannot reach etcd: its cache of queues, keys and members is {etcd['age_s']} s old"]

@@ -10,19 +10,19 @@ variable "package" {
 }
 
 variable "etcd_version" {
-  description = "Release of etcd, from GitHub."
+  description = "etcd version, downloaded from GitHub."
   type        = string
   default     = "3.5.21"
 }
 
 variable "cidrs" {
-  description = "A /16 for each region's VPC."
+  description = "A /16 CIDR block for each region's VPC."
   type        = list(string)
   default     = ["10.71.0.0/16", "10.72.0.0/16", "10.73.0.0/16"]
 }
 
 variable "client_cidrs" {
-  description = "Networks from which SQS clients may connect, besides the three VPCs."
+  description = "CIDR blocks from which SQS clients may connect, besides the three VPCs."
   type        = list(string)
   default     = []
 }
@@ -34,7 +34,7 @@ variable "internal" {
 }
 
 variable "endpoint" {
-  description = "One name for the endpoints of all regions, and its Route 53 zone. It needs certificate_arns."
+  description = "One DNS name for the endpoints of all regions, and its Route 53 zone. It needs certificate_arns."
   type        = object({ name = string, zone_id = string })
   default     = null
 }
@@ -58,7 +58,7 @@ variable "nodes" {
 }
 
 variable "instance_types" {
-  description = "Instance types of managers, nodes and etcd members. Machines that run keep theirs until they are replaced."
+  description = "Instance types of managers, nodes and etcd members. Running instances keep theirs until they are replaced."
   type        = object({ manager = optional(string, "c7i.large"), node = optional(string, "m7i.large"), etcd = optional(string, "t3.small") })
   default     = {}
 }
@@ -82,13 +82,13 @@ variable "aurora" {
 }
 
 variable "extras" {
-  description = "Extras of the package that managers get: drill, forecast, kafka, s3. With forecast, they use the learned forecast."
+  description = "pip extras to install on managers: drill, forecast, kafka, s3. With forecast, they use the learned forecast."
   type        = set(string)
   default     = []
 }
 
 variable "roles" {
-  description = "The text of a roles file, for clients without static keys: docs/roles.md. It has no secret."
+  description = "Contents of a roles file (JSON), for OIDC clients without static keys: docs/roles.md. It contains no secrets."
   type        = string
   default     = null
 }
@@ -116,7 +116,7 @@ variable "bridge" {
 }
 
 variable "backups" {
-  description = "Scheduled backups of the whole cluster into a bucket of yours. The secret has their key. The schedule is systemd's OnCalendar."
+  description = "Scheduled backups of the whole cluster to your S3 bucket. The secret holds the encryption key. The schedule is systemd's OnCalendar."
   type = object({
     bucket         = string
     key_secret_arn = string
@@ -135,13 +135,13 @@ variable "snapshots_kept" {
 }
 
 variable "alarm_actions" {
-  description = "For each region, in the order of the providers, what its alarms notify, such as the ARN of an SNS topic."
+  description = "For each region, in the order of the providers, its alarm actions, such as the ARN of an SNS topic."
   type        = list(list(string))
   default     = []
 }
 
 variable "secret_recovery_days" {
-  description = "For how many days deleted secrets can be restored: 7 to 30, or 0 to delete them at once."
+  description = "Recovery window of deleted secrets, in days: 7 to 30, or 0 to delete them at once."
   type        = number
   default     = 7
 }

@@ -26,7 +26,7 @@ groups:
         expr: max by (queue) (shadowq_queue_outbox_stalled_seconds) > 60
         labels: {severity: critical}
         annotations:
-          summary: 'Queue {{ $labels.queue }}: its copies, notices or dead letters do not reach their queues'
+          summary: 'Queue {{ $labels.queue }}: its copies, completion events or dead letters do not reach their queues'
           runbook: docs/alerts.md#shadowqoutboxstuck
       - alert: ShadowQMessagesLost
         # not increase(): a node that returns may count before its first scrape
@@ -60,7 +60,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'no manager knows of all queues whether they can commit'
+          summary: 'The availability of some queues is unknown'
           runbook: docs/alerts.md#shadowqqueuesunknown
       - alert: ShadowQReplicasMissing
         expr: sum(shadowq_replicas_missing) > 0
@@ -92,7 +92,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of a processor core'
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of a CPU core'
           runbook: docs/alerts.md#shadowqprocessorbusy
       - alert: ShadowQNoRoom
         expr: shadowq_node_disk_has_room == 0 or shadowq_node_memory_has_room == 0
@@ -112,7 +112,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} cannot reach a majority, and turns its clients away'
+          summary: '{{ $labels.instance }} cannot reach a majority, and rejects client requests'
           runbook: docs/alerts.md#shadowqcutoff
       - alert: ShadowQEtcdDown
         expr: shadowq_etcd_up == 0
@@ -154,14 +154,14 @@ groups:
         expr: shadowq_certificate_expiration_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }}: {{ $labels.file }} ends in {{ $value | humanizeDuration }}'
+          summary: '{{ $labels.instance }}: {{ $labels.file }} expires in {{ $value | humanizeDuration }}'
           runbook: docs/alerts.md#shadowqcertificateends
       - alert: ShadowQFilesRefused
         expr: shadowq_files_refused > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} does not use a changed secret, certificate or keys file: it is not valid'
+          summary: '{{ $labels.instance }} failed to reload an invalid secret, certificate or keys file'
           runbook: docs/alerts.md#shadowqfilesrefused
       - alert: ShadowQIssuerDown
         expr: shadowq_issuer_up == 0
@@ -174,7 +174,7 @@ groups:
         expr: shadowq_node_quarantined > 0 or shadowq_etcd_keys_unreadable > 0
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }}: {{ $value }} replicas or keys of etcd are not usable'
+          summary: '{{ $labels.instance }}: {{ $value }} replicas or etcd keys are not usable'
           runbook: docs/alerts.md#shadowqdatadamaged
       - alert: ShadowQRestored
         expr: >-
@@ -184,5 +184,5 @@ groups:
           or (shadowq_node_store_replaced == 1 and time() - process_start_time_seconds < 3600)
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has found etcd or a disk in an older state, or a damaged disk'
+          summary: '{{ $labels.instance }} has detected a rollback of etcd or a disk, or a damaged disk'
           runbook: docs/alerts.md#shadowqrestored

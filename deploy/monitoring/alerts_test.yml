@@ -59,7 +59,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, queue: jobs}
             exp_annotations:
-              summary: 'Queue jobs: its copies, notices or dead letters do not reach their queues'
+              summary: 'Queue jobs: its copies, completion events or dead letters do not reach their queues'
               runbook: docs/alerts.md#shadowqoutboxstuck
       - {alertname: ShadowQOutboxStuck, eval_time: 6m}
 
@@ -90,7 +90,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: shadowq, instance: busy}
             exp_annotations:
-              summary: busy uses 93.33% of a processor core
+              summary: busy uses 93.33% of a CPU core
               runbook: docs/alerts.md#shadowqprocessorbusy
       - alertname: ShadowQProcessDown
         eval_time: 12m
@@ -119,7 +119,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: m1, file: a.pem}
             exp_annotations:
-              summary: 'm1: a.pem ends in 10d 0h 0m 0s'
+              summary: 'm1: a.pem expires in 10d 0h 0m 0s'
               runbook: docs/alerts.md#shadowqcertificateends
 
   - name: a queue that changes its owner all the time
@@ -153,7 +153,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: 'no manager knows of all queues whether they can commit'
+              summary: 'The availability of some queues is unknown'
               runbook: docs/alerts.md#shadowqqueuesunknown
 
   - name: troubles that last a quarter of an hour raise their alerts, which end with them
@@ -209,7 +209,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: m1}
             exp_annotations:
-              summary: 'm1 cannot reach a majority, and turns its clients away'
+              summary: 'm1 cannot reach a majority, and rejects client requests'
               runbook: docs/alerts.md#shadowqcutoff
       - {alertname: ShadowQCutOff, eval_time: 25m}
       - alertname: ShadowQEtcdDown
@@ -225,7 +225,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
-              summary: 'm1 does not use a changed secret, certificate or keys file: it is not valid'
+              summary: 'm1 failed to reload an invalid secret, certificate or keys file'
               runbook: docs/alerts.md#shadowqfilesrefused
       - {alertname: ShadowQFilesRefused, eval_time: 25m}
       - alertname: ShadowQIssuerDown
@@ -241,7 +241,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: n1}
             exp_annotations:
-              summary: 'n1: 3 replicas or keys of etcd are not usable'
+              summary: 'n1: 3 replicas or etcd keys are not usable'
               runbook: docs/alerts.md#shadowqdatadamaged
       - {alertname: ShadowQDataDamaged, eval_time: 25m}
       - alertname: ShadowQRestored
@@ -249,7 +249,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
-              summary: 'm1 has found etcd or a disk in an older state, or a damaged disk'
+              summary: 'm1 has detected a rollback of etcd or a disk, or a damaged disk'
               runbook: docs/alerts.md#shadowqrestored
       - {alertname: ShadowQRestored, eval_time: 25m}
 

@@ -209,7 +209,7 @@ async def _discover(issuer: Issuer) -> dict[str, Any]:
     async with aiohttp.ClientSession(connector=connector, headers=plain, auto_decompress=False) as session:
         found = await _get(session, f"{issuer.url.rstrip('/')}/.well-known/openid-configuration")
         if found.get("issuer") != issuer.url:
-            raise ValueError(f"it calls itself {excerpt(found.get('issuer'))!r}: write that into the roles file")
+            raise ValueError(f"its issuer is {excerpt(found.get('issuer'))!r}: use that in the roles file")
         return await _get(session, str(found.get("jwks_uri")))
 
 

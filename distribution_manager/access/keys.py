@@ -68,7 +68,7 @@ def check_grant(grant: Grant) -> None:
     for action in grant.actions:
         matches = matcher(action, ignore_case=True)
         if not any(matches(known) for known in ACTIONS):
-            raise InvalidKeyError(f"grants: {action!r} is not an action of SQS")
+            raise InvalidKeyError(f"grants: {action!r} is not an SQS action")
 
 
 class AccessKey:
@@ -217,8 +217,10 @@ def read_keys_file(path: Path) -> Mapping[str, AccessKeyRecord]:
         except InvalidKeyError as error:
             raise InvalidKeyError(f"{path}: {record.access_key_id[:128]!r}: {error}") from None
         if record.access_key_id in keys:
-            raise InvalidKeyError(f"{path}: {record.access_key_id!r} is there twice")
+            raise InvalidKeyError(f"{path}: {record.access_key_id!r} is listed twice")
         for pattern in (one for grant in record.grants for one in grant.queues if not is_queue_pattern(one)):
-            _log.warning("%s: %s: %r grants nothing: it is no queue name", path, record.access_key_id, excerpt(pattern))
+            _log.warning(
+                "%s: %s: %r grants nothing: it is not a queue name", path, record.access_key_id, excerpt(pattern)
+            )
         keys[record.access_key_id] = record
     return keys

@@ -156,7 +156,7 @@ def read_policy(text: str) -> Policy:
     if version not in VERSIONS:
         raise PolicyError(f"Version must be one of {', '.join(VERSIONS)}.")
     if not isinstance(document.get("Id", ""), str):
-        raise PolicyError("Id must be text.")
+        raise PolicyError("Id must be a string.")
     listed = document.get("Statement")
     statements = listed if isinstance(listed, list) else [listed]
     variables = version == VERSION_WITH_VARIABLES
@@ -172,7 +172,7 @@ def _statement(element: Any, variables: bool) -> _Statement:
     if element.get("Effect") not in ("Allow", "Deny"):
         raise PolicyError("Effect must be Allow or Deny.")
     if not isinstance(element.get("Sid", ""), str):
-        raise PolicyError("Sid must be text.")
+        raise PolicyError("Sid must be a string.")
     deny = element["Effect"] == "Deny"
     if "Resource" in element or "NotResource" in element:
         resource = _either(element, "Resource", lambda patterns: _resources(patterns, variables))
@@ -202,7 +202,7 @@ def _strings(value: object, name: str) -> list[str]:
     listed = value if isinstance(value, list) else [value]
     texts = [item for item in listed if isinstance(item, str) and item]
     if not texts or len(texts) < len(listed):
-        raise PolicyError(f"{name} must be text or a list of texts.")
+        raise PolicyError(f"{name} must be a string or a list of strings.")
     return texts
 
 
@@ -213,10 +213,10 @@ def _actions(patterns: list[str]) -> Matcher:
         if pattern == "*":
             action = "*"
         elif service.lower() != "sqs" or not colon:
-            raise PolicyError(f"Action {pattern} is not one of SQS.")
+            raise PolicyError(f"Action {pattern} is not an SQS action.")
         matches = matcher(action, ignore_case=True)
         if not any(matches(known) for known in ACTIONS | BATCHES.keys()):
-            raise PolicyError(f"Action {pattern} is not one of SQS.")
+            raise PolicyError(f"Action {pattern} is not an SQS action.")
         bare.append(action)
     return any_matcher(bare, ignore_case=True)
 

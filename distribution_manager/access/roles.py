@@ -44,7 +44,7 @@ def read_roles_file(path: Path) -> Roles:
     urls, place = [issuer.url for issuer in found.issuers], ""
     for name, count in Counter([*urls, *(role.name for role in found.roles)]).items():
         if count > 1:
-            raise ValueError(f"{path}: {excerpt(name)!r} is there twice")
+            raise ValueError(f"{path}: {excerpt(name)!r} is listed twice")
     try:
         for issuer in found.issuers:
             place = f"issuer {excerpt(issuer.url)!r}"

@@ -114,7 +114,7 @@ class BackupApi:
             and any(item.applied_seq >= summary.seq and not item.quarantined for item in answer.shards)
         ]
         if not nodes:
-            raise RefusalError(503, "no replica in reach is up to date")
+            raise RefusalError(503, "no reachable replica is up to date")
         mark = Mark(env.unix_ms(), summary.seq, sorted(nodes, key=env.distance_ms), summary.held + summary.outbox)
         return encode(mark)
 

@@ -35,7 +35,7 @@ from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import message_id
 
 _ERRORS: Final[Errors] = {
-    ProtocolError: (400, "this is no request of a bridge: {}"),
+    ProtocolError: (400, "invalid bridge request: {}"),
     NoSuchQueueError: (404, "there is no queue {.args[0]!r}: create it first"),
     OperationRefusedError: (429, "{}"),
 }
@@ -118,7 +118,7 @@ class BridgeApi:
             raise ProtocolError(f"it has more than {REQUEST_MESSAGES_MAX} messages")
         for run in runs:
             if any(a >= b for a, b in pairwise([run.after, *(message.number for message in run.messages)])):
-                raise ProtocolError(f"the numbers of {run.source} do not rise")
+                raise ProtocolError(f"the sequence numbers of {run.source} do not increase")
         return await asyncio.gather(*(self._import_run(queue, run) for run in runs))
 
     async def _import_run(self, queue: QueueMetadata, run: Run) -> Progress:

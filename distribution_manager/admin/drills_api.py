@@ -61,7 +61,7 @@ class DrillsApi:
         try:
             published = routes.PUBLISH_DRILL.decode_body(call.body)
         except ProtocolError as error:
-            raise RefusalError(400, f"this is no drill: {error}") from error
+            raise RefusalError(400, f"invalid drill record: {error}") from error
         facts, report, whole = published.facts, published.report, msgspec.json.encode(published)
         if len(whole) > DRILL_BYTES_MAX or not _ID.fullmatch(facts.id):
             raise RefusalError(400, f"a drill has at most {DRILL_BYTES_MAX} bytes, and an id of letters and digits")
@@ -75,5 +75,5 @@ class DrillsApi:
             old = [Remove(f"{kind}/{drill}") for drill in list(others)[DRILLS_MAX - 1 :] for kind in ("lines", "whole")]
             new = [Put(key, msgspec.json.encode(line)), Put(f"whole/{facts.id}", whole)]
             if not (await self._etcd.transact(Transaction([Compare(key, revision)], [*new, *old]))).succeeded:
-                raise RefusalError(503, "the drill was changed meanwhile: try again")
+                raise RefusalError(503, "the drill was changed concurrently: try again")
         return {}

@@ -82,7 +82,7 @@ class ManagerHealth:
         if not waits:
             return ""
         wanted = max(near, self._near_nodes)
-        return f"this manager starts: {len(links)} of {len(nodes)} nodes linked, {near} of this region's {wanted}"
+        return f"this manager is starting: {len(links)} of {len(nodes)} nodes linked, {near} of this region's {wanted}"
 
     async def announce_stop(self, seconds: float, hurry: asyncio.Event) -> None:
         """Reports that the manager is not ready, and lets it serve until load balancers have noticed, or ``hurry``."""

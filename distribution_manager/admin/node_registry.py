@@ -116,7 +116,7 @@ class Nodes:
         """Tells the node at this address that a recovery has given up its store. Raises RefusedError."""
         store = await self._identity_at(address)
         if (store.node, store.cluster) != (node, self._cluster) or not self._is_given_up(store):
-            raise RefusedError(f"the store at {address} is not a given-up store of node {node}")
+            raise RefusedError(f"the store at {address} is not an abandoned store of node {node}")
         if not store.standing.given_up:
             body = encode(self._driver.core.recoveries.newest)
             try:
@@ -193,7 +193,7 @@ class Nodes:
                 reason = f"the node at {address} belongs to cluster {identity.cluster}, not {self._cluster}"
             if reason != logged:
                 logged = reason
-                log.warning("not introduced, still trying: %s", reason)
+                log.warning("cannot register node, retrying: %s", reason)
             await asyncio.sleep(INTRODUCTION_SECONDS)
         greeted = self._greeted[identity.node] = asyncio.Event()
         self._driver.introduce(identity.node, address)

@@ -38,7 +38,7 @@ class NodesApi:
         try:
             announcement = routes.JOIN.decode_body(call.body)
         except ProtocolError as error:
-            raise RefusalError(400, f"that is no announcement of a node: {error}") from error
+            raise RefusalError(400, f"invalid node registration: {error}") from error
         await self._registry.join(announcement)
         return {}
 

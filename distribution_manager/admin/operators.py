@@ -160,7 +160,7 @@ class Operators:
         name = call.query["name"]
         if not _NAME.fullmatch(name):
             text = "has up to 64 letters, digits and . _ @ -, and begins with a letter or digit"
-            raise RefusalError(400, f"{name!r} is no name of an operator: that {text}")
+            raise RefusalError(400, f"{name!r} is not a valid operator name: a name {text}")
         key = operator_key(name)
         if len(call.body) > OPERATOR_BYTES_MAX:
             raise RefusalError(400, f"the record of an operator has at most {OPERATOR_BYTES_MAX} bytes")
@@ -209,7 +209,7 @@ async def _answer(request: web.Request, handler: Handler) -> web.StreamResponse:
 
 def _unknown_caller(request: web.Request, hint: str = "") -> web.Response:
     log.info("an unknown caller is refused: %.200s", request.path, extra={"client": request.remote})
-    return web.Response(status=401, text=f"the request has another secret than this manager, or none{hint}\n")
+    return web.Response(status=401, text=f"the request's secret or token is wrong or missing{hint}\n")
 
 
 def _role_too_low(request: web.Request, caller: Caller, needed: Role) -> web.Response:

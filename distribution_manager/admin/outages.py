@@ -109,7 +109,7 @@ async def answer_in_time(core: ManagerCore, handler: Handler, request: web.Reque
         return refusal(503, _unavailable(core, route, request) or str(error))
     if answer.status == http.HTTPStatus.NOT_FOUND and core.directory.age_ms and isinstance(answer, web.Response):
         missing = msgspec.json.decode(answer.text or "")["error"] if answer.content_type.endswith("json") else ""
-        return refusal(503, f"{_without_etcd(core)}. By its copy from then, {missing or 'this does not exist'}")
+        return refusal(503, f"{_without_etcd(core)}. According to its cache, {missing or 'this does not exist'}")
     return answer
 
 

@@ -139,7 +139,7 @@ class RecoveryApi:
             await self._must(self._core.upgrade.finish())
         if plan.has_work:
             await self._must(recoveries.begin(found.stores if plan.gives_up else None, without))
-            log.warning("a recovery has begun; nodes given up: %s", ", ".join(plan.lost) or "none")
+            log.warning("a recovery has begun; abandoned nodes: %s", ", ".join(plan.lost) or "none")
         if plan.outdated_etcd:
             return
         begun = recoveries.recorded
@@ -164,7 +164,7 @@ class RecoveryApi:
 
     async def _must(self, transaction: Transaction) -> None:
         if not await self._transact(transaction):
-            raise _DelayError(f"etcd key {transaction.compares[0].key} has changed meanwhile, or cannot be read")
+            raise _DelayError(f"etcd key {transaction.compares[0].key} has changed concurrently, or cannot be read")
 
     async def _put_back(self, item: tuple[str, StoredRecord]) -> None:
         key, record = item

@@ -106,7 +106,7 @@ class ReplayApi:
                 not (rate.isascii() and rate.isdigit() and len(rate) <= DIGITS_MAX),
                 f"rate: {rate[:DIGITS_MAX]!r} is not a whole number of at most {DIGITS_MAX} digits",
             ),
-            (not REPLAY_ID.fullmatch(replay_id), f"id: {replay_id!r} is not a replay's, 16 hexadecimal digits"),
+            (not REPLAY_ID.fullmatch(replay_id), f"id: {replay_id!r} is not a replay id of 16 hexadecimal digits"),
         )
         for wrong, text in mistakes:
             if wrong:

@@ -68,7 +68,7 @@ class RestoreApi:
 
     def _check_version(self) -> None:
         if self._core.env.version == 1:
-            raise RefusalError(409, "the cluster works at version 1: run shadowq upgrade --finish first")
+            raise RefusalError(409, "the cluster is at version 1: run shadowq upgrade --finish first")
 
     async def _transact(self, transaction: Transaction) -> Outcome:
         outcome = await self._driver.transact(transaction)
@@ -112,7 +112,7 @@ class RestoreApi:
             grave = Tombstone(name=name, deleted_ms=self._core.env.unix_ms(), shards=given_up.shards, replicas=nodes)
             changes.append(Put(tombstone_key(given_up.queue_id), encode_record(grave)))
         if not (await self._transact(Transaction(compares, changes, [one.key for one in changes]))).succeeded:
-            raise RejectedError(f"somebody else creates or restores queue {name}")
+            raise RejectedError(f"another client is creating or restoring queue {name}")
 
     async def _reservation(self, name: str) -> tuple[Reservation | None, Compare]:
         """As etcd has it now, and the comparison that holds while it stays so."""
@@ -184,7 +184,7 @@ class RestoreApi:
             raise RejectedError(f"node {replica.node} refuses: {body.decode(errors='replace').strip()}")
         answer = decode(body, StepAnswer)
         if answer.incarnation != replica.incarnation:
-            raise RejectedError(f"node {replica.node} has got another store")
+            raise RejectedError(f"node {replica.node} has a different store now")
         return answer.loaded
 
     @handles(routes.RESTORE_PUBLISH, _ERRORS)

@@ -49,7 +49,7 @@ class SalvageApi:
         try:
             found = await self._etcd.get(lost_node_key(node))
             if found is None:
-                raise RefusalError(404, f"no store of a node {node!r} is known to be given up: start it, if it is")
+                raise RefusalError(404, f"no store of a node {node!r} is known to be abandoned: start it, if it is")
             address = decode_record(NodeRecord, found.key, found.value).address
             return await (self._page(query, address) if query.get("shard") else self._shards(node, address))
         except msgspec.MsgspecError as error:

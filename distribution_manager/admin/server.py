@@ -95,7 +95,7 @@ def _decode_query(route: AnyRoute, query: Mapping[str, str]) -> Any:
     """Unless the route is strict, a missing name counts as empty: the handler says best what it cannot find."""
     kind, given = route.types.query, {name: query[name] for name in query}
     if route.rejects_empty and (empty := [name for name, value in given.items() if not value]):
-        raise RefusalError(400, f"{empty[0]} is empty: give it a value, or leave it out")
+        raise RefusalError(400, f"{empty[0]} is empty: give it a value, or omit it")
     if not route.rejects_unknown:
         given = dict.fromkeys(kind.__required_keys__, "") | given
     elif unknown := [name for name in given if name not in kind.__annotations__]:

@@ -55,10 +55,10 @@ class UnlistedApi:
             raise RefusalError(409, f"etcd has queue {queue_id} already")
         found = await self._find([shard for shard in self._core.unlisted.shards if shard.startswith(f"{queue_id}/")])
         if not found:
-            raise RefusalError(404, f"no node in reach holds a queue {queue_id!r} that etcd lacks")
+            raise RefusalError(404, f"no reachable node holds a queue {queue_id!r} that etcd lacks")
         (queue,) = found
         if not queue.complete:
-            raise RefusalError(409, "no node in reach holds some of its shards: bring the other nodes back first")
+            raise RefusalError(409, "no reachable node holds some of its shards: bring the other nodes back first")
         name = call.query.get("name", queue.metadata.name)
         if name != queue.metadata.name:
             if not is_queue_name(name) or name.endswith(".fifo") != queue.metadata.fifo:

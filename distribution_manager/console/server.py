@@ -147,7 +147,7 @@ class Console:
         caller, config = self._sessions.owner_of_token(request), self._config
         if caller is None:
             log.warning("a sign-in to the console is refused", extra={"client": request.remote})
-            return refusal(401, "this is not the token of an operator")
+            return refusal(401, "this is not a valid operator token")
         _audit(request, caller.operator, "signs in to the console")
         seconds = config.console_session_s
         ticket = self._sessions.ticket(caller.operator, "api", seconds)

@@ -432,7 +432,7 @@ def log_some_retries(task: str) -> Callable[[RetryCallState], None]:
 
     def log_failure(state: RetryCallState) -> None:
         if state.attempt_number % 100 == 3 and state.outcome is not None:
-            log.warning("%s: no success yet, still trying: %s", task, state.outcome.exception())
+            log.warning("%s: failed, retrying: %s", task, state.outcome.exception())
 
     return log_failure
 

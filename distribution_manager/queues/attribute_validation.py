@@ -189,7 +189,7 @@ def _not_fifo(name: str) -> UnsupportedAttributeError:
 def _number(name: str, text: str) -> str:
     low, high = NUMBERS[name]
     if not (is_number(name, text) and low <= int(text) <= high):
-        why = " A shard must have room for the largest batch." if name in SIZES else ""
+        why = " A shard must fit the largest batch." if name in SIZES else ""
         raise InvalidAttributeError(name, f"Must be an integer from {low} to {high}.{why}")
     return str(int(text))
 

@@ -182,7 +182,7 @@ class MessageBrowser:
                 if status == HTTPStatus.OK:
                     page = decode_browsed(answer)
                     return replace(page, found=[replace(one, shard=asked.cursor.shard) for one in page.found])
-        raise UnavailableError(f"no replica of queue {queue.name} is in reach and up to date: see shadowq status")
+        raise UnavailableError(f"no replica of queue {queue.name} is reachable and up to date: see shadowq status")
 
 
 def _next(cursor: Cursor, page: Browsed, shards: dict[int, int]) -> Cursor | None:

@@ -122,7 +122,7 @@ def refusal_error(refusal: Refusal, queue_name: str) -> RejectedError:
         )
     reason = REASONS.get(refusal)
     if reason is None:  # SESSION_PASSED or NOT_UPGRADED: a new operation will succeed
-        return UnavailableError(f"The operation was refused: {refusal.name}. Repeat it.")
+        return UnavailableError(f"The operation was refused: {refusal.name}. Retry it.")
     return OperationRefusedError(reason)
 
 

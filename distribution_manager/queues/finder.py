@@ -39,7 +39,7 @@ class QueueFinder(ShardCalls):
         Raises UnavailableError until this manager knows which queues and access keys there are.
         """
         if not self._directory.synchronized:
-            raise UnavailableError("This manager has not read etcd yet; repeat the request.")
+            raise UnavailableError("This manager has not read etcd yet; retry the request.")
 
     def open_known_queue(
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]

@@ -14,8 +14,8 @@ class RefusalReason(enum.Enum):
 
     TOO_MANY_IN_FLIGHT = "Too many messages are in flight; delete some, or use more queues."
     NO_ROOM = (
-        "The queue cannot grow now: the disk or the memory of too many of its nodes is nearly full. "
-        "Receive and delete messages, or give the nodes more room; then send again."
+        "The queue cannot grow now: the disk or the memory of too many of its nodes is nearly full. Receive and "
+        "delete messages, or add capacity to the nodes; then send again."
     )
     FULL = "The queue is full. Receive and delete messages, or raise MaxMessagesPerShard or MaxBytesPerShard."
     GROUP_ID_MISSING = "A message of a FIFO queue needs a group id."
@@ -32,12 +32,12 @@ class RefusalReason(enum.Enum):
         "or while it had StatusRetentionSeconds."
     )
     NOT_WAITING = "Only a message that waits can be cancelled. This one is in flight, or has ended."
-    ADOPTING = "The queue is making an index of its messages. With millions of them, that takes minutes."
+    ADOPTING = "The queue is indexing its messages. With millions of them, that takes minutes."
     OUTBOX_FULL = (
-        "Too many messages of this queue are on their way to other queues, which are slow, full or out of reach. "
-        "Try again later."
+        "Too many messages of this queue are on their way to other queues, which are slow, full or unreachable. Try "
+        "again later."
     )
-    RETRIED = "Another attempt of this call, with the same invocation id, has taken its place. Try again."
+    RETRIED = "Another attempt of this call, with the same invocation id, has superseded it. Try again."
 
 
 REASONS = {

@@ -84,7 +84,7 @@ def _copy_to(text: str) -> str:
         raise invalid(COPY_TO, text, f"Must name 1 to {SUBSCRIBERS_MAX} queues.")
     for one in subscribers:
         if not is_queue_name(one.queue):
-            raise invalid(COPY_TO, text, f"{one.queue[:QUOTED_CHARACTERS_MAX]!a} is no name of a queue.")
+            raise invalid(COPY_TO, text, f"{one.queue[:QUOTED_CHARACTERS_MAX]!a} is not a valid queue name.")
         if not is_xml_text(msgspec.json.encode(one.match).decode()):
             raise invalid(COPY_TO, text, "A filter may only have characters that XML allows.")
     if not all(all(one.match.values()) for one in subscribers):
@@ -140,7 +140,7 @@ def _check_schedule(name: str, schedule: Schedule, queue: Mapping[str, str], uni
     if not is_name(name, SCHEDULE_NAME_CHARACTERS_MAX):
         raise ValueError(f"A schedule's name has 1 to {SCHEDULE_NAME_CHARACTERS_MAX} letters, digits, - or _.")
     if next(schedule.times_after(unix_ms), None) is None:
-        raise ValueError("Its time never comes.")
+        raise ValueError("It would never run.")
     if not schedule.body:
         raise ValueError("Its body may not be empty.")
     content = schedule.message(name, unix_ms, fifo=fifo)

@@ -114,7 +114,7 @@ class Recorder:
         try:
             size = await self._etcd_bytes()
         except RejectedError as error:
-            raise RejectedError(f"etcd does not tell its size: {error}") from error
+            raise RejectedError(f"etcd does not report its size: {error}") from error
         if size > self._etcd_bytes_max:
             raise RejectedError(
                 f"etcd's database has {size / MIB:.1f} MiB, more than usage-etcd-bytes-max: compact and defragment it"

@@ -13,7 +13,7 @@ class DrillsQuery(TypedDict, total=False):
 
 
 class DrillRow(msgspec.Struct):
-    """``state``: "running", or the verdict. It is shown as "silent" if a running drill is not heard any more."""
+    """``state``: "running", or the verdict. It is shown as "silent" if a running drill stops reporting."""
 
     id: str
     title: str

@@ -67,11 +67,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         if not self.has_work and self.last_finished:
             return f"no queue needs it: {self.manager} reaches a quorum of each. If one fails, see shadowq doctor"
         if unknown := sorted(set(without) - {*self.lost, *self.last_lost}):
-            return f"the plan does not give up a node {unknown[0]!r}. See the plan: shadowq recover"
+            return f"the plan does not abandon a node {unknown[0]!r}. See the plan: shadowq recover"
         if unnamed := sorted(set(self.lost) - set(without)):
             return (
                 f"{', '.join(unnamed)}: unreachable, but may have what the survivors lack. Start what can be started. "
-                f"To give the rest up for good, add: --without {' '.join(self.lost)}"
+                f"To abandon the rest permanently, add: --without {' '.join(self.lost)}"
             )
         return next(iter(self.obstacles), "")
 

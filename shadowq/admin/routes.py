@@ -194,7 +194,7 @@ RECOVERY_PLAN = Get[Empty, recovery.Plan]("/admin/recovery", "look", "Plan a rec
 RECOVER = Post[rollbacks.WithoutQuery, None, recovery.Attempt]("/admin/recovery", "administer", "Carry out a recovery.")
 RECOVERY_HISTORY = Get[Empty, recovery.History]("/admin/recovery/history", "look", "List recovered queues.")
 RECOVERY_EXPORT = Get[recovery.ExportQuery, recovery.ExportPage](
-    "/admin/recovery/export", "read", "Export the messages that only a given-up store holds.", rejects_unknown=True
+    "/admin/recovery/export", "read", "Export the messages that only an abandoned store holds.", rejects_unknown=True
 )
 DRILLS = Get[drills.DrillsQuery, drills.DrillList | drills.OneDrill](
     "/admin/drills", "look", "List drills, or show one.", console=True, needs_etcd=True

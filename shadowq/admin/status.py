@@ -129,7 +129,7 @@ class ReplicaSetStatus(TypedDict):
 
 
 class ShardStatus(ReplicaSetStatus):
-    """``missing``: how many replicas it lacks. ``without_vote``: nodes whose new stores are being filled."""
+    """``missing``: how many replicas it lacks. ``without_vote``: nodes whose new stores are resyncing."""
 
     shard: str
     version: int

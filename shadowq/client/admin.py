@@ -112,7 +112,7 @@ class AdminClient:
 
     @property
     def answer_s(self) -> float:
-        """How long a manager may take for a sign of life."""
+        """Timeout for a manager's first response."""
         return ANSWER_S if self._roll_call is None else self._roll_call.answer_s
 
     def heard(self) -> set[str]:
@@ -170,11 +170,11 @@ class AdminClient:
         return client
 
     def post_bytes(self, path: str, query: Record, body: bytes, *, timeout_s: float = TIMEOUT_S) -> bytes:
-        """For requests that may be repeated."""
+        """Only for idempotent requests: it may be retried."""
         return self._ask(_Request("POST", path, query, timeout_s, body), bytes)
 
     def download(self, path: str, query: Record, take: Callable[[Callable[[int], bytes]], T]) -> T:
-        """``take`` reads a long response by the function that it is given. At another manager it begins anew."""
+        """``take`` reads a streamed response through its argument. After a failover, it starts over."""
         return self._read(_Request("GET", path, query, STREAM_SILENCE_S), lambda response: take(response.read))
 
     def each(self) -> dict[str, AdminClient]:
@@ -223,7 +223,7 @@ class AdminClient:
         return self._command(routes.DRAIN({"name": name, "undo": str(int(undo))}), f"{name} is not drained")
 
     def drain_progress(self, name: str) -> DrainState:
-        """What a node or region that is being drained still has."""
+        """What remains on a node or region that is being drained."""
         return self.call(routes.DRAIN_PROGRESS({"name": name}))
 
     def evacuate(self, name: str, *, undo: bool = False) -> DrainState:
@@ -231,7 +231,7 @@ class AdminClient:
         return self._command(routes.EVACUATE({"name": name, "undo": str(int(undo))}), f"{name} is not evacuated")
 
     def evacuation_progress(self, name: str) -> DrainState:
-        """What a node or region that is being evacuated still has."""
+        """What remains on a node or region that is being evacuated."""
         return self.call(routes.EVACUATION_PROGRESS({"name": name}))
 
     def forget(self, node: str) -> None:
@@ -247,9 +247,9 @@ class AdminClient:
         return self._command(routes.FINISH_UPGRADE({}), "the upgrade is not finished")
 
     def restored(self, *, accept: bool = False, without: Iterable[str] = ()) -> list[RolledBackShard]:
-        """Queues that wait because most of their disks were set back.
+        """Queues that are blocked because most of their disks were rolled back.
 
-        ``accept``: they go on without what they lack, except those with ``accepted`` False. ``without``: nodes that
+        ``accept``: they resume despite the data loss, except those with ``accepted`` False. ``without``: nodes that
         will not return. Queues with other nodes that are ``away`` are not accepted.
         """
         if accept:
@@ -289,11 +289,11 @@ class AdminClient:
         self._command(routes.REMOVE_OPERATOR({"name": name}), f"{name} is not removed")
 
     def act_on_messages(self, query: MessagesQuery) -> ActStep:
-        """One step: see docs/messages.md. It may be repeated."""
+        """One step: see docs/messages.md. It is idempotent."""
         return self.call(routes.ACT_ON_MESSAGES(query))
 
     def send_message(self, queue: str, job: str, message: NewMessage | Record, *, dry_run: bool = False) -> SentMessage:
-        """The same message with the same ``job`` is sent once, however often this is repeated."""
+        """The same message with the same ``job`` is sent once, so retries are idempotent."""
         query: MessagesQuery = {"queue": queue, "job": job, "dry_run": dry_run}
         return self.call(routes.SEND_MESSAGE(query, cast("NewMessage", message)))
 

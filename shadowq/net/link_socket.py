@@ -197,7 +197,7 @@ async def accept_link(
         if greeting is not None:
             await serve(socket, greeting)
     except (ProtocolError, TimeoutError) as error:
-        reason = str(error) or "no greeting came in time"
+        reason = str(error) or "the handshake timed out"
         log.warning("closing the link from %s: %s", request.remote, reason)
         await socket.refuse(reason)
     finally:

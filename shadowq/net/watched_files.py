@@ -78,11 +78,11 @@ class WatchedFiles(Collector):
         except (OSError, ValueError) as error:
             refusal = watched.problem(error)
             if refusal != watched.refusal:
-                log.error("%s: what was loaded before stays in use: %s", watched.setting, refusal)
+                log.error("%s: reload failed, keeping the previous contents: %s", watched.setting, refusal)
             watched.refusal = refusal
         else:
             watched.refusal = ""
-            log.info("%s: loaded again from %s", watched.setting, " ".join(map(str, watched.files)))
+            log.info("%s: reloaded from %s", watched.setting, " ".join(map(str, watched.files)))
 
     def collect(self) -> Iterator[Metric]:
         text = "Settings whose files failed to reload; the previous contents stay in use"

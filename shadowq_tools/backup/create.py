@@ -36,9 +36,9 @@ def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
     """Raises ClusterError, and BackupError if this command cannot work with the cluster's version."""
     catalog = decode(admin.call(routes.BACKUP_CATALOG({"survivors": "1"} if survivors else {})), Catalog)
     if catalog.version == 1:
-        raise BackupError("the cluster works at version 1, which has no backups: run shadowq upgrade --finish first")
+        raise BackupError("the cluster is at version 1, which has no backups: run shadowq upgrade --finish first")
     if catalog.version > NEWEST:
-        raise BackupError(f"the cluster works at version {catalog.version}: use the shadowq of the managers' release")
+        raise BackupError(f"the cluster is at version {catalog.version}: use the shadowq of the managers' release")
     return catalog
 
 
@@ -97,7 +97,7 @@ class _Backup:
         for _ in range(1, ROUNDS_MAX):
             catalog = self._catalog()
             earlier = {shard: copier.copy.last.seq for shard, copier in self._copiers.items() if copier.copy}
-            self._round(catalog, "copying what came meanwhile", from_start=True)
+            self._round(catalog, "copying recent changes", from_start=True)
             if not any(copier.took_snapshot for copier in self._copiers.values()):
                 break
         cut = self._cut(earlier)
@@ -168,7 +168,7 @@ def _warning(queue: QueueMetadata, copier: ShardCopier) -> str:
     if not copier.failure:
         return (
             f"queue {queue.name} was copied at another moment than the others, so dead letters from or to it may be "
-            "missing or doubled: give its nodes more disk, or a greater --log-retained-bytes"
+            "missing or duplicated: give its nodes more disk, or a greater --log-retained-bytes"
         )
     state = "is left out" if copier.copy is None else f"is only saved as of {utc_text(copier.copy.copied_ms)}"
     return f"queue {queue.name} {state} ({copier.failure}): see shadowq why {queue.name}"

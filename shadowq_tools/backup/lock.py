@@ -57,8 +57,8 @@ class Lock:
         for name, written_s in locks.items():
             if (left_s := written_s + LEASE_SECONDS - now_s) > 0:
                 raise BackupError(
-                    f"another command writes to {self._target}: try again when it has ended. "
-                    f"If it was killed, its lock ends in {left_s:.0f} s"
+                    f"another command is writing to {self._target}: try again when it has ended. If it was killed, "
+                    f"its lock expires in {left_s:.0f} s"
                 )
             self._target.remove(name)
 

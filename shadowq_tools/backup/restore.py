@@ -30,7 +30,7 @@ from shadowq_tools.backup.restore_plan import Plan, ShardPlan, Wish, make_plan
 from shadowq_tools.backup.upkeep import damaged_chunks
 from shadowq_tools.backup.work import Work
 
-GO_ON = "repeat the command with the same backup, or give the remaining queues up with shadowq restore --abort"
+GO_ON = "rerun the command with the same backup, or discard the remaining queues with shadowq restore --abort"
 T = TypeVar("T")
 
 RECORDS_PER_REQUEST_MAX = 50
@@ -97,8 +97,8 @@ class _Restorer:
         others = [queue.name for queue in catalog.queues if not queue.restored_from.startswith(f"{self._plan.cut}/")]
         if self._wish.is_whole and others and not self._wish.only_keys:
             raise BackupError(
-                f"a whole backup goes only into an empty cluster, and this one has queue {others[0]}: "
-                "choose queues with --queue, or other names with --suffix"
+                f"a full restore needs an empty cluster, and this one has queue {others[0]}: choose queues with "
+                "--queue, or other names with --suffix"
             )
         for queue in self._left:
             self._post(routes.RESTORE_RESERVE({"check": "1"}, encode(self._record(queue, queue))))

@@ -120,7 +120,7 @@ def _first_after(repository: Repository, at_ms: int) -> tuple[Manifest, dict[str
     found = next(manifests)
     if found.unix_ms < at_ms:
         newest = f"the newest backup is of {utc_text(found.unix_ms)}, before that time"
-        raise BackupError(f"{newest}: run shadowq backup create first, or leave --at out")
+        raise BackupError(f"{newest}: run shadowq backup create first, or omit --at")
     for before in manifests:
         if before.unix_ms < at_ms:
             text = f"was deleted before backup {found.number}: restore it with --backup {before.number}"

@@ -204,7 +204,7 @@ class ShardCopier:
     def _take_snapshot(self, read: Read) -> Snapshot:
         head = unpack_snapshot(read_part_from(read))
         if not isinstance(head, SnapshotHead) or head.shard != self.shard:
-            raise BrokenStreamError(f"not the head of a snapshot of {self.shard}")
+            raise BrokenStreamError(f"not the header of a snapshot of {self.shard}")
         chunks, total_bytes = [], 0
         for rows, size_bytes in in_stable_chunks(_read_rows(read)):
             chunks.append(self._writer.add(rows))

@@ -216,7 +216,7 @@ class Inbound(Route):
                 partition.position = progress.position
                 raise self._truncated(partition, "Kafka has another record there")
             if progress.position < partition.position:
-                raise BridgeError("the queue is back in an older state, and will get the records again that it lacks")
+                raise BridgeError("the queue was rolled back, and will get the records again that it lacks")
             if progress.position == partition.position and progress.refused != partition.waiting[0].number:
                 raise BridgeError("the queue takes no records yet: run shadowq upgrade --finish")
             if progress.position > partition.position:
@@ -234,10 +234,10 @@ class Inbound(Route):
         if self._rules.notes and partition.noted != message.number:
             partition.waiting[0], partition.noted = note_for(message, reason), message.number
             metrics.NOTES.labels(*self._labels).inc()
-            then = "A note takes its place"
+            then = "A placeholder message replaces it"
         else:
             partition.waiting, partition.blocked_until_s = [], time.monotonic() + BLOCKED_S
-            then = "The partition waits: change the queue's attributes, or use --refused note"
+            then = "The partition is blocked: change the queue's attributes, or use --refused note"
         text = "%s: offset %d of partition %d is refused. %s %s"
         log.warning(text, str(self), message.number - 1, partition.number, reason, then)
 

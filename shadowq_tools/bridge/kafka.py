@@ -88,7 +88,7 @@ def read_settings(path: Path) -> dict[str, str]:
 def reason_of(error: Exception) -> str:
     cause = error.args[0] if error.args else None
     if isinstance(cause, KafkaError) and cause.code() in {KafkaError._FATAL, KafkaError._FENCED}:
-        return f"Kafka has ended its producer, most likely because another bridge has the same queue ({cause.str()})"
+        return f"Kafka has fenced its producer, most likely because another bridge has the same queue ({cause.str()})"
     return f"Kafka says: {cause.str()}" if isinstance(cause, KafkaError) else str(error)
 
 

@@ -45,7 +45,7 @@ def run_routes(routes: list[Route], kafka: Kafka, stop: Event) -> None:
 
 
 def announce(routes: Iterable[object]) -> None:
-    log.info("the bridge runs: %s", ", ".join(map(str, routes)))
+    log.info("the bridge is running: %s", ", ".join(map(str, routes)))
 
 
 def run_threads(works: list[Callable[[], None]], stop: Event) -> None:

@@ -30,10 +30,10 @@ from shadowq_tools.local_cluster.status import table
 
 
 def add_commands(commands: Any) -> None:
-    text = "save queues, messages and access keys in a directory or a bucket"
+    text = "back up queues, messages and access keys to a directory or an S3 bucket"
     actions = commands.add_parser("backup", help=text, description=text).add_subparsers(metavar="ACTION", required=True)
 
-    new = add_local_command(actions, "create", run_create, "back the running cluster up; only changes are written")
+    new = add_local_command(actions, "create", run_create, "take an incremental backup of the running cluster")
     _add_place(new)
     new.add_argument("--full", action="store_true", help="copy everything again, and repair damaged objects")
     new.add_argument(
@@ -41,36 +41,46 @@ def add_commands(commands: Any) -> None:
     )
     add_manager_options(new)
 
-    _add_upkeep(actions, "list", run_list, "show the backups")
-    _add_upkeep(actions, "check", run_check, "read all backups, and name the damaged ones")
-    prune = _add_upkeep(actions, "prune", run_prune, "remove old backups, and what only they need")
+    _add_upkeep(actions, "list", run_list, "list the backups")
+    _add_upkeep(actions, "check", run_check, "verify all backups, and list the damaged ones")
+    prune = _add_upkeep(actions, "prune", run_prune, "remove old backups and unreferenced data")
     prune.add_argument("--keep-last", type=positive_number, required=True, metavar="N", help="keep the N newest")
     prune.add_argument(
-        "--keep-daily", type=positive_number, default=0, metavar="N", help="also keep the last one of N days (UTC)"
+        "--keep-daily",
+        type=positive_number,
+        default=0,
+        metavar="N",
+        help="also keep one backup per day for N days (UTC)",
     )
-    prune.add_argument("--dry-run", action="store_true", help="only say what would be removed")
+    prune.add_argument("--dry-run", action="store_true", help="only show what would be removed")
 
-    _add_restore(add_local_command(commands, "restore", run_restore, "bring queues back from a backup, as new queues"))
+    _add_restore(add_local_command(commands, "restore", run_restore, "restore queues from a backup, as new queues"))
 
 
 def _add_restore(command: argparse.ArgumentParser) -> None:
     _add_place(command, required=False)
     when = command.add_mutually_exclusive_group()
-    when.add_argument("--backup", type=positive_number, metavar="N", help="its number (default: the newest)")
-    when.add_argument("--at", type=_moment, metavar="TIME", help="as at this time, such as 2026-01-31T12:00:00Z")
+    when.add_argument("--backup", type=positive_number, metavar="N", help="backup number (default: the newest)")
+    when.add_argument(
+        "--at", type=_moment, metavar="TIME", help="point in time to restore, such as 2026-01-31T12:00:00Z"
+    )
     command.add_argument(
-        "--queue", action="append", default=[], metavar="NAME", help="only this queue; may be repeated, and have * or ?"
+        "--queue",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="only this queue; repeatable, with wildcards * and ?",
     )
     names = command.add_mutually_exclusive_group()
     names.add_argument("--as", dest="name", default="", metavar="NAME", help="the new name of a single queue")
     names.add_argument("--suffix", default="", metavar="TEXT", help="add this to each name, as in --suffix=-old")
     command.add_argument("--anywhere", action="store_true", help="drop the queues' ShadowFactor and their regions")
     keys = command.add_mutually_exclusive_group()
-    keys.add_argument("--without-keys", action="store_true", help="leave access keys and operators out")
+    keys.add_argument("--without-keys", action="store_true", help="skip access keys and operators")
     keys.add_argument("--only-keys", action="store_true", help="restore only access keys and operators, and no queue")
     instead = command.add_mutually_exclusive_group()
-    instead.add_argument("--dry-run", action="store_true", help="make all checks, and change nothing")
-    instead.add_argument("--abort", action="store_true", help="give up all queues whose restore is not finished")
+    instead.add_argument("--dry-run", action="store_true", help="run all checks, and change nothing")
+    instead.add_argument("--abort", action="store_true", help="discard all queues whose restore is not finished")
     add_manager_options(command)
 
 
@@ -90,9 +100,13 @@ def _add_place(command: argparse.ArgumentParser, *, required: bool = True) -> No
         "place", nargs=None if required else "?", metavar="PLACE", help="a directory, or s3://BUCKET/PREFIX"
     )
     command.add_argument(
-        "--key-file", type=Path, required=required, metavar="FILE", help="the backups' key, from openssl rand -hex 32"
+        "--key-file",
+        type=Path,
+        required=required,
+        metavar="FILE",
+        help="file with the encryption key, from openssl rand -hex 32",
     )
-    command.add_argument("--s3-endpoint", metavar="URL", help="the bucket's server, if it is not Amazon's")
+    command.add_argument("--s3-endpoint", metavar="URL", help="URL of an S3-compatible server (default: Amazon S3)")
 
 
 def _repository(options: argparse.Namespace) -> Repository:
@@ -101,7 +115,9 @@ def _repository(options: argparse.Namespace) -> Repository:
     keys = read_spellings(options.key_file)
     if not options.place.startswith("s3://"):
         if "://" in options.place or options.s3_endpoint:
-            raise BackupError(f"{options.place} is no bucket: write s3://BUCKET/PREFIX, and its URL as --s3-endpoint")
+            raise BackupError(
+                f"{options.place} is not a bucket: write s3://BUCKET/PREFIX, and its URL as --s3-endpoint"
+            )
         return open_repository(DirectoryTarget(Path(options.place)), keys)
     try:
         from shadowq_tools.backup.bucket import BucketTarget  # noqa: PLC0415 - boto3 is an extra
@@ -145,7 +161,7 @@ def _listed(items: list[int] | list[str]) -> str:
 
 
 def run_create(options: argparse.Namespace) -> int:
-    options.goes_on = "the earlier backups are as they were"
+    options.goes_on = "the earlier backups are unchanged"
     with _working() as work:
         manifest, written_bytes = create(
             admin_client(options), _repository(options), work, full=options.full, survivors=options.survivors
@@ -185,7 +201,7 @@ def run_check(options: argparse.Namespace) -> int:
 
 
 def run_prune(options: argparse.Namespace) -> int:
-    options.goes_on = "the backups that are left are complete. Repeat the command to free the space"
+    options.goes_on = "the backups that are left are complete. Rerun the command to free the space"
     keep = upkeep.Keep(options.keep_last, options.keep_daily)
     with _working() as work:
         kept, removed = upkeep.prune(_repository(options), keep, work, dry_run=options.dry_run)
@@ -197,12 +213,12 @@ def run_prune(options: argparse.Namespace) -> int:
 def run_restore(options: argparse.Namespace) -> int:
     if options.abort:
         if options.queue:
-            return fail("--abort gives up all unfinished queues: leave --queue out")
+            return fail("--abort discards all unfinished queues: omit --queue")
         names = abort(admin_client(options))
-        print_result(options, {"aborted": names}, f"given up: {_listed(names)}")
+        print_result(options, {"aborted": names}, f"discarded: {_listed(names)}")
         return 0
     if options.only_keys and (options.queue or options.name or options.suffix):
-        return fail("--only-keys restores no queue: leave --queue, --as and --suffix out")
+        return fail("--only-keys restores no queue: omit --queue, --as and --suffix")
     repository, queues = _repository(options), tuple(options.queue)
     wish = Wish(
         options.backup,
@@ -239,5 +255,7 @@ def _moment(text: str) -> int:
     """An argument's type. An age would mean another time when an interrupted restore is repeated."""
     unix_ms = time_ms(text)
     if is_age(text):
-        raise argparse.ArgumentTypeError(f"a repeated command must mean the same time: write {utc_text(unix_ms)}")
+        raise argparse.ArgumentTypeError(
+            f"a relative time would change if you rerun the command: write {utc_text(unix_ms)}"
+        )
     return unix_ms

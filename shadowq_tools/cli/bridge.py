@@ -25,7 +25,7 @@ Pair = tuple[str, str]
 
 
 def add_commands(commands: Any) -> None:
-    command = add_local_command(commands, "bridge", run_bridge, "connect queues with those of SQS, or Kafka's topics")
+    command = add_local_command(commands, "bridge", run_bridge, "connect queues to Amazon SQS queues or Kafka topics")
     add = command.add_argument
     text = "a route from these SQS queues into QUEUE; may be repeated"
     add("--from-sqs", type=_from_sqs, action="append", default=[], metavar="URL,...=QUEUE", help=text)
@@ -33,20 +33,20 @@ def add_commands(commands: Any) -> None:
     add("--to-sqs", type=_to_sqs, action="append", default=[], metavar="QUEUE=URL,...", help=text)
     add_visibility_option(command)
     either = command.add_mutually_exclusive_group().add_argument
-    either("--brokers", metavar="HOST:PORT,...", help="some of Kafka's brokers")
-    text = "run no bridge: make the messages that a dead one has left in QUEUE dead letters in the queue OTHER"
+    either("--brokers", metavar="HOST:PORT,...", help="Kafka bootstrap servers")
+    text = "dead-letter the messages that a failed bridge left in QUEUE to the queue OTHER, and exit"
     either("--divert", type=_pair, metavar="QUEUE:OTHER", help=text)
     for option, ends in (("in", "TOPIC:QUEUE"), ("out", "QUEUE:TOPIC")):
         text = "with --brokers: a route from the first into the second; may be repeated"
         add(f"--{option}", dest=f"{option}bound", type=_pair, action="append", default=[], metavar=ends, help=text)
     add("--kafka-settings", type=Path, metavar="FILE", help="lines of name=value for librdkafka, such as TLS and SASL")
-    text = f"a route waits while its target queue has so many messages (default: {DEPTH_MAX_DEFAULT})"
+    text = f"backpressure: pause a route while its target queue has this many messages (default: {DEPTH_MAX_DEFAULT})"
     add("--depth-max", type=positive_number, default=DEPTH_MAX_DEFAULT, metavar="N", help=text)
-    text = "if a queue refuses a record, its partition waits (default), or the queue gets a note instead"
+    text = "if a queue rejects a record: block its partition (wait, the default), or send a placeholder (note)"
     add("--refused", choices=("wait", "note"), default="wait", help=text)
-    text = "with another number than before, queues get their topics from the beginning again (default: 1)"
+    text = "change this number to consume the topics from the beginning again (default: 1)"
     add("--generation", type=positive_number, default=1, metavar="N", help=text)
-    add("--metrics", type=_address, metavar="HOST:PORT", help="where Prometheus can read the bridge's metrics")
+    add("--metrics", type=_address, metavar="HOST:PORT", help="address of the Prometheus metrics endpoint")
     add_manager_options(command)
 
 
@@ -97,7 +97,7 @@ def _check_no_cycle(inbound: list[Pair], outbound: list[Pair], kind: str) -> Non
     try:
         graph.prepare()
     except CycleError as error:
-        raise ConfigError(f"messages would go round for ever: {' to '.join(error.args[1])}") from error
+        raise ConfigError(f"the routes form a loop: {' to '.join(error.args[1])}") from error
 
 
 def _divert(options: argparse.Namespace) -> int:

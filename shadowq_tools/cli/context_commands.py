@@ -17,11 +17,11 @@ from shadowq_tools.local_cluster.status import table
 
 
 def add_commands(commands: Any) -> None:
-    text = "name clusters, and choose the one that commands work on"
+    text = "save connection settings for clusters, and switch between them"
     context = commands.add_parser("context", help=text, description=text)
     actions = context.add_subparsers(metavar="ACTION", required=True)
 
-    show = actions.add_parser("list", help="list all contexts; * is the chosen one")
+    show = actions.add_parser("list", help="list all contexts; * marks the current one")
     show.set_defaults(run=run_list)
 
     add = actions.add_parser("add", help="add a context, or replace it")
@@ -31,8 +31,8 @@ def add_commands(commands: Any) -> None:
     add_place_options(add)
 
     for name, run, text in (
-        ("use", run_use, "choose the context that commands work on"),
-        ("remove", run_remove, "remove a context; the files that it names stay"),
+        ("use", run_use, "set the current context"),
+        ("remove", run_remove, "remove a context; its files are kept"),
     ):
         action = actions.add_parser(name, help=text)
         action.set_defaults(run=run)

@@ -32,13 +32,13 @@ USED_MAX: Final = 0.8
 """The share of its open files, or of its connections, that a process may use."""
 REFUSALS_MAX: Final = 10
 """With one error code, in a minute."""
-BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise look at its disk, its CPU and the network."
+BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise check its disk, its CPU and the network."
 THROTTLED: Final = "RequestThrottled"
 REFUSALS: Final = {
-    "SignatureDoesNotMatch": "Give these clients the right secret of their access key, or set their clocks right.",
+    "SignatureDoesNotMatch": "Give these clients the correct secret access key, or synchronize their clocks.",
     "InvalidClientTokenId": "Their access key is revoked or unknown: give them one that shadowq keys list shows.",
     "AccessDenied": "Give them a key that allows it, or change the queue's Policy.",
-    THROTTLED: "They wait for the limit of their access key: slow them down, or give them a key with a higher one.",
+    THROTTLED: "Their access key is rate-limited: slow them down, or give them a key with a higher limit.",
 }
 """What to do, by error code. Unsigned requests are left out: every port scanner sends them."""
 
@@ -77,7 +77,7 @@ def _silent_managers(look: Look) -> Iterator[Finding]:
             problem = f"this manager runs release {others[where]}, and gives no report"
             yield Finding("manager", where, problem, "It will, once it runs the same release as the others.")
             continue
-        remedy = "Start it, or look into its log. If it is gone for good, take its address out of your context."
+        remedy = "Start it, or check its log. If it is permanently gone, remove its address from your context."
         yield Finding("manager", where, f"this manager gives no report: {why}", remedy)
 
 
@@ -92,8 +92,8 @@ def _cut_off_managers(look: Look) -> Iterator[Finding]:
 def _etcd(look: Look) -> Iterator[Finding]:
     if look.checkups and not look.has_etcd:
         remedy = (
-            "Bring a majority of its members back; if they are lost for good, see docs/disasters.md. Until then no "
-            "queue can be created, and not every queue can fail over: restart no manager."
+            "Bring a majority of its members back; if they are permanently lost, see docs/disasters.md. Until then "
+            "no queue can be created, and not every queue can fail over: do not restart managers."
         )
         yield Finding("etcd", "etcd", "it has no quorum, or does not answer any manager", remedy)
         return
@@ -103,16 +103,16 @@ def _etcd(look: Look) -> Iterator[Finding]:
             if not serves:
                 unheard[endpoint].append(manager)
     for endpoint, managers in unheard.items():
-        remedy = "Start it, or look at its network. etcd works as long as a majority of its members does."
-        yield Finding("etcd-member", endpoint, f"this member of etcd does not answer {first_names(managers)}", remedy)
+        remedy = "Start it, or check its network. etcd works as long as a majority of its members does."
+        yield Finding("etcd-member", endpoint, f"this etcd member does not answer {first_names(managers)}", remedy)
 
 
 def _full_etcd(look: Look) -> Iterator[Finding]:
     if any(checkup["etcd_full"] for checkup in look.checkups.values()):
-        problem = "it has reached its quota and takes no writes: no queue can be created, and not all can fail over"
+        problem = "it has reached its quota and rejects writes: no queue can be created, and not all can fail over"
         remedy = (
-            "Restart no manager. Free space with etcdctl compact and etcdctl defrag, or raise quota-backend-bytes. "
-            "Then: etcdctl alarm disarm"
+            "Do not restart managers. Free space with etcdctl compact and etcdctl defrag, or raise "
+            "quota-backend-bytes. Then: etcdctl alarm disarm"
         )
         yield Finding("etcd-full", "etcd", problem, remedy)
 
@@ -121,7 +121,7 @@ def _unsaved_usage(look: Look) -> Iterator[Finding]:
     """An etcd that is away or full has a finding of its own."""
     for manager, checkup in sorted(look.checkups.items()):
         if checkup.get("usage_problem") and any(checkup["etcd"].values()) and not checkup["etcd_full"]:
-            remedy = "Fix that before you restart this manager: the counts wait in its memory. See docs/usage.md."
+            remedy = "Fix that before you restart this manager: the counts exist only in its memory. See docs/usage.md."
             yield Finding("usage", manager, f"usage is not saved: {checkup['usage_problem']}", remedy)
 
 
@@ -132,11 +132,11 @@ def _nodes_away(look: Look) -> Iterator[Finding]:
     for name, rows in look.nodes.items():
         if name in given_up:
             remedy = f"Save what only it has: shadowq recover --export {name}. Then start it with an empty store."
-            yield Finding("given-up", name, "this node runs, but a recovery has given up its store", remedy)
+            yield Finding("given-up", name, "this node is running, but a recovery has abandoned its store", remedy)
         elif not any(row["linked"] for row in rows):
             way_out = "see docs/disasters.md" if stopped or not look.has_etcd else f"shadowq evacuate {name}"
-            remedy = f"Start it, or look into its log. If it is gone for good: {way_out}"
-            yield Finding("node", name, "no manager that answers has a link to this node", remedy)
+            remedy = f"Start it, or check its log. If it is permanently gone: {way_out}"
+            yield Finding("node", name, "no reachable manager has a link to this node", remedy)
 
 
 def _unsteady(look: Look) -> Iterator[Finding]:
@@ -147,8 +147,8 @@ def _unsteady(look: Look) -> Iterator[Finding]:
             breaks[peer["name"]].append(peer["breaks"])
     for name, counts in breaks.items():
         if (count := median_low(counts)) > BREAKS_MAX:
-            problem = f"it restarts or loses its network again and again: {count} times in the last ten minutes"
-            remedy = "Look into its log, and into the kernel's: a process that is killed for its memory logs nothing."
+            problem = f"it is crash-looping, or its network is flapping: {count} times in the last ten minutes"
+            remedy = "Check its log and the kernel's: a process that is OOM-killed logs nothing."
             yield Finding("unsteady", name, problem, remedy)
 
 
@@ -164,7 +164,7 @@ def _links(look: Look) -> Iterator[Finding]:
                 region = look.checkups[other["name"]]["region"]
                 down[_pair(checkup["region"], region)].append(f"{manager} to {other['name']}")
     for regions, links in down.items():
-        remedy = "Both ends work. Look at routes and firewalls between them: each must reach the other's link address."
+        remedy = "Both ends are up. Check routes and firewalls between them: each must reach the other's link address."
         yield Finding("link", regions, f"no link from {first_names(links)}", remedy)
 
 
@@ -181,7 +181,7 @@ def _clocks(look: Look) -> Iterator[Finding]:
         if abs(off_ms) > CLOCK_OFF_MS_MAX:
             direction = "ahead of" if off_ms > 0 else "behind"
             problem = f"its clock is {abs(off_ms) / 1000:.0f} s {direction} most others"
-            yield Finding("clock", name, problem, "Set it right, and let NTP keep it so. ShadowQ goes on meanwhile.")
+            yield Finding("clock", name, problem, "Synchronize it with NTP. ShadowQ keeps working despite clock skew.")
 
 
 def _releases(look: Look) -> Iterator[Finding]:
@@ -191,8 +191,8 @@ def _releases(look: Look) -> Iterator[Finding]:
             found[process["version"]].append(process["name"])
     if len(found) > 1:
         problem = "; ".join(f"{version} on {first_names(names)}" for version, names in sorted(found.items()))
-        remedy = "If no upgrade is under way, somebody forgot some of them: shadowq upgrade says how to go on."
-        yield Finding("releases", "cluster", f"several releases run: {problem}", remedy)
+        remedy = "If no upgrade is in progress, some processes were missed: shadowq upgrade shows the next step."
+        yield Finding("releases", "cluster", f"mixed releases: {problem}", remedy)
 
 
 # --- machines ------------------------------------------------------------------------------------------------------
@@ -201,8 +201,8 @@ def _releases(look: Look) -> Iterator[Finding]:
 def _room(look: Look) -> Iterator[Finding]:
     for node in look.status["nodes"]:
         if node.get("short_of"):
-            remedy = "Receive and delete messages, or give it more. Sends work again by themselves."
-            problem = f"has nearly no {node['short_of']} left: its queues refuse sends if a quorum is so"
+            remedy = "Receive and delete messages, or add capacity. Sends resume automatically."
+            problem = f"has almost no {node['short_of']} left: its queues refuse sends if a quorum is affected"
             yield Finding("room", node["name"], problem, remedy)
 
 
@@ -246,10 +246,10 @@ def _certificates(look: Look) -> Iterator[Finding]:
         for file, end_s in process["certificates"].items():
             if end_s - look.unix_s < CERTIFICATE_DAYS_MIN * DAY_S:
                 verb = "ended" if end_s < look.unix_s else "ends"
-                remedy = "Replace the file: the process reads it again by itself, and no link breaks."
+                remedy = "Replace the file: the process reloads it without dropping connections."
                 yield Finding("certificate", name, f"{file} {verb} at {utc_text(int(end_s) * 1000)}", remedy)
         if process["files_refused"]:
-            problem = "a changed secret, certificate or keys file is not valid, and the former one is still in use"
+            problem = "a changed secret, certificate or keys file is not valid, and the previous one is still in use"
             yield Finding("file", name, problem, "Its log says which file, and why. Correct that file.")
 
 
@@ -258,12 +258,13 @@ def _certificates(look: Look) -> Iterator[Finding]:
 
 def _decisions(look: Look) -> Iterator[Finding]:
     for item in look.status["unreadable"]:
-        yield Finding("etcd-key", item["key"], item["reason"], "A manager's log has the commands that put it right.")
+        yield Finding("etcd-key", item["key"], item["reason"], "A manager's log has the commands that fix it.")
     if look.status.get("set_back") and "verdicts" not in look.status:  # a manager of release 0.2
         problem = (
-            f"{first_names(look.status['set_back'])}: these queues wait, since most of their disks were rolled back"
+            f"{first_names(look.status['set_back'])}: these queues are blocked, since most of their disks were rolled "
+            "back"
         )
-        yield Finding("set-back", "queues", problem, "Bring newer disks back, or decide: shadowq restored")
+        yield Finding("set-back", "queues", problem, "Bring newer disks back, or accept the loss: shadowq restored")
     if look.status.get("unlisted"):
         problem = f"nodes hold {look.status['unlisted']} queues that etcd lacks"
         yield Finding("unlisted", "queues", problem, "To see them and put them back: shadowq restored")
@@ -336,7 +337,7 @@ def _consumers(look: Look) -> Iterator[Finding]:
             reports = [replica for replica in shard["replicas"] if "waited" in replica]
             deliveries = min((replica["deliveries"] for replica in reports), default=0)
             if deliveries >= DELIVERIES_MAX:
-                problem = f"consumers seem to fail at a message: it was received {deliveries} times, and never deleted"
+                problem = f"possible poison message: it was received {deliveries} times, and never deleted"
                 remedy = f"To see which one: shadowq log {queue['name']} --since 15m. A RedrivePolicy dead-letters it."
                 yield Finding("poison", queue["name"], problem, remedy)
             if min((replica["waited"] for replica in reports), default=0) >= WAITED_MAX:
@@ -374,7 +375,7 @@ def _full_queues(look: Look) -> Iterator[Finding]:
     for checkup in look.checkups.values():
         refused.update(checkup.get("full_queues", {}))
     for name, count in refused.most_common():
-        problem = f"this queue has reached its size: {count} sends were refused in the last minute"
+        problem = f"this queue has reached its size limit: {count} sends were refused in the last minute"
         remedy = f"Start consumers, or raise --size, --bytes or --max of: shadowq shards {name}"
         yield Finding("queue-full", name, problem, remedy)
 

@@ -47,7 +47,7 @@ Command = Callable[[argparse.Namespace], int]
 
 
 def add_commands(commands: Any) -> None:
-    text = "try a failover under load, and get a signed report"
+    text = "test a failover under load, and get a signed report"
     actions = commands.add_parser("drill", help=text, description=text).add_subparsers(metavar="ACTION", required=True)
 
     run = add_local_command(actions, "run", partial(_with_files, run_drill), "inject faults, undo them, and report")
@@ -56,22 +56,27 @@ def add_commands(commands: Any) -> None:
         "scenario",
         nargs="?",
         metavar="SCENARIO",
-        help="name or file (default: region-loss; region-dark on a local cluster with distances)",
+        help="name or file (default: region-loss; region-dark on a local cluster with simulated latency)",
     )
-    run.add_argument("--region", default="", help="where the faults happen")
-    run.add_argument("--site", type=Path, metavar="FILE", help="a deployment's access key, and how to cause its faults")
-    run.add_argument("--by-hand", action="store_true", help="you cause and undo each fault, when the drill says so")
+    run.add_argument("--region", default="", help="the region in which to inject faults")
+    run.add_argument(
+        "--site", type=Path, metavar="FILE", help="site file with a deployment's access key and fault injection methods"
+    )
+    run.add_argument("--by-hand", action="store_true", help="inject and undo each fault manually, when prompted")
     run.add_argument("--dry-run", action="store_true", help="check the preconditions and show the plan; change nothing")
-    run.add_argument("--yes", action="store_true", help="do not ask before a drill on a deployment")
+    run.add_argument("--yes", action="store_true", help="skip the confirmation before a drill on a deployment")
     run.add_argument(
         "--out",
         type=Path,
         default="drill-reports",
         metavar="DIR",
-        help="gets a folder for each drill (default: %(default)s)",
+        help="output directory, with a folder for each drill (default: %(default)s)",
     )
     run.add_argument(
-        "--signing-key", type=Path, metavar="FILE", help="Ed25519, PEM (default: your own, made at first use)"
+        "--signing-key",
+        type=Path,
+        metavar="FILE",
+        help="signing key: Ed25519, PEM (default: your own, generated on first use)",
     )
     add_manager_options(run)
 
@@ -84,12 +89,12 @@ def add_commands(commands: Any) -> None:
     )
     check.add_argument("folder", type=Path, metavar="FOLDER")
     check.add_argument(
-        "--signer", type=_fingerprint, metavar="FINGERPRINT", help="of the key to trust (default: your own)"
+        "--signer", type=_fingerprint, metavar="FINGERPRINT", help="fingerprint of the key to trust (default: your own)"
     )
 
     repair = _action(actions, "repair", run_repair, "undo the faults that a drill has left, and delete its queues")
     repair.add_argument("folder", type=Path, metavar="FOLDER")
-    repair.add_argument("--wait", action="store_true", help="if the drill still runs, wait for its end")
+    repair.add_argument("--wait", action="store_true", help="if the drill is still running, wait for it to finish")
 
 
 def run_drill(options: argparse.Namespace) -> int:
@@ -104,14 +109,14 @@ def run_drill(options: argparse.Namespace) -> int:
         journal = plan(setup, admin, options.region)
         _ask_doctor(admin, local=cluster.is_local)
     except ClusterError as error:
-        return fail(f"the drill does not begin: {error}")
+        return fail(f"the drill was not started: {error}")
     text = "\n".join(describe(journal))
     if options.dry_run:
         print_result(options, {"steps": msgspec.to_builtins(journal.steps), "plan": text}, text)
         return 0
     say(text, sys.stderr)
     if not (cluster.is_local or options.yes or _agreed()):
-        return fail("the drill does not begin: answer yes, or add --yes")
+        return fail("the drill was not started: answer yes, or add --yes")
     return _conclude(options, *_carry_out(options, journal, admin))
 
 
@@ -120,7 +125,7 @@ def _run_disaster(options: argparse.Namespace, title: str, destruction: Destruct
     for name in ("data", "context", *VARIABLES, "site", "by_hand", "region"):
         if getattr(options, name):
             option = f"--{name.replace('_', '-')}"
-            return fail(f"this drill destroys data, so it runs only on a cluster of its own: leave {option} out")
+            return fail(f"this drill destroys data, so it runs only on a cluster of its own: omit {option}")
     _need_extra()
     from shadowq_tools.drills.disaster import DisasterDrill, ScratchCluster, describe  # noqa: PLC0415
     from shadowq_tools.drills.planning import plan  # noqa: PLC0415
@@ -147,7 +152,7 @@ def _run_disaster(options: argparse.Namespace, title: str, destruction: Destruct
 def _conclude(options: argparse.Namespace, folder: Path, report: Report) -> int:
     print_result(options, {"folder": str(folder), "report": msgspec.to_builtins(report)}, _result(folder, report))
     if report.facts.left:
-        notify(f"{' '.join(report.facts.left)} To put that right: shadowq drill repair {folder}")
+        notify(f"{' '.join(report.facts.left)} To fix that: shadowq drill repair {folder}")
     return 0 if report.verdict == "passed" and not report.facts.left else ATTENTION
 
 
@@ -255,7 +260,9 @@ def _carry_out(options: argparse.Namespace, journal: Journal, admin: AdminClient
     from shadowq_tools.drills.runner import Drill  # noqa: PLC0415
 
     facts, folder = journal.facts, _begin(options, journal)
-    options.goes_on = f"the drill's guard repairs the cluster; to see its end: shadowq drill repair --wait {folder}"
+    options.goes_on = (
+        f"the drill's watchdog is repairing the cluster; to wait for it: shadowq drill repair --wait {folder}"
+    )
     signals = StopSignals()
     signals.stop_in_order()
     signal.signal(signal.SIGTSTP, signal.getsignal(signal.SIGINT))  # a suspended drill would keep its region away
@@ -288,7 +295,7 @@ def _result(folder: Path, report: Report) -> str:
         (
             one.fault + 1,
             one.region,
-            "taken away" if one.endpoint_away else "remained",
+            "taken down" if one.endpoint_away else "remained",
             longest_call(one),
             one.failed_calls,
         )

@@ -18,10 +18,10 @@ STUCK_S: Final = 5.0
 
 def add_commands(commands: Any) -> None:
     evacuate = add_local_command(
-        commands, "evacuate", run_evacuate, "move everything away from a node or region, replicas too"
+        commands, "evacuate", run_evacuate, "move all replicas, primaries and owners off a node or region"
     )
-    evacuate.add_argument("name", metavar="NODE|REGION", help="if a node and a region have this name: the region")
-    evacuate.add_argument("--undo", action="store_true", help="end it: what has not moved yet stays")
+    evacuate.add_argument("name", metavar="NODE|REGION", help="a node or region; if both have this name, the region")
+    evacuate.add_argument("--undo", action="store_true", help="cancel the evacuation; what has not moved yet stays")
     add_manager_options(evacuate)
 
 
@@ -29,7 +29,9 @@ def run_evacuate(options: argparse.Namespace) -> int:
     admin, name = admin_client(options), options.name
     begun = admin.evacuate(name, undo=options.undo)
     if options.undo:
-        print_result(options, begun, f"{name} is not evacuated any more: new replicas and primaries may come to it")
+        print_result(
+            options, begun, f"{name} is not evacuated any more: new replicas and primaries may be placed on it"
+        )
         return 0
     progress = begun
     options.goes_on = MOVES_GO_ON
@@ -52,23 +54,23 @@ def _describe(progress: DrainState) -> str:
 def _problem(progress: DrainState, unchanged_s: float) -> str:
     """Why the evacuation cannot go on, and what to do; "" if it can."""
     if not progress["evacuating"]:
-        return "somebody has ended the evacuation meanwhile"
+        return "the evacuation was cancelled by another command"
     holding, without_place = progress["holding"], progress["without_place"]
     if holding and holding == without_place and unchanged_s >= STUCK_S:
         return (
-            f"no other region has a fit node for {len(holding)} queues ({first_names(holding)}). Add a node in another "
-            "region, or lower their ShadowFactor: they move as soon as they can"
+            f"no other region has an eligible node for {len(holding)} queues ({first_names(holding)}). Add a node in "
+            "another region, or lower their ShadowFactor: they move as soon as they can"
         )
     unlisted = progress.get("unlisted", 0)  # managers of release 0.1 do not say it
     if unlisted and not holding and unchanged_s >= STUCK_S:
         return (
             f"it holds {unlisted} queues that etcd lacks, so they do not move. Put back those that shadowq restored "
-            "lists, delete what you do not need, then repeat this command"
+            "lists, delete what you do not need, then rerun this command"
         )
     if unchanged_s >= STALLED_S and not progress["copying"]:
         queues = sorted({*progress["primaries"], *progress["owners"], *holding})
         return (
-            f"nothing has moved for {STALLED_S:.0f} s. Look at the status of {first_names(queues)}, and at whether all "
-            "managers run this release; then repeat this command"
+            f"nothing has moved for {STALLED_S:.0f} s. Check the status of {first_names(queues)}, and that all "
+            "managers run this release; then rerun this command"
         )
     return ""

@@ -46,9 +46,9 @@ def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> It
         return
     stuck = earlier["first"] == outbox["first"]
     if stuck and OUTSIDE in outbox["targets"]:
-        problem = f"a bridge has taken messages, and does not finish with them: {outbox['messages']} wait"
-        for_good = f"If it is gone for good: shadowq bridge --divert {queue['name']}:OTHER-QUEUE"
-        yield Finding("bridge", queue["name"], problem, f"Start the bridge again, or look into its log. {for_good}")
+        problem = f"a bridge has taken messages, and has not confirmed them: {outbox['messages']} wait"
+        for_good = f"If it is permanently gone: shadowq bridge --divert {queue['name']}:OTHER-QUEUE"
+        yield Finding("bridge", queue["name"], problem, f"Start the bridge again, or check its log. {for_good}")
     elif stuck or min(earlier["messages"], outbox["messages"]) > OUTBOX_MESSAGES_MAX / 2:
         problem = (
             f"{outbox['messages']} copies, completion events or dead letters "
@@ -56,8 +56,8 @@ def _outbox(queue: QueueStatus, before: ReplicaStatus, now: ReplicaStatus) -> It
             f"to {first_names(outbox['targets'])}. At {OUTBOX_MESSAGES_MAX}, sends may be refused"
         )
         remedy = (
-            "One target holds up all. Create a missing one again. "
-            "If it is full, slow or without a quorum: shadowq why TARGET"
+            "One target blocks all others. Create a missing one again. If it is full, slow or without a quorum: "
+            "shadowq why TARGET"
         )
         yield Finding("outbox", queue["name"], problem, remedy)
 

@@ -26,7 +26,7 @@ SECRET_BYTES = 30
 
 
 def add_commands(commands: Any) -> None:
-    keys = commands.add_parser("keys", help="access keys of clients", description="Access keys of clients.")
+    keys = commands.add_parser("keys", help="manage clients' access keys", description="Manage clients' access keys.")
     actions = keys.add_subparsers(metavar="ACTION", required=True)
 
     create = _action(actions, "create", run_create, "create an access key; its secret is shown only once")
@@ -38,12 +38,20 @@ def add_commands(commands: Any) -> None:
         metavar="ACTIONS:QUEUES",
         help="e.g. 'SendMessage,GetQueue*:orders-*'; may be repeated (default: everything, '*:*'; '' for nothing)",
     )
-    create.add_argument("--account", default="", metavar="X", help="12 digits (default: the managers' own)")
+    create.add_argument("--account", default="", metavar="X", help="12-digit account id (default: the managers' own)")
     create.add_argument(
-        "--requests-per-second", type=int, default=0, metavar="N", help="limit at each manager (default: the manager's)"
+        "--requests-per-second",
+        type=int,
+        default=0,
+        metavar="N",
+        help="rate limit per manager (default: the manager's)",
     )
     create.add_argument(
-        "--connections-max", type=int, default=0, metavar="N", help="limit at each manager (default: the manager's)"
+        "--connections-max",
+        type=int,
+        default=0,
+        metavar="N",
+        help="connection limit per manager (default: the manager's)",
     )
 
     _action(actions, "list", run_list, "show access keys, without their secrets")

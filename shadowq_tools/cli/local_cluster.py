@@ -66,16 +66,21 @@ def add_commands(commands: Any) -> None:
         "--round-trip-ms",
         type=_distances,
         metavar="MS,A:B=MS",
-        help=f"delays between regions, for all pairs or by pair: {EXAMPLE} (default: as at the last start, or none)",
+        help=f"simulated latency between regions, for all pairs or by pair: {EXAMPLE} (default: as at the last "
+        "start, or none)",
     )
     up.add_argument(
         "--etcd-members",
         type=positive_number,
         metavar="N",
-        help="3 or 5: a member of etcd in each of the first N regions; only at the first start (default: 1, in none)",
+        help="3 or 5: an etcd member in each of the first N regions; first start only (default: 1, in no region)",
     )
-    up.add_argument("--detach", action="store_true", help="return when it is ready; stop it with: shadowq down")
-    up.add_argument("--trace-endpoint", metavar="URL", help="trace every request, to this receiver of OTLP over HTTP")
+    up.add_argument(
+        "--detach", action="store_true", help="run in the background once ready; stop it with: shadowq down"
+    )
+    up.add_argument(
+        "--trace-endpoint", metavar="URL", help="trace every request to this OpenTelemetry collector (OTLP/HTTP)"
+    )
     add_wait_option(up)
 
     add = add_process_command(
@@ -84,17 +89,19 @@ def add_commands(commands: Any) -> None:
     add.add_argument("region", metavar="REGION")
     add_wait_option(add)
 
-    remove = add_process_command(commands, "remove", run_remove, "stop an evacuated region's node and manager for good")
+    remove = add_process_command(
+        commands, "remove", run_remove, "stop an evacuated region's node and manager permanently"
+    )
     remove.add_argument("region", metavar="REGION")
 
-    add_process_command(commands, "down", run_down, "stop the cluster; its data stays")
+    add_process_command(commands, "down", run_down, "stop the cluster; its data is kept")
 
     show = add_local_command(commands, "status", run_status, "show processes and queues")
     show.add_argument(
         "--wait-s",
         type=positive_number,
         metavar="N",
-        help="wait up to N seconds until all listed processes work and all replicas are up to date; otherwise fail",
+        help="wait up to N seconds until all listed processes are up and all replicas are up to date; otherwise fail",
     )
     add_manager_options(show)
 
@@ -212,7 +219,7 @@ def _wait_until_complete(look: Callable[[], status.Report], seconds: float) -> s
         if not problem:
             return report
         if time.monotonic() >= end_s:
-            raise ClusterError(f"the cluster is not complete: {problem}")
+            raise ClusterError(f"the cluster is not healthy: {problem}")
         time.sleep(STATUS_POLL_S)
 
 
@@ -264,8 +271,8 @@ def _how_it_ended(exit_status: int | None) -> str:
     if exit_status is None:
         return "ended"
     if exit_status < 0:
-        return f"was ended by {signal.Signals(-exit_status).name}"
-    return f"ended with status {exit_status}"
+        return f"was killed by {signal.Signals(-exit_status).name}"
+    return f"exited with status {exit_status}"
 
 
 class StopSignals:

@@ -54,13 +54,13 @@ def add_manager_options(command: argparse.ArgumentParser) -> None:
     """``--json`` and a choice of cluster, for commands that work on any. They have ``--data``, too."""
     command.add_argument("--json", action="store_true", help="print the result as JSON")
     group = command.add_argument_group(
-        "which cluster",
-        "By default the one that was chosen by shadowq context use. Instead of these options there are environment "
-        f"variables: {CONTEXT_VARIABLE}, {', '.join(VARIABLES.values())}.",
+        "cluster selection",
+        "The default is the current context: see shadowq context use. Equivalent environment variables: "
+        f"{CONTEXT_VARIABLE}, {', '.join(VARIABLES.values())}.",
     )
-    group.add_argument("--context", metavar="NAME", default="", help="its name, as shadowq context list shows it")
+    group.add_argument("--context", metavar="NAME", default="", help="context name, as shadowq context list shows it")
     add_place_options(group)
-    text = f"how long a manager may take for a first sign of life; raise it on a slow network (default: {ANSWER_S})"
+    text = f"timeout in seconds for a manager's first response; raise it on a slow network (default: {ANSWER_S})"
     group.add_argument("--connect-timeout-s", type=whole_number, default=0, metavar="N", help=text)
     command.set_defaults(data=None)
 
@@ -95,12 +95,17 @@ def _local_data(options: argparse.Namespace, command: str) -> Path:
 def add_place_options(command: argparse._ActionsContainer) -> None:
     """``--manager``, and the files that go with it."""
     command.add_argument("--manager", metavar="HOST:PORT,...", default="", help="link addresses of its managers")
-    command.add_argument("--secret-file", type=Path, metavar="FILE", help="with --manager: the managers' secret")
+    command.add_argument(
+        "--secret-file",
+        type=Path,
+        metavar="FILE",
+        help="with --manager: file with the cluster secret or an operator token",
+    )
     command.add_argument(
         "--tls-ca", type=Path, metavar="FILE", help="with --manager: the CA of the managers' link certificates"
     )
-    command.add_argument("--tls-cert", type=Path, metavar="FILE", help="with --tls-ca: our certificate chain")
-    command.add_argument("--tls-key", type=Path, metavar="FILE", help="the key of --tls-cert")
+    command.add_argument("--tls-cert", type=Path, metavar="FILE", help="with --tls-ca: client certificate chain (PEM)")
+    command.add_argument("--tls-key", type=Path, metavar="FILE", help="private key (PEM) of --tls-cert")
 
 
 @dataclass(frozen=True)
@@ -112,7 +117,7 @@ class ChosenCluster:
     def __post_init__(self) -> None:
         files = [self.settings[name].source for name in ("secret_file", *TLS_FILES) if name in self.settings]
         if self.is_local and files:
-            raise ClusterError(f"{files[0]} goes with --manager: a cluster on this machine needs no such file")
+            raise ClusterError(f"{files[0]} requires --manager: a cluster on this machine needs no such file")
 
     @property
     def is_local(self) -> bool:
@@ -160,7 +165,11 @@ class ChosenCluster:
         """A manager that misses TLS or our certificate only closes the connection."""
         if "tls_ca" not in self.settings:
             return ". If they use TLS, name their CA with --tls-ca"
-        return "" if "tls_cert" in self.settings else ". They want a certificate, too: add --tls-cert and --tls-key"
+        return (
+            ""
+            if "tls_cert" in self.settings
+            else ". They require a client certificate, too: add --tls-cert and --tls-key"
+        )
 
     def _secret(self) -> ClusterSecret | None:
         """Raises ClusterError."""
@@ -179,7 +188,7 @@ class ChosenCluster:
         ca, cert, key = map(self.settings.get, TLS_FILES)
         pair = [setting for setting in (cert, key) if setting is not None]
         if len(pair) == 1:
-            raise ClusterError(f"{pair[0].source} is alone: --tls-cert goes with --tls-key")
+            raise ClusterError(f"{pair[0].source} is alone: --tls-cert requires --tls-key")
         if ca is None:
             if cert is not None:
                 raise ClusterError(f"{cert.source} needs --tls-ca, the CA of the managers' certificates")

@@ -14,10 +14,10 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 
 def add_commands(commands: Any) -> None:
     for name, run, text in (
-        ("restart", run_restart, "start processes again; those that run are stopped first"),
-        ("kill", run_kill, "kill processes (SIGKILL), to try a failure"),
-        ("freeze", run_freeze, "suspend processes (SIGSTOP), to try a failure"),
-        ("resume", run_resume, "let frozen processes continue (SIGCONT)"),
+        ("restart", run_restart, "restart processes, or start stopped ones"),
+        ("kill", run_kill, "kill processes (SIGKILL), to simulate a failure"),
+        ("freeze", run_freeze, "suspend processes (SIGSTOP), to simulate a failure"),
+        ("resume", run_resume, "resume frozen processes (SIGCONT)"),
     ):
         command = add_process_command(commands, name, run, text)
         command.add_argument("names", metavar="NAME", nargs="+", help="as status shows it, e.g. node-us-east-1")
@@ -26,7 +26,7 @@ def add_commands(commands: Any) -> None:
             command.add_argument(
                 "--alone",
                 action="store_true",
-                help="make etcd's last member its only one; the others join, empty, when they start again",
+                help="restore etcd from its last surviving member; the others rejoin empty when restarted",
             )
 
     forget = add_local_command(commands, "forget", run_forget, "remove the record of a node that will not return")

@@ -31,8 +31,8 @@ BODY_CHARACTERS_SHOWN: Final = 60
 ACTS: Final = {
     "copy": ("copied", "copy the messages that match to another queue"),
     "move": ("moved", "move the messages that match to another queue"),
-    "redrive": ("redriven", "move the dead letters that match back to the queues that they came from"),
-    "release": ("released", "make the messages that match visible now, also if a consumer has them"),
+    "redrive": ("redriven", "move matching dead letters back to their source queues"),
+    "release": ("released", "make matching messages visible now, even if they are in flight"),
     "delete": ("deleted", "delete the messages that match"),
 }
 LEFT_OUT: Final = {
@@ -43,12 +43,14 @@ LEFT_OUT: Final = {
 
 
 def add_commands(commands: Any) -> None:
-    text = "look at a queue's messages without receiving them; send, copy, move, redrive, release or delete some"
+    text = "browse a queue's messages without receiving them; send, copy, move, redrive, release or delete some"
     verbs = commands.add_parser("messages", help=text, description=text).add_subparsers(metavar="VERB", required=True)
 
     listing = _with_filters(_command(verbs, "list", run_list, "list the messages that match, the oldest first"))
-    listing.add_argument("--limit", type=positive_number, default=20, metavar="N", help="at most so many (default: 20)")
-    listing.add_argument("--cursor", default="0", help="go on where a list has ended")
+    listing.add_argument(
+        "--limit", type=positive_number, default=20, metavar="N", help="maximum number of messages (default: 20)"
+    )
+    listing.add_argument("--cursor", default="0", help="continue a previous listing")
     show = _command(verbs, "show", run_show, "show one message, and what the queue's log says about it")
     show.add_argument("id", metavar="ID")
     for command in (listing, show):
@@ -56,20 +58,22 @@ def add_commands(commands: Any) -> None:
     _with_filters(_command(verbs, "export", run_export, "print all messages that match, one line of JSON each"))
 
     send = _command(verbs, "send", run_send, "send a message")
-    send.add_argument("body", metavar="BODY", help="- reads it from standard input")
+    send.add_argument("body", metavar="BODY", help="the message body; - reads it from standard input")
     send.add_argument("--group", default="", metavar="ID", help="its MessageGroupId")
     send.add_argument("--attribute", type=_pair, action="append", default=[], metavar="NAME=VALUE", help="repeatable")
-    send.add_argument("--dry-run", action="store_true", help="only check the message")
-    send.add_argument("--resume", metavar="JOB", help="retry a failed send: the message arrives once")
+    send.add_argument("--dry-run", action="store_true", help="only validate the message")
+    send.add_argument("--resume", metavar="JOB", help="retry a failed send idempotently")
 
     for verb, (_, text) in ACTS.items():
         act = _with_filters(_command(verbs, verb, run_act, text))
         act.set_defaults(verb=verb, to=None)
         if verb in {"copy", "move"}:
-            act.add_argument("--to", required=True, metavar="TARGET", help="an existing queue, of the same kind")
-        act.add_argument("--all", action="store_true", help="needed if there is no filter")
+            act.add_argument(
+                "--to", required=True, metavar="TARGET", help="an existing queue of the same type (standard or FIFO)"
+            )
+        act.add_argument("--all", action="store_true", help="required if there is no filter")
         act.add_argument("--dry-run", action="store_true", help="only count the messages")
-        act.add_argument("--resume", metavar="PLACE", help="go on where the same command was interrupted")
+        act.add_argument("--resume", metavar="PLACE", help="resume an interrupted run of the same command")
 
 
 def _command(verbs: Any, name: str, run: Any, text: str) -> argparse.ArgumentParser:
@@ -80,15 +84,15 @@ def _command(verbs: Any, name: str, run: Any, text: str) -> argparse.ArgumentPar
 
 
 def _with_filters(command: argparse.ArgumentParser) -> argparse.ArgumentParser:
-    add = command.add_argument_group("filters", "a message has to match all that are given").add_argument
+    add = command.add_argument_group("filters", "a message must match all given filters").add_argument
     add("--id", help="its message id")
-    add("--body", metavar="TEXT", help="its body has this text")
+    add("--body", metavar="TEXT", help="its body contains this text")
     add("--attribute", type=_pair, action="append", metavar="NAME=VALUE", help="VALUE may end with *; repeatable")
     add("--group", metavar="ID", help="its MessageGroupId")
     add("--source", metavar="QUEUE", help="it is a dead letter of this queue")
     add("--state", choices=["waiting", "delayed", "blocked", "in-flight"], help="blocked: it waits for other messages")
     add("--older-than", dest="until_ms", type=time_ms, metavar="AGE", help="such as 15m, 2h, 1d; or a time")
-    add("--newer-than", dest="since_ms", type=time_ms, metavar="AGE", help="the same")
+    add("--newer-than", dest="since_ms", type=time_ms, metavar="AGE", help="an age or a time, as for --older-than")
     return command
 
 
@@ -227,7 +231,7 @@ def run_act(options: argparse.Namespace) -> int:
             except (KeyboardInterrupt, ClusterError) as error:
                 if cursor == "0":  # the first step changes nothing
                     raise
-                again = f"Nothing is lost. To go on, repeat the command with --resume {job}:{cursor}"
+                again = f"Nothing is lost. To continue, rerun the command with --resume {job}:{cursor}"
                 raise ClusterError(f"{str(error) or 'interrupted'}. {again}") from error
             counts.update({name: step[name] for name in ("examined", "done", "in_flight", "without_source", "gone")})
             cursor, held = step["cursor"], held or step["held"]

@@ -27,17 +27,17 @@ LOG_LINES_PER_SECOND: Final = 2
 
 STANDARD_ADVICE: Final = """\
 Standard queues: producers and consumers can switch in either order, without a pause.
-  Repeat this with --move as soon as consumers read the new queues."""
+  Rerun this with --move as soon as consumers read the new queues."""
 FIFO_ADVICE: Final = """\
 FIFO queues keep their order in either of two ways:
-  Producers first, without a pause: switch them all, repeat this with --wait, and switch the consumers when it says so.
-  Consumers first: switch them all, repeat this with --move, and pause the producers until it lets them switch."""
+  Producers first, without a pause: switch them all, rerun this with --wait, and switch the consumers when it says so.
+  Consumers first: switch them all, rerun this with --move, and pause the producers until it lets them switch."""
 
 
 def add_commands(commands: Any) -> None:
-    text = "take queues and their messages from one SQS endpoint to another; by default, only show the plan"
+    text = "migrate queues and their messages from one SQS endpoint to another; by default, only show the plan"
     command = commands.add_parser("migrate", help=text, description=text)
-    command.set_defaults(run=run_migrate, step="plan", goes_on="nothing is lost. Repeat the command to go on")
+    command.set_defaults(run=run_migrate, step="plan", goes_on="nothing is lost. Rerun the command to continue")
     add = command.add_argument
     add("queues", nargs="*", metavar="QUEUE", help="names, or patterns with * (default: all)")
     for option, side in (("from", "old"), ("to", "new")):
@@ -45,13 +45,13 @@ def add_commands(commands: Any) -> None:
         add(f"--{option}-profile", metavar="NAME", help=f"the AWS profile with credentials for the {side} endpoint")
     either = command.add_mutually_exclusive_group().add_argument
     for step, text in (
-        ("copy", "make the queues, with their attributes, tags, policies and dead-letter queues"),
+        ("copy", "create the queues, with their attributes, tags, policies and dead-letter queues"),
         ("wait", "after producers have switched: wait until the old consumers have emptied the old queues"),
         ("move", "after consumers have switched: move messages until the old queues are empty"),
     ):
         either(f"--{step}", dest="step", action="store_const", const=step, help=text)
-    add("--without", action="append", default=[], metavar="ATTRIBUTE", help="do not copy it; may be repeated")
-    text = f"a queue counts as empty after so many seconds without a message (default: {QUIET_S_DEFAULT})"
+    add("--without", action="append", default=[], metavar="ATTRIBUTE", help="skip this attribute; may be repeated")
+    text = f"a queue counts as empty after this many seconds without a message (default: {QUIET_S_DEFAULT})"
     add("--quiet-period", type=positive_number, default=QUIET_S_DEFAULT, metavar="S", help=text)
     add_visibility_option(command)
     add("--json", action="store_true", help="print the result as JSON")
@@ -89,7 +89,7 @@ def _plan_text(rows: list[dict[str, Any]], *, copied: bool) -> str:
     lines += (f"{row['queue']}: {note}" for row in rows for note in row["notes"])
     lines += [
         "",
-        "The new queues are ready." if copied else "Nothing was changed. Repeat this with --copy. After that:",
+        "The new queues are ready." if copied else "Nothing was changed. Rerun this with --copy. After that:",
     ]
     lines += sorted({FIFO_ADVICE if is_fifo(row["queue"]) else STANDARD_ADVICE for row in rows}, reverse=True)
     return "\n".join(lines)
@@ -113,9 +113,9 @@ def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
     if busy := [one.queue.name for one in drains if not one.is_empty]:
         return fail(f"{len(busy)} old queues, such as {busy[0]}, may not be empty: {options.goes_on}")
     if moving:
-        text = f"{sum(one.moved for one in drains)} messages were moved. Repeat this if a producer still sends there."
+        text = f"{sum(one.moved for one in drains)} messages were moved. Rerun this if a producer still sends there."
     else:
-        text = "Switch the consumers. Then repeat this with --move, which takes the dead letters along."
+        text = "Switch the consumers. Then rerun this with --move, which moves the dead letters."
     rows = [{"queue": one.queue.name, "moved": one.moved} for one in drains]
     print_result(options, rows, f"The old queues are empty. {text}")
     return 0

@@ -30,14 +30,16 @@ def add_commands(commands: Any) -> None:
     show.add_argument("queue", nargs="?", metavar="QUEUE", help="without one, the managers' recent requests are listed")
     show.add_argument("--requests", action="store_true", help="list recent requests instead of the queue's operations")
     show.add_argument("--errors", action="store_true", help="list recent requests that failed")
-    show.add_argument("--request", metavar="ID", help="only the request with this id, which its client was told")
+    show.add_argument("--request", metavar="ID", help="only the request with this id, as returned to the client")
     show.add_argument("--client", metavar="ADDRESS", help="only what came from this IP address")
     show.add_argument("--follow", action="store_true", help="keep listing new operations; Ctrl-C ends it")
     show.add_argument("--bodies", action="store_true", help="print the messages' bodies too")
 
     replay = _command(commands, "replay", run_replay, "copy the messages of a queue's log into another queue")
     replay.add_argument("queue", metavar="QUEUE")
-    replay.add_argument("--into", metavar="TARGET", required=True, help="an existing queue, of the same kind")
+    replay.add_argument(
+        "--into", metavar="TARGET", required=True, help="an existing queue of the same type (standard or FIFO)"
+    )
     replay.add_argument(
         "--rate", type=positive_number, default=0, metavar="N", help="messages per second (default: no limit)"
     )
@@ -84,7 +86,7 @@ def run_log(options: argparse.Namespace) -> int:
                 notify(record["text"])
             elif record["type"] == "failed":
                 shard = f" --shard {record['shard']}" if "shard" in record else ""
-                raise ClusterError(f"{record['text']}; go on with --from {record['next']}{shard}")
+                raise ClusterError(f"{record['text']}; continue with --from {record['next']}{shard}")
     except KeyboardInterrupt:
         if not options.follow:
             raise
@@ -225,9 +227,9 @@ def _how_to_resume(options: argparse.Namespace, start: ReplayLine | None, progre
     first = progress.get("next", start["from"])
     shard = "" if options.shard is None else f" --shard {options.shard}"
     return (
-        f"; what came before entry {first} is in {options.into}; go on with: shadowq replay {options.queue} "
-        f"--into {options.into} --from {first} --to {start['to']} --resume {start['id']}{shard}"
-        f" {choose_cluster(options).options}"
+        f"; what came before entry {first} is in {options.into}; continue with: shadowq replay {options.queue} --into "
+        f"{options.into} --from {first} --to {start['to']} --resume {start['id']}{shard} "
+        f"{choose_cluster(options).options}"
     )
 
 

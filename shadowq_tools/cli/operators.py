@@ -26,13 +26,13 @@ TOKEN_BYTES = 32
 def add_commands(commands: Any) -> None:
     operators = commands.add_parser(
         "operators",
-        help="who may use these commands",
+        help="manage operators and their tokens",
         description="People and scripts that may use these commands, each with a token and a role.",
     )
     actions = operators.add_subparsers(metavar="ACTION", required=True)
 
     add = _action(actions, "add", run_add, "add an operator; the token is shown only once")
-    add.add_argument("name", metavar="NAME", help="for the logs of managers, which say who changed what")
+    add.add_argument("name", metavar="NAME", help="the name shown in the managers' audit log")
     add.add_argument(
         "--role",
         choices=ROLES,
@@ -63,7 +63,7 @@ def run_add(options: argparse.Namespace) -> int:
     }
     admin_client(options).add_operator(options.name, record)
     print_result(options, {"name": options.name, "role": options.role, "token": token}, token)
-    notify(f"this is the only time that the token is shown: {options.name} gives a file with it as --secret-file")
+    notify(f"this is the only time that the token is shown: {options.name} passes it in a file as --secret-file")
     return 0
 
 

@@ -23,7 +23,7 @@ REPORT_S: Final = 2.0
 STALLED_S: Final = 60.0
 """Without progress for this long, a command says what is left, and fails. The managers go on."""
 BAR_CHARACTERS: Final = 20
-MOVES_GO_ON: Final = "the managers go on. Repeat the command to watch them, or add --undo to stop them"
+MOVES_GO_ON: Final = "the managers continue. Rerun the command to watch them, or add --undo to stop them"
 
 T = TypeVar("T")
 

@@ -25,8 +25,8 @@ def add_commands(commands: Any) -> None:
     promote.add_argument("--shard", default="", metavar="N", help="only this shard, if the queue has several")
 
     drain = add_local_command(commands, "drain", run_drain, "move every primary and owner away from a node or region")
-    drain.add_argument("name", metavar="NODE|REGION", help="if a node and a region have this name, the region is meant")
-    drain.add_argument("--undo", action="store_true", help="end the draining: primaries and owners may return")
+    drain.add_argument("name", metavar="NODE|REGION", help="a node or region; if both have this name, the region")
+    drain.add_argument("--undo", action="store_true", help="cancel the drain: primaries and owners may return")
 
     rebalance = add_local_command(commands, "rebalance", run_rebalance, "spread primaries and owners over the regions")
     rebalance.add_argument("--dry-run", action="store_true", help="only print what would be moved")
@@ -52,7 +52,7 @@ def run_drain(options: argparse.Namespace) -> int:
     for progress, unchanged_s in watch_moves(begun, lambda: admin.drain_progress(name), "drained", _describe):
         if unchanged_s >= STALLED_S:
             queues = first_names(sorted({*progress["primaries"], *progress["owners"]}))
-            return fail(f"{name} is not drained: no other place can take {queues}; no new queue will come here")
+            return fail(f"{name} is not drained: no other node can take {queues}; no new queue will come here")
     return _print_whether_safe(options, progress)
 
 
@@ -80,7 +80,7 @@ def run_rebalance(options: argparse.Namespace) -> int:
     steps = admin.call(routes.REBALANCE())["steps"]
     if options.dry_run or not steps:
         lines = [f"{step['queue']}: from {step['node']} to {step['to']}: {step['why']}" for step in steps]
-        summary = f"queues that would be moved: {len(steps)}" if steps else "primaries and owners are spread already"
+        summary = f"queues that would be moved: {len(steps)}" if steps else "primaries and owners are already balanced"
         print_result(options, {"steps": steps}, "\n".join([*lines, summary]))
         return 0
 
@@ -93,7 +93,7 @@ def run_rebalance(options: argparse.Namespace) -> int:
         notify(f"{step['queue']}: {result['primary']} is primary, {result['owner']} owner: {step['why']}")
         return ""
 
-    options.goes_on = "queues that have moved stay there. Repeat the command to move the others"
+    options.goes_on = "queues that have moved stay there. Rerun the command to move the others"
     errors: list[str] = []
     with ProgressBar() as bar, ThreadPoolExecutor(REBALANCE_CONCURRENCY) as pool:
         for error in pool.map(move, steps):

@@ -41,10 +41,10 @@ def list_requests(options: argparse.Namespace) -> int:
     if not found["requests"]:
         if options.request:
             raise ClusterError(
-                "no manager remembers this request. If it changed a queue, see: "
-                f"shadowq log QUEUE --request {options.request}; if it failed, search the managers' stderr"
+                "no manager has a record of this request. If it changed a queue, see: shadowq log QUEUE --request "
+                f"{options.request}; if it failed, search the managers' stderr"
             )
-        notify("no manager remembers such requests")
+        notify("no manager has a record of such requests")
     return 0
 
 

@@ -23,30 +23,30 @@ RISK: Final = """\
 A queue keeps all that was acknowledged before its time. That is its last change that the survivor can prove, so an
 idle queue shows an early time. After that time:
 - messages that were sent to it, or moved to it as dead letters or copies, may be lost;
-- messages that were received, deleted, purged or passed on may come again, and schedules may run again.
+- messages that were received, deleted, purged or forwarded may be redelivered, and schedules may run again.
 An asynchronous queue may also lack sends that an earlier failover has lost.
 MESSAGES counts only proven changes. Later ones that have reached the survivor are kept, too."""
 ETCD_FIRST: Final = (
-    "etcd has no quorum, so this plan is from the manager's copy. Before you act, give etcd a quorum: restore its\n"
+    "etcd has no quorum, so this plan is from the manager's cache. Before you act, give etcd a quorum: restore its\n"
     "surviving member's database as a new etcd of one member, or start an empty one. docs/disasters.md has the\n"
     "commands. In a cluster of shadowq up with several members: shadowq restart etcd-REGION --alone"
 )
 
 
 def add_commands(commands: Any) -> None:
-    text = "go on after most replicas, or etcd, are lost for good; without --yes, only show the plan"
+    text = "recover after most replicas, or etcd, are permanently lost; without --yes, only show the plan"
     command = add_local_command(commands, "recover", run_recover, text)
     command.epilog = (
         f"Exit status: 0 if nothing needs a recovery, or it is finished; {ATTENTION} if the plan needs your decision; "
         "1 if it is refused or not finished. See docs/disasters.md."
     )
     command.add_argument(
-        "--without", nargs="+", default=[], metavar="NODE", help="the unreachable nodes: you give their stores up"
+        "--without", nargs="+", default=[], metavar="NODE", help="the unreachable nodes, whose stores are abandoned"
     )
     act = command.add_mutually_exclusive_group()
-    act.add_argument("--yes", action="store_true", help="carry the plan out; it cannot be undone")
+    act.add_argument("--yes", action="store_true", help="execute the plan; it cannot be undone")
     act.add_argument(
-        "--export", metavar="NODE", help="print the messages that only this node's given-up store has, as JSON lines"
+        "--export", metavar="NODE", help="print the messages that only this node's abandoned store has, as JSON lines"
     )
     add_manager_options(command)
 
@@ -77,7 +77,7 @@ def _recover(options: argparse.Namespace) -> int:
         return ATTENTION
     if refusal := plan.refusal(without):
         return fail(f"refused, and nothing is changed: {refusal}")
-    options.goes_on = "queues that are recovered stay so. Repeat the command for the others"
+    options.goes_on = "recovered queues stay recovered. Rerun the command for the others"
     recovery.carry_out(planned, without, lambda delay: notify(f"waiting: {delay}"))
     if plan.outdated_etcd:
         print_result(options, {"etcd_accepted": True}, "The nodes accept this etcd now. Run shadowq recover again.")
@@ -91,7 +91,7 @@ def _show_state(options: argparse.Namespace, planned: recovery.Planned) -> int:
     blocks = [f"The last recovery was at {utc_text(plan.last_ms)}."] if plan.last_ms else []
     blocks += [*_tables([*rows, *plan.queues]), f"No {'other ' * bool(plan.queues)}queue lacks a quorum."]
     if not plan.etcd_serves:
-        blocks.append("But etcd does not answer: see docs/disasters.md, if it is lost for good.")
+        blocks.append("But etcd does not answer: see docs/disasters.md, if it is permanently lost.")
     print_result(options, msgspec.to_builtins({"plan": plan, "recovered": rows}), "\n\n".join(blocks))
     return 0 if plan.etcd_serves else ATTENTION
 
@@ -121,28 +121,28 @@ def _plan_text(plan: Plan) -> Iterator[str]:
         )
     yield from _tables(plan.queues)
     if plan.gives_up:
-        yield f"Surviving nodes: {', '.join(plan.survivors)}. Nodes to give up: {', '.join(plan.lost) or 'none'}."
+        yield f"Surviving nodes: {', '.join(plan.survivors)}. Nodes to abandon: {', '.join(plan.lost) or 'none'}."
     if plan.access_records:
-        yield f"Access keys and operators to put back, as etcd had them before it was emptied: {plan.access_records:,}."
+        yield f"Access keys and operators to restore, as etcd had them before it was emptied: {plan.access_records:,}."
     if plan.finishes_upgrade:
         yield "It also finishes the upgrade: older releases cannot run in this cluster afterwards."
     if not plan.last_finished:
         yield f"The recovery of {utc_text(plan.last_ms)} is not finished."
     if _is_resumed(plan):
-        yield f"It has given up {', '.join(plan.last_lost)} for good."
+        yield f"It has abandoned {', '.join(plan.last_lost)} permanently."
     if plan.obstacles:
         yield "\n".join(f"It would be refused: {obstacle}." for obstacle in plan.obstacles)
         return
     if plan.delays:
         yield "\n".join(f"This plan is not final: {delay}." for delay in plan.delays)
-        yield "This command has changed nothing. Repeat it in some seconds."
+        yield "This command has changed nothing. Rerun it in a few seconds."
         return
     if plan.lost and not _is_resumed(plan):
         yield "If those nodes can be brought back, do that instead: then nothing is lost."
     if not plan.etcd_serves:
         yield ETCD_FIRST
     without = f" --without {' '.join(plan.lost)}" if plan.lost else ""
-    yield f"This command has changed nothing. To act, repeat it with:{without} --yes"
+    yield f"This command has changed nothing. To proceed, rerun it with:{without} --yes"
 
 
 def _tables(rows: list[QueueRow]) -> Iterator[str]:

@@ -51,7 +51,7 @@ def run_restored(options: argparse.Namespace) -> int:
     if options.put_back or options.name:
         return _put_back(options, admin)
     if options.without and not options.accept:
-        return fail("--without belongs to --accept")
+        return fail("--without requires --accept")
     if options.accept:
         return _accept(options, admin)
     report, unlisted = admin.call(routes.ROLLED_BACK()), admin.unlisted()
@@ -82,7 +82,7 @@ def _accept(options: argparse.Namespace, admin: AdminClient) -> int:
     away = sorted({node for queue in queues if not queue["accepted"] for node in queue["away"]})
     text = "no queue is accepted" if left else "no queue waits for that"
     if accepted:
-        text = f"{_waiting(accepted)}\n\naccepted: these queues go on"
+        text = f"{_waiting(accepted)}\n\naccepted: these queues resume"
     print_result(options, {"waiting": queues}, text)
     if not set(away) <= set(without):
         notify(
@@ -91,7 +91,7 @@ def _accept(options: argparse.Namespace, admin: AdminClient) -> int:
         )
         return ATTENTION
     if left:
-        notify(f"not accepted, since etcd did not answer or has a newer record: {', '.join(left)}. Repeat the command")
+        notify(f"not accepted, since etcd did not answer or has a newer record: {', '.join(left)}. Rerun the command")
         return ATTENTION
     return 0
 

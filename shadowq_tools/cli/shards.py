@@ -24,21 +24,26 @@ from shadowq_tools.local_cluster.status import table
 
 WAIT_S_MAX: Final = 30.0
 POLL_S: Final = 0.2
-GOES_ON: Final = "the cluster goes on with the change"
+GOES_ON: Final = "the change continues in the background"
 _COLUMNS: Final = ("shard", "state", "region", "owner", "primary", "messages", "in_flight", "bytes")
 
 
 def add_commands(commands: Any) -> None:
     shards = add_local_command(commands, "shards", run_shards, "show the shards of a queue, or set how many it has")
     shards.add_argument("queue", metavar="QUEUE")
-    shards.add_argument("--set", dest=SHARDS, metavar="N", help="open or close shards until N take sends")
+    shards.add_argument("--set", dest=SHARDS, metavar="N", help="open or close shards until N accept sends")
+    shards.add_argument("--max", dest=MAX_SHARDS, metavar="N", help='autoscale up to N shards; "" removes a value')
     shards.add_argument(
-        "--max", dest=MAX_SHARDS, metavar="N", help='let the load raise that up to N; "" removes a value'
+        "--rate", dest=SHARD_RATE, metavar="N", help="messages per second at which a shard counts as busy"
     )
-    shards.add_argument("--rate", dest=SHARD_RATE, metavar="N", help="how many messages a second make a shard busy")
-    shards.add_argument("--size", dest=SHARD_SIZE, metavar="N", help="how many messages make a shard full")
-    shards.add_argument("--bytes", dest=SHARD_BYTES, metavar="N", help="how many bytes of messages make a shard full")
-    shards.add_argument("--on-full", dest=ON_FULL, metavar="ACTION", help="refuse sends, or dead-letter the oldest")
+    shards.add_argument("--size", dest=SHARD_SIZE, metavar="N", help="maximum messages per shard")
+    shards.add_argument("--bytes", dest=SHARD_BYTES, metavar="N", help="maximum bytes of messages per shard")
+    shards.add_argument(
+        "--on-full",
+        dest=ON_FULL,
+        metavar="ACTION",
+        help="when the queue is full: refuse sends, or dead-letter the oldest",
+    )
     shards.add_argument(
         "--acknowledge", dest=ACKNOWLEDGE, metavar="REPLICAS", help="majority; or first: faster, but may lose sends"
     )

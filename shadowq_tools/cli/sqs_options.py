@@ -18,7 +18,7 @@ _URL: Final = re.compile(r"https?://(?:[A-Za-z0-9.-]+|\[[0-9a-fA-F:]+\])(?::([0-
 
 
 def add_visibility_option(command: argparse.ArgumentParser) -> None:
-    text = f"after so many seconds, the SQS messages of a killed process return (default: {VISIBILITY_S_DEFAULT})"
+    text = f"seconds until SQS redelivers the messages of a killed process (default: {VISIBILITY_S_DEFAULT})"
     command.add_argument("--visibility-timeout", type=_seconds, default=VISIBILITY_S_DEFAULT, metavar="S", help=text)
 
 

@@ -53,7 +53,7 @@ class Report(Activity, WithVerdicts, total=False):
 def add_commands(commands: Any) -> None:
     top = add_local_command(commands, "top", run_top, "watch managers, nodes and the busiest queues, live")
     top.add_argument(
-        "--sort", choices=list(ORDERS), default="operations", help="the order of queues (default: operations)"
+        "--sort", choices=list(ORDERS), default="operations", help="sort order of queues (default: operations)"
     )
     top.add_argument("--once", action="store_true", help="print one report, as with --json or without a terminal")
     add_manager_options(top)

@@ -19,7 +19,9 @@ PAUSE_S: Final = 0.2
 
 def add_commands(commands: Any) -> None:
     upgrade = add_local_command(commands, "upgrade", run_upgrade, "show whether all processes run the new release")
-    upgrade.add_argument("--finish", action="store_true", help="use what is new; the former release cannot come back")
+    upgrade.add_argument(
+        "--finish", action="store_true", help="enable the new features; you cannot roll back afterwards"
+    )
     add_manager_options(upgrade)
 
 
@@ -30,9 +32,9 @@ def run_upgrade(options: argparse.Namespace) -> int:
     report = admin.upgrade_state()
     lines = list(report["obstacles"])
     if report["version"] == report["newest"]:
-        lines = [f"the cluster works at version {report['version']}, the newest that this release knows"]
+        lines = [f"the cluster is at version {report['version']}, the newest that this release knows"]
     elif not lines:
-        lines.append("all processes run the new release, and the former one can still come back")
+        lines.append("all processes run the new release, and you can still roll back")
         lines.append("when you are sure that you will keep the new one: shadowq upgrade --finish")
     lines += [f"refused: {refusal}" for refusal in report.get("refused", [])]  # release 0.1 does not report it
     print_result(options, report, "\n".join(lines))
@@ -52,7 +54,7 @@ def _of_this_release(admin: AdminClient) -> AdminClient:
 
 def _finish(options: argparse.Namespace, admin: AdminClient) -> int:
     bar = ProgressBar()
-    options.goes_on = "the upgrade may be finished for some queues only. That is safe: repeat the command"
+    options.goes_on = "the upgrade may be finished for some queues only. That is safe: rerun the command"
     for report, unchanged_s in polls(admin.finish_upgrade(), admin.finish_upgrade, _shards_behind, PAUSE_S):
         bar.show_left(_shards_behind(report), f"shards to upgrade: {_shards_behind(report)}")
         if not _shards_behind(report):
@@ -60,12 +62,13 @@ def _finish(options: argparse.Namespace, admin: AdminClient) -> int:
             break
         if unchanged_s >= STALLED_S:
             return fail(
-                f"the cluster works at version {report['version']}, but {report['shards_behind']} shards do not yet: "
-                "look for queues without a quorum in the status, and repeat this command"
+                f"the cluster is at version {report['version']}, but {report['shards_behind']} shards do not yet: "
+                "look for queues without a quorum in the status, and rerun this command"
             )
     text = (
-        f"the upgrade is finished: the cluster works at version {report['version']}\n"
-        "if you come from release 0.1, restart the nodes when it suits you, one by one: their stores get a new format"
+        f"the upgrade is finished: the cluster is at version {report['version']}\n"
+        "if you upgraded from release 0.1, restart the nodes when convenient, one by one: their stores get a new "
+        "format"
     )
     print_result(options, report, text)
     return 0

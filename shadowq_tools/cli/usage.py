@@ -35,14 +35,24 @@ COLUMNS: Final = (*PERIODS, *NAMES)
 def add_commands(commands: Any) -> None:
     usage = add_local_command(commands, "usage", run_usage, "show operations, messages and bytes by queue and key")
     usage.add_argument(
-        "--since", type=time_ms, default="1d", metavar="TIME", help="2026-01-01 (UTC), or an age (default: 1d)"
+        "--since",
+        type=time_ms,
+        default="1d",
+        metavar="TIME",
+        help="start, such as 2026-01-01 (UTC), or an age (default: 1d)",
     )
-    usage.add_argument("--until", type=time_ms, metavar="TIME", help="hours that begin then or later are left out")
     usage.add_argument(
-        "--by", type=_columns, default=NAMES, metavar="A,B", help=f"of {', '.join(COLUMNS)} (default: queue,key,user)"
+        "--until", type=time_ms, metavar="TIME", help="end: hours that begin at or after this time are excluded"
+    )
+    usage.add_argument(
+        "--by",
+        type=_columns,
+        default=NAMES,
+        metavar="A,B",
+        help=f"group by any of {', '.join(COLUMNS)} (default: queue,key,user)",
     )
     for name in NAMES:
-        usage.add_argument(f"--{name}", metavar="PATTERN", help=f"only this {name}; * stands for any characters")
+        usage.add_argument(f"--{name}", metavar="PATTERN", help=f"only this {name}; * is a wildcard")
     usage.add_argument("--csv", action="store_true", help="print the result as CSV")
     add_manager_options(usage)
 

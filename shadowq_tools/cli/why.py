@@ -70,7 +70,7 @@ class Why(msgspec.Struct, frozen=True):
 
 
 def add_commands(commands: Any) -> None:
-    why = add_local_command(commands, "why", run_why, "show where the time of sends to a queue goes")
+    why = add_local_command(commands, "why", run_why, "break down a queue's send latency")
     why.add_argument("queue", metavar="QUEUE")
     why.add_argument("--shard", type=whole_number, default=0, metavar="N", help="which shard, if the queue has several")
     add_manager_options(why)
@@ -95,7 +95,7 @@ def run_why(options: argparse.Namespace) -> int:
     reached, own = limits(now), [*(troubles(before, now) if before else ()), *own_limits(queue)]
     blocks = [_text(found), *(f"a limit may add to this: {finding_text(limit)}" for limit in reached)]
     if queue.get("verdict") != queue["shards"][options.shard].get("verdict"):
-        blocks += [f"By another shard, {text}" for text in verdict_texts.paragraphs(now.status)]
+        blocks += [f"On another shard, {text}" for text in verdict_texts.paragraphs(now.status)]
     report = msgspec.to_builtins(found) | {"limits": [limit._asdict() for limit in reached]}
     report |= {"findings": [finding._asdict() for finding in own], "verdict": queue.get("verdict")}
     print_result(options, report, "\n\n".join([*blocks, *map(finding_text, own), *age]))
@@ -181,18 +181,18 @@ def _advice(why: Why, home: str) -> str:
     longest_ms, part = max(
         (
             why.to_owner_ms[region] if is_far else 0.0,
-            f"the way from {region} to the owner in {home}. If most clients are in {region}: "
-            f"shadowq promote {why.queue} --to {region}",
+            f"the hop from {region} to the owner in {home}. If most clients are in {region}: shadowq promote "
+            f"{why.queue} --to {region}",
         ),
         (
             decides.write_ms or 0.0,
-            f"the disk of {decides.node}: a quicker one helps, or less load on that node",
+            f"the disk of {decides.node}: a faster one helps, or less load on that node",
         ),
         (
             decides.round_trip_ms,
-            f"the way to {decides.node}, since {away} is unreachable: bring it back"
+            f"the hop to {decides.node}, since {away} is unreachable: bring it back"
             if away and not why.asynchronous
-            else f"the way to {decides.node} in {decides.region}. shadowq explain {named} compares other placements",
+            else f"the hop to {decides.node} in {decides.region}. shadowq explain {named} compares other placements",
         ),
     )
     return f"the longest part is {part}" if longest_ms >= NEAR_MS else "nothing stands out: every part is short"

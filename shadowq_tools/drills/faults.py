@@ -30,7 +30,7 @@ def queue_status(cluster: LocalCluster, queue: str) -> QueueStatus:
             for found in report.get("queues", []) if report else ():
                 if found["name"] == queue:
                     return found
-    raise ClusterError(f"no manager knows the queue {queue}: look into {cluster.data_dir}/logs")
+    raise ClusterError(f"no manager knows the queue {queue}: check {cluster.data_dir}/logs")
 
 
 def primary_of(cluster: LocalCluster, queue: str) -> str:

@@ -163,7 +163,7 @@ class _Commands(Injector):
 
     def poll(self, taken: Taken) -> None:
         if self._taking is not None and (status := self._taking.poll()):
-            raise ClusterError(f"the command of take ended with status {status} (see {self._log.name})")
+            raise ClusterError(f"the command of take exited with status {status} (see {self._log.name})")
 
     def give_back(self, taken: Taken) -> None:
         _end(taken.command, TAKE_END_WAIT_S)
@@ -171,7 +171,7 @@ class _Commands(Injector):
         command = self._start(self._method.give_back, taken, log)
         _end(identify(command.pid), self._timeout_s)
         if status := command.wait():
-            raise ClusterError(f"the command of give_back ended with status {status} (see {self._log.name})")
+            raise ClusterError(f"the command of give_back exited with status {status} (see {self._log.name})")
 
     def _start(self, command: str, taken: Taken, output: Path) -> subprocess.Popen[bytes]:
         """In a session of its own, so that Ctrl-C does not cut a repair short."""

@@ -93,7 +93,7 @@ def locked(folder: Path, *, wait: bool = False) -> Iterator[None]:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
         except BlockingIOError:
-            raise ClusterError(f"the drill in {folder} still runs, or is being repaired: add --wait") from None
+            raise ClusterError(f"the drill in {folder} is still running, or is being repaired: add --wait") from None
         yield
 
 

@@ -57,7 +57,9 @@ def plan(setup: Setup, admin: AdminClient, region: str) -> Journal:
         if step.region not in facts.endpoints:
             raise ClusterError(f"{step.region} has no manager, so no queue fails over from there: choose another")
         if step.target != "primary" and all(health["region"] == step.region for health in asked.values()):
-            raise ClusterError(f"the drill could ask nobody without {step.region}: add another region's --manager")
+            raise ClusterError(
+                f"the drill would reach no manager without {step.region}: add another region's --manager"
+            )
         injector(journal, step).check()
     admin.call(routes.STATUS({"queue": facts.canaries[0].name, "digest": "1"}))  # refused if our role is too low
     Canaries(journal).check_endpoints()
@@ -82,7 +84,7 @@ def describe(journal: Journal) -> list[str]:
 
 def _steps(setup: Setup, regions: list[str], chosen: str) -> Iterator[Step]:
     if chosen and all(step.region for step in setup.scenario.steps):
-        raise ClusterError("this scenario names its regions itself: leave --region out")
+        raise ClusterError("this scenario names its regions itself: omit --region")
     for step in setup.scenario.steps:
         region = step.region or chosen or (regions[-1] if "data" in setup.cluster else "")
         if region not in (*regions, EACH_REGION):

@@ -170,9 +170,9 @@ class Drill:
         self._save()
         if taken.experiment:
             self._note(f"AWS FIS has started experiment {taken.experiment}.")
-        self._watch_until(is_away, f"{names} did not go away")
+        self._watch_until(is_away, f"{names} did not go down")
         fault.seen_s = fault.last_seen_s = self._now_s()
-        self._note(f"The cluster reports {names} away.")
+        self._note(f"The cluster reports {names} down.")
         while fault.last_seen_s < fault.seen_s + taken.step.away_s:
             if not is_away(self._watch()):
                 raise ClusterError(f"the fault ended before its {taken.step.away_s:g} s were over")
@@ -199,7 +199,7 @@ class Drill:
         deadline_s = self._now_s() + (self._scenario.limits.wait_s if ordered else 0)
         while not ((status := self._observer.processes()) and processes_up(status).issuperset(taken.processes)):
             if self._now_s() >= deadline_s:
-                self._leave(f"Still away: {names}.")
+                self._leave(f"Still down: {names}.")
                 return
             time.sleep(POLL_S)
         if not (ordered or operator_was_told):

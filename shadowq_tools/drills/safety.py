@@ -24,11 +24,11 @@ def refusals(status: Status, steps: Iterable[Step], drill: str) -> Iterator[str]
     names = [queue["name"] for queue in status["queues"] if queue["name"].startswith(CANARY_PREFIX)]
     if foreign := [name for name in names if not name.startswith(f"{CANARY_PREFIX}{drill}-")]:
         yield (
-            f"{foreign[0]} belongs to another drill: wait for its end, or run shadowq drill repair on its folder. "
-            f"If the folder is lost, delete the queues {CANARY_PREFIX}*"
+            f"{foreign[0]} belongs to another drill: wait for it to finish, or run shadowq drill repair on its "
+            f"folder. If the folder is lost, delete the queues {CANARY_PREFIX}*"
         )
     if problem := missing(status):
-        yield f"the cluster is not whole ({problem}): see shadowq doctor"
+        yield f"the cluster is not healthy ({problem}): see shadowq doctor"
     if draining := [row["name"] for row in (*status["nodes"], *status["managers"]) if row.get("draining")]:
         yield f"maintenance is under way at {first_names(draining)}: end it first, with shadowq drain --undo"
     for step in steps:
@@ -85,7 +85,7 @@ class LimitWatch:
             yield "no manager answered the drill", self._outage_s
             return
         for name in sorted(needed - processes_up(status)):
-            yield f"{name} went away, which was not planned", OTHER_PROCESS_AWAY_S_MAX
+            yield f"{name} went down, which was not planned", OTHER_PROCESS_AWAY_S_MAX
         if status["etcd"]["state"] != "up":
             yield "etcd did not answer", self._outage_s
         for node in status["nodes"]:

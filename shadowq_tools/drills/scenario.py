@@ -85,7 +85,7 @@ class Scenario(_Table, frozen=True):
         if bool(self.steps) == bool(self.disaster):
             raise ValueError("a scenario has either [[steps]] or [disaster]")
         if self.disaster and (self.promises.failed_calls or self.limits.outage_s != Limits().outage_s):
-            raise ValueError("in a disaster all calls fail for a while: leave failed_calls and outage_s out")
+            raise ValueError("in a disaster all calls fail for a while: omit failed_calls and outage_s")
         if any(step.away_s <= self.promises.recovery_s for step in self.steps):
             raise ValueError("away_s must be above recovery_s, or a cluster that never fails over would pass")
         if self.load.pause_s >= min(self.promises.recovery_s, self.limits.outage_s):
@@ -108,7 +108,7 @@ class Method(_Table, frozen=True):
         if bool(self.take) != bool(self.give_back) or bool(self.take) + bool(self.fis_template) + self.by_hand != 1:
             raise ValueError("a method has either take and give_back, or fis_template, or by_hand = true")
         if self.fis_template and not self.region:
-            raise ValueError("fis_template needs the region that the template takes away")
+            raise ValueError("fis_template needs the region that the template takes down")
 
 
 class Site(_Table, frozen=True):

@@ -186,7 +186,7 @@ class LocalCluster:
 
     def client(self, name: str) -> AdminClient:
         """The HTTP API of this node or manager only."""
-        return self._client([self.member(name)], f"look into {self.log_path(name)}")
+        return self._client([self.member(name)], f"check {self.log_path(name)}")
 
     def status_at(self, manager: str, query: StatusQuery, timeout_s: float = probes.PROBE_TIMEOUT_S) -> Status | None:
         """None if the manager does not answer."""
@@ -261,7 +261,7 @@ class LocalCluster:
         if not send_signal(supervisor, signal.SIGTERM):
             return False
         if not wait_stopped([supervisor], timeout_s):
-            raise ClusterError(f"process {supervisor and supervisor.pid} does not end: look into {self.data_dir}/logs")
+            raise ClusterError(f"process {supervisor and supervisor.pid} does not exit: check {self.data_dir}/logs")
         return True
 
     def restart(self, name: str, timeout_s: float = READY_TIMEOUT_S) -> None:
@@ -363,7 +363,7 @@ class LocalCluster:
         while waiting:
             for member in waiting:
                 if self.state_of(member.name) is ProcessState.STOPPED:
-                    raise ClusterError(f"{member.name} ended: {self._last_log_line(member.name)}")
+                    raise ClusterError(f"{member.name} exited: {self._last_log_line(member.name)}")
             waiting = [member for member in waiting if not probes.ready(member)]
             if waiting and time.monotonic() >= deadline:
                 names = ", ".join(member.name for member in waiting)
@@ -373,8 +373,8 @@ class LocalCluster:
                     self.on_long_wait(f"{names}: still loading replicas, {mib} MiB so far")
                     continue
                 raise ClusterError(
-                    f"{names}: not ready after {timeout_s:.0f} s, and not loading data: "
-                    f"look into {self.data_dir}/logs, or wait longer with --wait-s"
+                    f"{names}: not ready after {timeout_s:.0f} s, and not loading data: check {self.data_dir}/logs, "
+                    "or wait longer with --wait-s"
                 )
             if waiting:
                 time.sleep(POLL_S)

@@ -31,7 +31,7 @@ RETRY_S: Final = 0.25
 def check_survivor(state: ClusterState, member: Member, data_dir: Path) -> None:
     """Raises ClusterError if it must not, or cannot, become the only member."""
     if member.kind != "etcd" or len(state.etcd) == 1:
-        raise ClusterError(f"{member.name} is not one of several members of etcd: leave --alone out")
+        raise ClusterError(f"{member.name} is not one of several members of etcd: omit --alone")
     if member.dropped or not (data_dir / member.name / DATABASE).is_file():
         raise ClusterError(f"{member.name} lacks etcd's data: name the member that has survived")
     if running := [one.name for one in state.etcd if one is not member and _runs(one)]:

@@ -55,13 +55,13 @@ def _again(
 ) -> ClusterState:
     if etcd_members not in (None, len(stored.etcd)):
         raise ClusterError(
-            f"this data directory's cluster was made with --etcd-members {len(stored.etcd)}: "
-            "leave the option out, or use another --data"
+            f"this data directory's cluster was made with --etcd-members {len(stored.etcd)}: omit the option, or use "
+            "another --data"
         )
     if regions is not None and list(regions) != stored.regions:
         raise ClusterError(
-            f"this data directory's cluster has the regions {','.join(stored.regions)}: "
-            "leave --regions out, or use another --data"
+            f"this data directory's cluster has the regions {','.join(stored.regions)}: omit --regions, or use "
+            "another --data"
         )
     if port:
         _set_client_ports(stored, port)
@@ -172,6 +172,6 @@ def _check_regions(regions: list[str]) -> None:
 def _set_client_ports(state: ClusterState, port: int) -> None:
     managers = [member for member in state.members.values() if member.kind == "manager"]
     if not 1 <= port <= PORT_MAX + 1 - len(managers):
-        raise ClusterError(f"--port {port} leaves no room for {len(managers)} ports: choose one of 1024 to 65000")
+        raise ClusterError(f"--port {port} is out of range for {len(managers)} ports: choose one of 1024 to 65000")
     for offset, member in enumerate(managers):
         member.ports["client"] = port + offset

@@ -123,7 +123,7 @@ def render(report: Report) -> str:
         blocks.append(
             "queues that wait for newer disks or for your decision, since disks were rolled back: "
             f"{', '.join(report['set_back'])}\n"
-            "To see what they may lack: shadowq restored. To let them go on without it: shadowq restored --accept"
+            "To see what they may lack: shadowq restored. To accept the loss: shadowq restored --accept"
         )
     if report.get("unlisted"):
         blocks.append(f"queues that nodes hold but etcd lacks: {report['unlisted']}. To see them: shadowq restored")
@@ -147,13 +147,13 @@ def render(report: Report) -> str:
 def left_out(report: Status) -> list[str]:
     """A sentence if the report does not have all queues."""
     count = report.get("queues_left_out")
-    text = "more queues are neither named nor counted here: they are healthy, or have the same trouble as one that is"
+    text = "more queues are neither named nor counted here: they are healthy, or have the same problem as one that is"
     return [f"{count} {text}"] if count else []
 
 
 def _state(part: ProcessRow) -> str:
     if part.get("given_up") and part["state"] == "unreachable":
-        return "given up by a recovery"
+        return "abandoned by a recovery"
     state = f"{part['state']}, draining" if part.get("draining") else str(part["state"])
     return f"{state}, short of {part['short_of']}" if part.get("short_of") else state
 

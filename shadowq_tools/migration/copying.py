@@ -39,5 +39,5 @@ def _explained(move: Move, attribute: str) -> Iterator[None]:
     try:
         yield
     except InvalidRequestError as error:
-        advice = f"set it by hand, or add --without {attribute}, and repeat the command"
+        advice = f"set it by hand, or add --without {attribute}, and rerun the command"
         raise ConfigError(f"cannot copy {move.name}: {error}: {advice}") from error

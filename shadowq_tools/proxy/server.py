@@ -146,7 +146,7 @@ class Proxy:
         try:
             head_bytes = sum(len(f"{name}{value}".encode()) for name, value in fields) + len(request.raw_path.encode())
         except UnicodeEncodeError:
-            raise _RefusedError(400, "InvalidHttpRequest", "The request's head is not UTF-8.") from None
+            raise _RefusedError(400, "InvalidHttpRequest", "The request's headers are not UTF-8.") from None
         _take(share, CALL_BYTES + head_bytes)
         body = await _read(request, share)
         action = sqs.action_of(request.headers, url.raw_query_string, body)

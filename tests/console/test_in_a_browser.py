@@ -137,7 +137,7 @@ def test_the_region_that_serves_the_page_dies_and_comes_back(you: Visitor, clust
     you.examine("regions")
     cluster.kill(f"node-{HOME}", f"manager-{HOME}")
     you.see(r"UnreachablePrimaries0Shadows\d+Owners0", home)
-    you.see(f"node-{HOME} went away")
+    you.see(f"node-{HOME} went down")
     you.see("primar(y|ies) moved to")
     you.let_charts_fill()
     you.examine("failover")
@@ -296,7 +296,7 @@ def test_without_the_right_nothing_is_told(you: Visitor, cluster: LocalCluster, 
     you.page.route(re.compile(r"/$|\.js$|/session|/admin/(queues|messages|log)"), keep)
     you.go(f"queues/{queue.name}")
     you.fill({"Operator token": (cluster.data_dir / "secret").read_text()}, "Sign in")
-    you.see("not the token of an operator")
+    you.see("not a valid operator token")
     you.examine("sign-in")
     for word in (queue.name, cluster.state.cluster, *cluster.regions, cluster.state.consoles[OTHER]):
         assert word not in str(answers)

@@ -40,7 +40,9 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 def wait_for_plan(site: Site, command: str = PLAN) -> str:
     """The options that the first final plan tells the operator to add."""
-    return wait_for(lambda: site.attempt(command)[1].partition("To act, repeat it with:")[2], WAIT_S, "a plan").strip()
+    return wait_for(
+        lambda: site.attempt(command)[1].partition("To proceed, rerun it with:")[2], WAIT_S, "a plan"
+    ).strip()
 
 
 class Shop:
@@ -237,7 +239,7 @@ def test_an_interrupted_recovery_and_the_return_of_the_old_majority(site: Site) 
     site.run(f"{RENEW_ETCD}{RECOVER.strip()} > interrupted 2>&1 &")
     wait_for(lambda: "a recovery has begun" in london.log("manager"), WAIT_S)
     london.signal(signal.SIGKILL, "manager")
-    assert "epeat the command" in site.run("wait $! || cat interrupted")
+    assert "erun the command" in site.run("wait $! || cat interrupted")
     wait_for(lambda: "is not finished" in site.attempt(PLAN)[1], WAIT_S, "the manager is back")
     assert "nothing is lost" not in site.run(PLAN, ATTENTION)
     site.run(f"{RECOVER.strip()} > interrupted 2>&1 &")

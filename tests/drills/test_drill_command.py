@@ -158,7 +158,7 @@ def test_repair_does_it_if_the_guard_is_killed_too(operator: Operator, capsys: p
     operator.drill(operator.scenario("freeze", away_s=600))
     operator.reads(FAULT_SEEN)
     assert main(["drill", "repair", str(operator.folder)]) == 1
-    assert "still runs" in capsys.readouterr().err
+    assert "still running" in capsys.readouterr().err
     os.kill(int(re.findall(r"process (\d+) runs", operator.printed)[0]), signal.SIGKILL)
     operator.program.kill()
     operator.ends(-signal.SIGKILL)
@@ -267,7 +267,7 @@ def test_it_stops_and_repairs_when_another_node_dies(operator: Operator) -> None
     operator.reads(FAULT_SEEN)
     operator.cluster.kill("node-eu-west-1")
     report = operator.report(3)
-    assert "node-eu-west-1 went away" in report.facts.stopped
+    assert "node-eu-west-1 went down" in report.facts.stopped
     assert (operator.left(), report.facts.left, bool(report.lost)) == (["node-eu-west-1"], [], False)
 
 
@@ -293,7 +293,7 @@ def test_ctrl_c_repairs_and_still_accounts_for_every_message(operator: Operator)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("take", "reason"), [("true", "did not go away"), ("exit 7", "status 7")])
+@pytest.mark.parametrize(("take", "reason"), [("true", "did not go down"), ("exit 7", "status 7")])
 def test_a_fault_that_never_happened_proves_nothing(operator: Operator, take: str, reason: str) -> None:
     operator.drill(operator.scenario(limits="wait_s = 15"), *operator.as_deployment(take=take, give_back="true"))
     report = operator.report(3)
@@ -304,7 +304,7 @@ def test_a_fault_that_never_happened_proves_nothing(operator: Operator, take: st
 @pytest.mark.long
 def test_a_return_that_fails_can_be_repaired_later(operator: Operator) -> None:
     operator.drill(operator.scenario(), *operator.as_deployment(take=KILL, give_back=f"test -e mended; {RESTART}"))
-    assert operator.report(3).facts.left == [f"Still away: {' and '.join(REGION)}."]
+    assert operator.report(3).facts.left == [f"Still down: {' and '.join(REGION)}."]
     Path("mended").touch()
     assert (operator.repair().verdict, operator.left()) == ("inconclusive", [])
 
@@ -329,7 +329,7 @@ def test_it_refuses_where_it_would_hurt(operator: Operator, capsys: pytest.Captu
     assert main(["status", "--wait-s=30", "--data=data"]) == main(["drill", "run", "--dry-run", "--data=data"]) == 0
     assert "add --yes" in refusal(managers, secret, site)
     assert "no method" in refusal(managers, secret)
-    assert "could ask nobody" in refusal(managers.split(",")[0], secret, site)
+    assert "would reach no manager" in refusal(managers.split(",")[0], secret, site)
     assert "can go dark" in refusal("region-dark", "--data=data")
     assert "no node in 'mars'" in refusal("--data=data", "--region=mars")
     main(["operators", "add", "ann", "--role=operate", "--data=data"])
@@ -341,7 +341,7 @@ def test_it_refuses_where_it_would_hurt(operator: Operator, capsys: pytest.Captu
         sqs.delete_queue(QueueUrl=url)
     assert operator.left() == []
     operator.cluster.kill("manager-eu-west-1")
-    assert "not whole" in refusal("--data=data")
+    assert "not healthy" in refusal("--data=data")
     assert not Path("drill-reports").exists()
 
 

@@ -197,7 +197,7 @@ def assert_none_is(unwanted: str, outcomes: dict[tuple[int, ...], str]) -> None:
     assert outcomes[max(outcomes)] == ONCE_HAD, "these are the crashed files"
 
 
-@pytest.mark.parametrize("cluster_version", [1, 2], ids=["former format", "new format"])
+@pytest.mark.parametrize("cluster_version", [1, 2], ids=["old format", "new format"])
 def test_copies_that_are_written_over_the_crashed_files(tmp_path: Path, cluster_version: int) -> None:
     data = tmp_path / "data"
     node = Process(data, program=AT_ITS_WORST, more=["--log-retained-bytes", "1048576"])

@@ -94,7 +94,7 @@ def test_the_database_fails_over_under_load(primary: PostgresServer, tmp_path: P
             primary.crash()
             time.sleep(DURING_S)
             standby.promote()
-            wait_for(lambda: "lacks nothing" in cluster.log_path(A).read_text(), 30)
+            wait_for(lambda: "no data lost" in cluster.log_path(A).read_text(), 30)
             assert (cluster.pids[A], incarnation(cluster, A)) == before
             cluster.kill(B)
             return ()

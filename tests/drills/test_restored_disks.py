@@ -93,7 +93,7 @@ def test_one_disk_is_put_back(tmp_path: Path, databases: Databases | None) -> No
         cluster.restart(b)
         wait_for(lambda: all_replicas_vote(cluster, 2), within_s=60, what="the restored store is a member again")
         logs = "".join(path.read_text() for path in (cluster.data_dir / "logs").glob("manager-*.log"))
-        assert f"the store of node {c} was set back" in logs
+        assert f"the store of node {c} was rolled back" in logs
         cluster.kill(a)
         time.sleep(AGES_S / 3)
 

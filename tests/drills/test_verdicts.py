@@ -54,7 +54,7 @@ def test_all_tools_give_one_verdict(tmp_path: Path, capsys: pytest.CaptureFixtur
         all_say("no quorum (node-a, node-b: unreachable)")
         wait_for(lambda: survivor.get("/healthz")["etcd"]["age_s"], WAIT_S)
         for command in ("status", "keys list"):
-            assert "manager-c cannot reach etcd: what it knows of queues, keys and members is " in run(command, 0)
+            assert "manager-c cannot reach etcd: its cache of queues, keys and members is " in run(command, 0)
         assert "etcd has not answered manager-c" in run("explain new", 1)
 
         cluster.kill(*LOST)
@@ -63,7 +63,7 @@ def test_all_tools_give_one_verdict(tmp_path: Path, capsys: pytest.CaptureFixtur
             shutil.rmtree(tmp_path / node)
         for name in sorted(LOST, reverse=True):
             cluster.restart(name)
-        all_say("no quorum (node-a, node-b: no vote, since the store is new or was set back)")
+        all_say("no quorum (node-a, node-b: no vote, since the store is new or was rolled back)")
         run("recover --yes", 0)
         run("status --wait-s 60", 0)
         assert "kept" in run("messages export orders", 0)

@@ -126,7 +126,7 @@ def test_a_deleted_queue_is_back_with_order_and_deduplication_but_old_receipts_a
     ids = [send("waits 1"), send("waits 2")]
     place.backup("create")
     assert "there is a queue q.fifo already" in place.restore("--queue", "q.fifo", status=1)
-    assert "only into an empty cluster" in place.restore(status=1)
+    assert "full restore needs an empty cluster" in place.restore(status=1)
     assert "only for a FIFO queue" in place.restore("--as", "q", status=1)
     queues.call("delete_queue", "q.fifo")
     assert "restore that first" in place.backup("create", status=1)
@@ -239,7 +239,7 @@ def test_a_dead_letter_in_an_outbox_is_there_once_after_an_interrupted_restore(
     end_before(place, Settle)
     with monkeypatch.context() as patch:
         before_posts(patch, interrupt)
-        assert "repeat the command" in place.restore("--suffix=-2", status=1)
+        assert "rerun the command" in place.restore("--suffix=-2", status=1)
     assert (queues.names(), queues.bodies("jobs-2"), held(cluster, "jobs-2")) == (["dead", "jobs", "jobs-2"], [], 1)
     done = place.restore("--suffix=-2")
     assert (done["queues"], done["restored_before"]) == ({"dead-2": 1}, ["jobs-2"])

@@ -102,7 +102,7 @@ def test_backups_are_made_checked_pruned_and_restored(minio: Minio, queues: Queu
     place.backup("create", "--full")
     assert place.backup("check")["intact"] == [1, 2, 3]
     with Lock(BucketTarget(URL, minio.endpoint)):
-        assert "another command writes" in place.backup("prune", "--keep-last", 1, status=1)
+        assert "another command is writing" in place.backup("prune", "--keep-last", 1, status=1)
     before = minio.objects()
     assert place.backup("prune", "--keep-last", 1)["removed"] == [1, 2]
     assert minio.objects().keys() < before.keys()

@@ -124,7 +124,7 @@ def test_a_dead_child_is_reported_and_restarted_on_request_only(foreground: Fore
     data = foreground.cluster.data_dir
     before = foreground.cluster.pids
     assert shadowq("kill", "node-r1", "--data", data).returncode == 0
-    foreground.read_to("node-r1 was ended by SIGKILL; start it again with: shadowq restart node-r1")
+    foreground.read_to("node-r1 was killed by SIGKILL; start it again with: shadowq restart node-r1")
     assert foreground.cluster.pids == before | {"node-r1": None}
     done = shadowq("restart", "node-r1", "--data", data)
     assert done.returncode == 0, done.stderr
@@ -206,7 +206,7 @@ def test_up_again_starts_the_same_cluster(tmp_path: Path) -> None:
         assert {name: member.ports for name, member in second.state.members.items()} == {
             name: member.ports for name, member in before.members.items()
         }
-    with pytest.raises(ClusterError, match="leave --regions out"):
+    with pytest.raises(ClusterError, match="omit --regions"):
         LocalCluster(data, regions=["r2"], commands=FakeCommands()).start()
 
 

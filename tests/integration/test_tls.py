@@ -101,7 +101,7 @@ class Cluster:
 
     def reload(self, setting: str) -> None:
         """Sends SIGHUP to all processes, and waits until each has loaded the setting's files again."""
-        text = f"{setting}: loaded again"
+        text = f"{setting}: reloaded"
         before = {name: self.log(name).count(text) for name in self.processes}
         for process in self.processes.values():
             process.send_signal(signal.SIGHUP)
@@ -225,7 +225,7 @@ def test_the_log_is_read_over_tls(cluster: Cluster, files: Path) -> None:
     for options, why in (
         ({"ca": cert, "cert": cert, "key": key}, "CERTIFICATE_VERIFY_FAILED"),
         ({"cert": cert, "key": key}, "--tls-cert needs --tls-ca"),
-        ({"ca": ca, "cert": cert}, "--tls-cert goes with --tls-key"),
+        ({"ca": ca, "cert": cert}, "--tls-cert requires --tls-key"),
         ({"ca": files / "nosuch"}, "cannot be used"),
     ):
         refused = log(cluster, files, **options)
@@ -246,7 +246,7 @@ def test_a_certificate_is_replaced_while_serving(cluster: Cluster, files: Path, 
     # an incomplete new key changes nothing
     (files / "endpoint.key").write_text("-----BEGIN PRIVATE KEY-----\n")
     cluster.processes["manager"].send_signal(signal.SIGHUP)
-    until(lambda: "tls-cert: what was loaded before stays in use" in cluster.log("manager"))
+    until(lambda: "tls-cert: reload failed, keeping the previous contents" in cluster.log("manager"))
     assert cluster.shown_certificate() == after
     certify(files, "endpoint")
     until(lambda: cluster.shown_certificate() != after)

@@ -171,7 +171,7 @@ def test_requests_and_errors_are_found_by_the_id_that_clients_quote(
     assert main(["log", "--request", failed["id"], "--data", str(cluster.data_dir)]) == 0
     assert f"{failed['id']}  manager-c  127.0.0.1 anonymous  SendMessage typo" in capsys.readouterr().out
     assert main(["log", "--request", "unknown", "--data", str(cluster.data_dir)]) == 1
-    assert "no manager remembers" in capsys.readouterr().err
+    assert "no manager has a record of" in capsys.readouterr().err
 
 
 def test_a_flood_of_garbage_is_counted_on_stderr_and_listed_in_full(cluster: LocalCluster, log: Any) -> None:

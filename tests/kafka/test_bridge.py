@@ -303,7 +303,7 @@ def test_mistakes_get_one_line(broker: Broker, site: Site, tmp_path: Path, capsy
         f"--in {topic}:{queue} --kafka-settings {tmp_path}/sasl": "set sasl.mechanism",
         f"--in shadowq-test-none:{queue}": "there is no topic 'shadowq-test-none'",
         f"--out none:{topic}": "there is no queue 'none'",
-        f"--in {topic}:{queue} --out {queue}:{topic}": "would go round for ever",
+        f"--in {topic}:{queue} --out {queue}:{topic}": "the routes form a loop",
         f"--in {topic}:{queue} --kafka-settings {tmp_path}/unsafe": "remove isolation.level",
         f"--in {topic}:{queue} --kafka-settings {tmp_path}/unknown": "no.such",
     }

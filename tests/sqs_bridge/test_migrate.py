@@ -130,7 +130,7 @@ def test_a_queue_with_a_delayed_message_is_not_empty(moto: Server, shadowq: Serv
         assert "1 left" in process.stdout.readline()
         time.sleep(3)
         process.terminate()
-        assert "nothing is lost. Repeat the command" in process.stdout.read()
+        assert "nothing is lost. Rerun the command" in process.stdout.read()
         assert process.wait() == 1
 
 

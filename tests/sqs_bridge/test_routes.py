@@ -93,7 +93,7 @@ def test_nothing_overtakes_a_message_that_the_cluster_refuses(cluster, here: Sqs
         ("--from-sqs {url}.fifo={queue}", "", "would lose its order: name a FIFO target"),
         ("--to-sqs {queue}.fifo={url}", "", "would lose its order: name a FIFO target"),
         ("--to-sqs {queue}={url}.fifo", "", "name a standard target"),
-        ("--to-sqs {queue}={url} --from-sqs {url}/={queue}", "", "would go round for ever"),
+        ("--to-sqs {queue}={url} --from-sqs {url}/={queue}", "", "the routes form a loop"),
         ("--from-sqs {url}=a --from-sqs {url}=b", "", "name each source once"),
         ("--from-sqs {url}={queue} --in a:b", "", "either SQS or Kafka"),
     ],

@@ -44,7 +44,7 @@ endpoint:
   annotations: {}
   # A Secret with tls.crt and tls.key turns HTTPS on.
   tlsSecret: ""
-  # HTTPS ends at a load balancer or an Ingress. Let networkPolicy.clients admit nothing else.
+  # TLS terminates at a load balancer or an Ingress. Let networkPolicy.clients admit nothing else.
   behindTlsProxy: false
 
 # More ports of that Service, with the same certificate, access keys and networkPolicy.clients.
@@ -60,15 +60,15 @@ console:
   enabled: false
   # A Secret with tls.crt and tls.key.
   tlsSecret: ""
-  # HTTPS ends at an Ingress. Let networkPolicy.console admit nothing else.
+  # TLS terminates at an Ingress. Let networkPolicy.console admit nothing else.
   behindTlsProxy: false
-  # Where browsers reach the consoles of all regions. An open page goes on at another if its own fails.
+  # Where browsers reach the consoles of all regions. An open page fails over between them.
   urls: []
 
 managers:
-  # With autoscaling: the least number.
+  # With autoscaling: the minimum.
   replicas: 2
-  # For so long a manager that is to stop goes on serving. Load balancers must notice within this time.
+  # Graceful shutdown: how long a stopping manager keeps serving. Load balancers must notice within this time.
   stopDelaySeconds: 15
   # More options of `shadowq manager`, such as {public-url: "https://queues.example.org"}.
   settings: {}
@@ -83,7 +83,7 @@ managers:
     cpuPercent: 60
     # How far ahead load is forecast; 0 for no forecast.
     forecastMinutes: 10
-    # After how many days load repeats itself: 1, or 7 if weekends differ.
+    # Seasonality of the load, in days: 1, or 7 if weekends differ.
     seasonDays: 1
   podAnnotations: {}
   nodeSelector: {}
@@ -92,7 +92,7 @@ managers:
   priorityClassName: ""
 
 nodes:
-  # With autoscaling: the least number. Fewer than run are refused: ../README.md says how a node leaves.
+  # With autoscaling: the minimum. Scaling down is refused: ../README.md says how to remove a node.
   replicas: 1
   # How long a node may take to read its store, before Kubernetes restarts it.
   startupSeconds: 3600
@@ -128,7 +128,7 @@ topologySpread:
   topology.kubernetes.io/zone: ScheduleAnyway
   kubernetes.io/hostname: ScheduleAnyway
 
-# Before and after an upgrade, a Job waits so long for all regions to be complete. Otherwise the upgrade fails.
+# Before and after an upgrade, a Job waits this long for all regions to be healthy. Otherwise the upgrade fails.
 completeWaitSeconds: 600
 
 # Who may connect. Each list has NetworkPolicy peers, such as {ipBlock: {cidr: 10.72.0.0/16}}.
@@ -144,7 +144,7 @@ networkPolicy:
   console: []
 
 prometheus:
-  # Where KEDA asks. This Prometheus must use the ServiceMonitor.
+  # The Prometheus that KEDA queries. It must use the ServiceMonitor.
   url: ""
   # Needs the Prometheus Operator.
   serviceMonitor:
@@ -160,7 +160,7 @@ backups:
   # A Secret with variables such as AWS_ACCESS_KEY_ID, or a ServiceAccount that has a role.
   credentialsSecret: ""
   serviceAccountName: ""
-  # A PersistentVolumeClaim of yours, instead of a bucket.
+  # An existing PersistentVolumeClaim, instead of a bucket.
   claim: ""
   # A Secret with the key `key`, from `openssl rand -hex 32`.
   keySecret: ""

@@ -103,7 +103,7 @@ async function ask({ origin, left }, method, path, { body, signal, timeoutMs = T
   if (response.status === 401) leave("Your session has ended.");
   if (response.status < 500) throw new Refused(reason(response, text));
   const fromProxy = response.status > 500 && !response.headers.get("Content-Type")?.includes("json");
-  throw fromProxy ? new Error("the manager behind this proxy is away") : new Unavailable(reason(response, text));
+  throw fromProxy ? new Error("the manager behind this proxy is unreachable") : new Unavailable(reason(response, text));
 }
 
 function reason(response, text) {

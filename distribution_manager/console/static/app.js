@@ -63,7 +63,7 @@ function SignIn() {
         <${Problem} error=${error} />
         <button class="primary">Sign in</button>
       </form>
-      <p class="muted">No token? An administrator makes one with <code>shadowq operators add</code>.</p>
+      <p class="muted">No token? An administrator creates one with <code>shadowq operators add</code>.</p>
     </main>`;
 }
 

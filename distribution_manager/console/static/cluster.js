@@ -77,7 +77,7 @@ function eventsAfter(before, now) {
   const at = Date.now();
   let events = [
     ...only(now, before).map((name) => ({ at, tone: "good", text: `${name} is up` })),
-    ...only(before, now).map((name) => ({ at, tone: "bad", text: `${name} went away` })),
+    ...only(before, now).map((name) => ({ at, tone: "bad", text: `${name} went down` })),
     ...before.events,
   ];
   for (const { name: to, primaries } of now.regions) {

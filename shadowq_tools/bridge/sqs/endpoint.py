@@ -61,7 +61,7 @@ def error_of(place: str, action: str, code: str, text: str, *, by_server: bool) 
     """For the error of a call, or of an entry of a batch."""
     answer = f"{place} answers {action} with {code} ({_one_line(text)})"
     if _THROTTLED.search(code):
-        return ThrottledError(f"{answer}: if that lasts, raise its quota")
+        return ThrottledError(f"{answer}: if that persists, raise its quota")
     if by_server:
         return UnreachableError(f"{answer}: try again later")
     if _MISSING.search(code):

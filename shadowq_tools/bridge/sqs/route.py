@@ -233,7 +233,7 @@ class Route:
             self._report(obstacle.reason)
         elif obstacle is not None:
             metrics.THROTTLED.labels(*self._labels).inc()
-            log.info("%s slows down: %s", str(self), obstacle.reason)
+            log.info("%s is backing off: %s", str(self), obstacle.reason)
         return obstacle
 
     def _settle(self, lease: _Lease, target: Target, sent: list[tuple[Message, Outcome]]) -> Outcome | None:

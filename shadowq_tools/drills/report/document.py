@@ -81,16 +81,16 @@ LOSS_COLUMNS: Final = {
     "Sent before": 13,
     "Deleted before": 13,
     "Lost": 13,
-    "Came again": 13,
+    "Redelivered": 13,
 }
 TERMS: Final = {
-    "Acknowledged": "The cluster has told the sender that it has the message.",
+    "Acknowledged": "The cluster has confirmed to the sender that the message is stored.",
     "Canary queue": "A test queue, on the same processes and disks as the real queues.",
     "etcd": "The store in which managers agree on who serves a queue. Its members elect a leader.",
     "Manager, endpoint": "The process that serves applications, and its address. It stores no messages.",
     "Node, replica": "The process that stores queues, and its copy of one queue.",
     "Quorum": "A majority of a queue's replicas. The queue works as long as it has one.",
-    "Remaining regions": "The regions whose endpoint was not taken away.",
+    "Remaining regions": "The regions whose endpoint was not taken down.",
     "RPO, RTO": "Recovery point and recovery time objective: how much may be lost, and how long service may pause.",
     "Whole": "Every process is up, every replica is up to date, and every region is served.",
 }
@@ -102,7 +102,7 @@ def compose(report: Report, scenario: Scenario, timeline: Picture | None) -> Doc
         "Promised and measured": _promises(report),
         "Findings": _findings(report),
         "The measured loss": _loss(report),
-        "Distances and etcd": _realism(report),
+        "Latency and etcd": _realism(report),
         "Scope and versions": _scope(report, scenario),
         "What was done, and when": _course(facts),
         "Recovery time by region": _recoveries(report),
@@ -141,7 +141,7 @@ def _figures(report: Report, scenario: Scenario) -> Iterator[KeyFigure]:
     yield KeyFigure("Messages lost", value("lost", f"{report.lost or 0:,}"), f"of {acknowledged:,} acknowledged")
     if report.loss is not None:
         again = value("resurrected", f"{report.loss.came_again or 0:,}")
-        yield KeyFigure("Deleted messages that came again", again, "after the recovery")
+        yield KeyFigure("Deleted messages redelivered", again, "after the recovery")
         yield KeyFigure("From command to service", value("recovery"), f"promised: {promises.recovery_s:g} s at most")
         return
     yield KeyFigure("Recovery, remaining regions", value("recovery"), f"promised: {promises.recovery_s:g} s at most")
@@ -157,8 +157,8 @@ def _promises(report: Report) -> Iterator[Block]:
     yield Table([Column("Promised before the drill", 60), Column("Measured", 26), Column("Result", 14)], rows)
     if away := [f"{one.region} for {one.recovery_s:.1f} s" for one in report.recoveries if one.endpoint_away]:
         yield (
-            f"Clients whose own endpoint was taken away had no service: {', '.join(away)}. "
-            "The promises for the remaining regions do not cover them."
+            f"Clients whose own endpoint was taken down had no service: {', '.join(away)}. The promises for the "
+            "remaining regions do not cover them."
         )
 
 
@@ -189,10 +189,10 @@ def loss_rows(report: Report) -> list[tuple[str, ...]]:
 
 def _realism(report: Report) -> Iterator[Block]:
     yield (
-        "A real outage is silent, happens at a distance, and takes a member of etcd along, at worst its leader. "
-        "The managers measured the round trips before the drill."
+        "A real outage is silent, involves network latency, and takes down an etcd member, at worst its leader. The "
+        "managers measured the round trips before the drill."
     )
-    rows = [*surroundings(report.facts), *(("Kinder than real", text) for text in report.kinder or ())]
+    rows = [*surroundings(report.facts), *(("Milder than real", text) for text in report.kinder or ())]
     yield Table(_PAIRS, rows)
 
 
@@ -265,7 +265,7 @@ def _recoveries(report: Report) -> Iterator[Block]:
         rows = [
             (
                 one.region,
-                "taken away" if one.endpoint_away else "remained",
+                "taken down" if one.endpoint_away else "remained",
                 f"{one.recovery_s:.1f} s",
                 f"{one.baseline_s:.1f} s",
                 longest_call(one),
@@ -294,8 +294,8 @@ def longest_call(recovery: Recovery) -> str:
 
 def _messages(report: Report) -> Iterator[Block]:
     yield (
-        "Every message has its own text, and was followed from its send to its deletion. "
-        "A failed send was not acknowledged: its sender knows that it has to try again."
+        "Every message has a unique body, and was tracked from its send to its deletion. A failed send was not "
+        "acknowledged: its sender knows that it has to try again."
     )
     counts = [(one.acknowledged, one.delivered, one.lost, one.unchecked, one.unacknowledged) for one in report.messages]
     names = [*(one.region for one in report.messages), "All regions"]

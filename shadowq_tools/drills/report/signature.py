@@ -56,7 +56,9 @@ def read_key(path: Path) -> Ed25519PrivateKey:
     except (ValueError, TypeError, UnsupportedAlgorithm):
         key = None
     if not isinstance(key, Ed25519PrivateKey):
-        raise ClusterError(f"{path} is no Ed25519 key without a password: openssl genpkey -algorithm ed25519 makes one")
+        raise ClusterError(
+            f"{path} is not an Ed25519 key without a password: openssl genpkey -algorithm ed25519 makes one"
+        )
     return key
 
 

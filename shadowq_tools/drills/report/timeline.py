@@ -99,6 +99,6 @@ def _draw_faults(lane: Axes, region: str, calls: list[RecordedCall], report: Rep
         found = [gap for gap in all_gaps if during(facts.faults[recovery.fault], *gap)]
         if recovery.region == region and found:
             gap = max(found, key=lambda gap: gap[1] - gap[0])
-            label = f"{'endpoint away: ' if recovery.endpoint_away else ''}{recovery.recovery_s:.1f} s"
+            label = f"{'endpoint down: ' if recovery.endpoint_away else ''}{recovery.recovery_s:.1f} s"
             lane.plot(gap, [GAP_HEIGHT] * 2, color=INK, marker="|", markersize=4, linewidth=1.2, transform=place)
             lane.text(sum(gap) / 2, GAP_HEIGHT + 0.07, label, ha="center", fontsize=7.5, transform=place)

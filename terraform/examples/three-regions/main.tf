@@ -26,7 +26,7 @@ provider "aws" {
 }
 
 variable "endpoint" {
-  description = "The name that clients use, and the public Route 53 zone of yours that it is in. Without it, clients do not fail over."
+  description = "The DNS name that clients use, and its public Route 53 zone. Without it, clients do not fail over."
   type        = object({ name = string, zone_id = string })
   default     = null
 }

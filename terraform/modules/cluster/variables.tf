@@ -5,7 +5,7 @@ variable "name" {
 
   validation {
     condition     = can(regex("^[a-z](-?[a-z0-9])*$", var.name)) && length(var.name) <= 17
-    error_message = "name: up to 17 small letters, digits and single hyphens are allowed. With the region, it is the name of a load balancer."
+    error_message = "name: up to 17 lowercase letters, digits and single hyphens are allowed. With the region, it is the name of a load balancer."
   }
 }
 
@@ -15,7 +15,7 @@ variable "regions" {
 }
 
 variable "etcd_regions" {
-  description = "Regions with an etcd member: three or five. They cannot change later. By default the first three."
+  description = "Regions with an etcd member: three or five. They cannot change later. Default: the first three."
   type        = list(string)
   default     = null
 
@@ -31,7 +31,7 @@ variable "vpc_ids" {
 }
 
 variable "kms_key_arns" {
-  description = "The key of each region: output kms_key_arn of modules/region."
+  description = "The KMS key of each region: output kms_key_arn of modules/region."
   type        = map(string)
 }
 
@@ -46,19 +46,19 @@ variable "package" {
 }
 
 variable "etcd_version" {
-  description = "Release of etcd, from GitHub."
+  description = "etcd version, downloaded from GitHub."
   type        = string
   default     = "3.5.21"
 }
 
 variable "public_url" {
-  description = "Beginning of all queue URLs. By default what each client has called."
+  description = "Base of all queue URLs. Default: the request's Host header."
   type        = string
   default     = ""
 }
 
 variable "secret_recovery_days" {
-  description = "For how many days deleted secrets can be restored: 7 to 30, or 0 to delete them at once."
+  description = "Recovery window of deleted secrets, in days: 7 to 30, or 0 to delete them at once."
   type        = number
   default     = 7
 }

@@ -9,7 +9,7 @@ variable "zone_id" {
 }
 
 variable "image_id" {
-  description = "Amazon Linux 2023."
+  description = "AMI of Amazon Linux 2023."
   type        = string
 }
 
@@ -39,7 +39,7 @@ variable "settings" {
 }
 
 variable "scripts" {
-  description = "What the first start runs, in this order."
+  description = "Scripts to run at first boot, in order."
   type        = list(string)
 }
 
@@ -50,12 +50,12 @@ variable "volume" {
 }
 
 variable "kms_key_arn" {
-  description = "Encrypts the disks."
+  description = "KMS key that encrypts the disks."
   type        = string
 }
 
 variable "alarm_actions" {
-  description = "What an alarm notifies, such as the ARN of an SNS topic."
+  description = "Alarm actions, such as the ARN of an SNS topic."
   type        = list(string)
   default     = []
 }

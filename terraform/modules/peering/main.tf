@@ -17,7 +17,7 @@ variable "from" {
 }
 
 variable "to" {
-  description = "The same of the other region."
+  description = "Output network of modules/vpc in the other region."
   type        = object({ vpc_id = string, route_table_id = string, cidr = string, region = string })
 }
 

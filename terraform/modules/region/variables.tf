@@ -25,17 +25,17 @@ variable "vpc_id" {
 }
 
 variable "subnet_ids" {
-  description = "Subnets in different zones, from which the internet can be reached. Machines are spread over them, and the endpoint has an address in each. They cannot change later."
+  description = "Subnets in different availability zones, with outbound internet access. Machines are spread over them, and the endpoint has an address in each. They cannot change later."
   type        = list(string)
 }
 
 variable "cluster_cidrs" {
-  description = "Networks of all VPCs of the cluster."
+  description = "CIDR blocks of all VPCs of the cluster."
   type        = list(string)
 }
 
 variable "client_cidrs" {
-  description = "Networks from which SQS clients may connect."
+  description = "CIDR blocks from which SQS clients may connect."
   type        = list(string)
 }
 
@@ -52,7 +52,7 @@ variable "certificate_arn" {
 }
 
 variable "endpoint" {
-  description = "The name of the endpoints of all regions, and its Route 53 zone. REGION.NAME is that of one region."
+  description = "The DNS name of the endpoints of all regions, and its Route 53 zone. REGION.NAME is that of one region."
   type        = object({ name = string, zone_id = string })
   default     = null
 }
@@ -80,7 +80,7 @@ variable "nodes" {
 }
 
 variable "instance_types" {
-  description = "Instance types of managers, nodes and the etcd member. Machines that run keep theirs until they are replaced."
+  description = "Instance types of managers, nodes and the etcd member. Running instances keep theirs until they are replaced."
   type        = object({ manager = optional(string, "c7i.large"), node = optional(string, "m7i.large"), etcd = optional(string, "t3.small") })
   default     = {}
 }
@@ -92,7 +92,7 @@ variable "node_volume" {
 }
 
 variable "image_id" {
-  description = "An image of Amazon Linux 2023 for x86_64. By default the newest at the time a machine is made."
+  description = "AMI of Amazon Linux 2023 for x86_64. Default: the latest when an instance is created."
   type        = string
   default     = null
 }
@@ -115,7 +115,7 @@ variable "aurora" {
 }
 
 variable "extras" {
-  description = "Extras of the package that managers get: drill, forecast, kafka, s3. With forecast, they use the learned forecast."
+  description = "pip extras to install on managers: drill, forecast, kafka, s3. With forecast, they use the learned forecast."
   type        = set(string)
   default     = []
 
@@ -126,7 +126,7 @@ variable "extras" {
 }
 
 variable "roles" {
-  description = "The text of a roles file, for clients without static keys: docs/roles.md. It has no secret."
+  description = "Contents of a roles file (JSON), for OIDC clients without static keys: docs/roles.md. It contains no secrets."
   type        = string
   default     = null
 
@@ -176,7 +176,7 @@ variable "bridge" {
 }
 
 variable "backups" {
-  description = "Scheduled backups of the whole cluster into a bucket of yours. The secret has their key. The schedule is systemd's OnCalendar."
+  description = "Scheduled backups of the whole cluster to your S3 bucket. The secret holds the encryption key. The schedule is systemd's OnCalendar."
   type = object({
     bucket         = string
     key_secret_arn = string
@@ -210,7 +210,7 @@ variable "snapshots_kept" {
 }
 
 variable "alarm_actions" {
-  description = "What alarms notify, such as the ARN of an SNS topic of this region."
+  description = "Alarm actions, such as the ARN of an SNS topic of this region."
   type        = list(string)
   default     = []
 }

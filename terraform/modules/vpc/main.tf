@@ -7,7 +7,7 @@ variable "name" {
 }
 
 variable "cidr" {
-  description = "A /16 that no other region has."
+  description = "A /16 CIDR block that no other region has."
   type        = string
 }
 

@@ -322,7 +322,7 @@ LARGE_ROWS = b"".join(pack(SnapshotRows([(6, key, bytes(MIB // 2))])) for key in
 @pytest.mark.parametrize(
     ("broken_source", "reason"),
     [
-        (HEAD + LARGE_ROWS + pack(SnapshotEnd(4)), "the disk had room for only"),
+        (HEAD + LARGE_ROWS + pack(SnapshotEnd(4)), "the disk had space for only"),
         (pack(SnapshotHead(SHARD, Position(1, 9, 0), bytes_min=2 * MIB)), "the queue needs 2 MiB or more"),
     ],
     indirect=["broken_source"],

@@ -28,7 +28,7 @@ def test_a_copy_stops_while_there_is_room_unless_it_is_small(free_mib: int, left
 def test_of_two_copies_that_do_not_fit_together_only_one_begins() -> None:
     room = CopyRoom(lambda: DiskSpace(90 * MIB, TOTAL_BYTES))
     first = room.claim(50 * MIB)
-    with pytest.raises(NoRoomError, match="needs 50 MiB or more, the disk has room for 30 MiB"):
+    with pytest.raises(NoRoomError, match="needs 50 MiB or more, the disk has space for 30 MiB"):
         room.claim(50 * MIB)
     room.end(first)
     room.claim(80 * MIB)

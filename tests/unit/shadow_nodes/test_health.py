@@ -54,7 +54,7 @@ async def test_a_node_that_waits_for_room(start_node, connect, session) -> None:
     store.error = NoRoomError("the disk is full")
     await manager.send(append(1, sends_entry(1)))
     await until(lambda: server.core.out_of_room)
-    expected = (503, "not ready: the disk is full, and a write waits for room\n")
+    expected = (503, "not ready: the disk is full, and a write waits for free space\n")
     assert await ask(session, server.health_port, "/readyz") == await ask(session, server.port, "/readyz") == expected
     assert await ask(session, server.health_port, "/healthz") == (200, "alive\n")
     store.error = None

@@ -79,7 +79,7 @@ async def test_a_restore_that_does_not_fit_on_the_disk_gives_its_space_back(
     assert (await post(StageRows(position, 0, rows)))[0] == 200
     assert store._staged
     status, text = await post(StageRows(position, len(rows), [(6, 99, bytes(MIB))]))
-    assert (status, b"the disk had room for only" in text, store._staged) == (409, True, {})
+    assert (status, b"the disk had space for only" in text, store._staged) == (409, True, {})
     assert b"lacks an earlier part" in (await post(InstallRows(position, len(rows))))[1]
     for step in (StageRows(position, 0, rows), InstallRows(position, len(rows))):
         assert (await post(step))[0] == 200

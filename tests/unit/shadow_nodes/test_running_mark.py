@@ -373,4 +373,4 @@ def test_a_database_of_the_former_release_that_is_older_than_its_log(
     (writer.data / DATABASE).write_bytes(early)
     SqliteStore(writer.data).close()
     refuse_live_copy(writer.data)
-    assert "do not fit together" in (writer.data / CONDEMNED).read_text()
+    assert "are inconsistent" in (writer.data / CONDEMNED).read_text()

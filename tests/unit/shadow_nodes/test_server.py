@@ -443,6 +443,6 @@ async def test_a_node_whose_disk_was_set_back_says_so_once(start_node, connect, 
         await manager.welcome()
         await manager.send(TakeIncarnation("inc", f"inc+{name}", 1_700_000_000_000, 8), Fence(SHARD, TOKEN))
         assert (await manager.take(Fenced)).incarnation == "inc+m1"
-    (line,) = [record.getMessage() for record in caplog.records if "set back" in record.getMessage()]
+    (line,) = [record.getMessage() for record in caplog.records if "rolled back" in record.getMessage()]
     assert "to about 2023-11-14T22:13:20Z" in line
-    assert "You need to do nothing" in line
+    assert "No action is needed" in line

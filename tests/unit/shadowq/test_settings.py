@@ -61,10 +61,10 @@ def test_help_has_defaults_and_says_where_settings_come_from() -> None:
 @pytest.mark.parametrize(
     ("content", "variables", "message"),
     [
-        ("", {}, "region: is needed: where it runs"),
-        ("region = ", {}, "config: FILE is not TOML, where texts have quotes: Invalid value"),
+        ("", {}, "region: is required: where it runs"),
+        ("region = ", {}, "config: FILE is not TOML, where strings need quotes: Invalid value"),
         ("wait_s = 1", {}, "config: FILE has wait_s, and there is no such setting: did you mean wait-s?"),
-        ("region = 1.5", {}, "region: is neither a text, a whole number,"),
+        ("region = 1.5", {}, "region: must be a string, an integer, a boolean or"),
         ('region = "r"\nwait-s = "long"', {}, "wait-s: invalid literal for int() with base 10: 'long' (set by FILE)"),
         ('region = "r"\nwait-s = 101', {}, "wait-s: is above 100 (set by FILE)"),
         ('region = "r"', {"SHADOWQ_WAIT_S": "101"}, "wait-s: is above 100 (set by SHADOWQ_WAIT_S)"),

@@ -130,7 +130,7 @@ def test_elasticmqs_file(tmp_path: Path, text: str) -> None:
         ("queues { orders { fifo = maybe } }", "orders.fifo: 'maybe' is neither true nor false"),
         ("queues { orders { delay = 5 weeks } }", "orders.delay: '5 weeks' is not a time such as 10 seconds"),
         ("queues.orders {\n delay = ${NOT_SET} }", "line 2: unresolved: delay = ${NOT_SET} }"),
-        ("queues.orders.tags { a.b = c }", "orders.tags.a is no text: a name with a dot needs quotes"),
+        ("queues.orders.tags { a.b = c }", "orders.tags.a is not a string: a name with a dot needs quotes"),
         ('queues { orders { deadLettersQueue { name = "x" } } }', "orders.deadLettersQueue needs a name and a max"),
     ],
 )

@@ -37,7 +37,7 @@ export function ActButtons({ queue, filter, changed, off }) {
     if (!ACTS[act].needsTarget) return count({});
     openDialog(html`
       <${FormDialog} title="${capital(act)} messages" verb="Count them" act=${count}>
-        <${Field} label="To queue" name="to" required hint="An existing queue of the same kind." />
+        <${Field} label="To queue" name="to" required hint="An existing queue of the same type (standard or FIFO)." />
       <//>`);
   }
   return may("operate") && Object.keys(ACTS).map((act) => html`

@@ -41,9 +41,9 @@ export function Drill({ name }) {
     <${Heading} title=${facts.title} about=${facts.purpose}>${stateBadge(value.state)}<//>
     <${Problem} error=${error} />
     ${value.state === "running" && html`
-      <p class="note info">This drill runs. <a href="#/regions">Watch the regions.</a></p>`}
+      <p class="note info">This drill is running. <a href="#/regions">Watch the regions.</a></p>`}
     ${value.state === "silent" && html`
-      <p class="note warn">This drill is not heard any more. See <code>shadowq drill repair</code>.</p>`}
+      <p class="note warn">This drill has stopped reporting. See <code>shadowq drill repair</code>.</p>`}
     ${report && html`<${Report} report=${report} />`}
     <${Card} title="What was done"><${Timeline} label="Steps" events=${events} /><//>
     <${Card} title="Evidence" tools=${html`<small>Check the folder with <code>shadowq drill verify</code></small>`}>

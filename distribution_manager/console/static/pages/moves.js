@@ -53,7 +53,7 @@ function DrainProgress({ name }) {
 function progressOf(drain) {
   const queues = (names) => counted(names.length, "queue");
   if (drain.evacuated) return ["good", "Safe to stop and forget"];
-  if (drain.evacuating && drain.without_place.length) return ["bad", `No place for ${queues(drain.without_place)}`];
+  if (drain.evacuating && drain.without_place.length) return ["bad", `No eligible node for ${queues(drain.without_place)}`];
   if (!drain.drained) return ["info", `${queues([...new Set([...drain.primaries, ...drain.owners])])} to move`];
   if (drain.evacuating) return ["info", `${number(drain.holding.length + drain.unlisted)} replicas to move`];
   return drain.safe ? ["good", "Safe to stop"] : ["bad", `Stopping it would halt ${queues(drain.without_quorum)}`];
@@ -64,7 +64,7 @@ export function DrainButton({ cluster, name }) {
   const begin = () => openDialog(html`<${Drain} names=${[name]} />`);
   const end = () => confirmAct({
     title: `End the drain of ${name}`,
-    text: "Primaries, owners and new replicas may come to it again.",
+    text: "Primaries, owners and new replicas may be placed on it again.",
     verb: "End drain",
     act: () => post("drain", { name, undo: 1 }).then(() => `The drain of ${name} has ended.`),
   });
@@ -85,7 +85,7 @@ function Drain({ names }) {
       <${Field} label="Node or region" name="name" options=${names.map((name) => [name, name])} />
       <${Field} label="What leaves" name="path" hint="Clients are served meanwhile." options=${[
         ["drain", "Primaries and owners: for maintenance"],
-        ["evacuate", "All replicas, too: it leaves for good"],
+        ["evacuate", "All replicas, too: for decommissioning"],
       ]} onChange=${(event) => setPath(event.target.value)} />
     <//>`;
 }

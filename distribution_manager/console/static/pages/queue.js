@@ -59,7 +59,7 @@ export function Queue({ cluster, name }) {
       Messages: number(queue.depth),
       "In flight": number(queue.in_flight),
       "Oldest message": oldest(queue),
-      "Time for a send": milliseconds(activity?.queues.find((one) => one.name === name)?.send_ms),
+      "Send latency": milliseconds(activity?.queues.find((one) => one.name === name)?.send_ms),
       ...(sharded ? { Shards: queue.shards } : { Primary: cluster.node(queue.primary).region }),
     }} />
     <${Messages} queue=${name} sharded=${sharded} changes=${changes} changed=${changed} />

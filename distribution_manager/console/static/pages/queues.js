@@ -36,7 +36,7 @@ export function Queues({ cluster }) {
   const pages = Math.max(1, Math.ceil(matches / PAGE_ROWS));
   const turn = (to) => () => setView({ ...view, page: to });
   return html`
-    <${Heading} title="Queues" about="What waits, how fast it moves, and where it is kept.">
+    <${Heading} title="Queues" about="Backlog, throughput and placement of each queue.">
       ${may("administer") && html`
         <button class="primary" onClick=${() => openDialog(html`<${NewQueue} cluster=${cluster} />`)}>
           <${Icon} of=${Plus} />Create queue

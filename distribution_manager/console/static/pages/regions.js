@@ -21,7 +21,7 @@ export function Regions({ cluster }) {
       <${Card} title="Primaries"><${Chart} samples=${clusters} lines=${lines(primariesIn)} /><//>
       <${Card} title="Requests per second"><${Chart} samples=${requests} lines=${lines(requestsIn)} /><//>
       <${Latencies} cluster=${cluster} />
-      <${Card} title="While you watched">
+      <${Card} title="Recent events">
         ${events.length
           ? html`<${Timeline} label="Events" events=${events} />`
           : html`<p class="empty">Nothing has failed or moved since you opened the console.</p>`}

@@ -48,7 +48,7 @@ def test_a_keys_file_is_read_again_when_it_changes(tmp_path: Path, caplog: pytes
     path.write_text("[")
     files.reload()
     assert keys.find("AKIA2") is not None
-    assert "keys-file: what was loaded before stays in use" in caplog.text
+    assert "keys-file: reload failed, keeping the previous contents" in caplog.text
     assert SECRET not in caplog.text
 
 

@@ -62,7 +62,7 @@ def test_a_grant_that_matches_no_queue_gets_a_warning(tmp_path: Path, caplog: py
     path, grant = tmp_path / "keys", {"queues": ["jobs-?.fifo", "*", "arn:aws:sqs:*:*:jobs"]}
     path.write_text(json.dumps([{"access_key_id": "AKIA1", "user": "me", "secret": SECRET, "grants": [grant]}]))
     assert list(read_keys_file(path)) == ["AKIA1"]
-    assert caplog.messages == [f"{path}: AKIA1: 'arn:aws:sqs:*:*:jobs' grants nothing: it is no queue name"]
+    assert caplog.messages == [f"{path}: AKIA1: 'arn:aws:sqs:*:*:jobs' grants nothing: it is not a queue name"]
 
 
 def test_keys_file(tmp_path: Path) -> None:

@@ -130,7 +130,7 @@ async def test_rotated_keys_are_fetched_but_not_for_each_token(manager: Manager,
     [
         (401, b"", "status 401"),
         (200, b"<html>", "JSON"),
-        (200, b"{}", "calls itself"),
+        (200, b"{}", "its issuer is"),
         (200, b" " * 300_000, "more than"),
     ],
     ids=range(4),
@@ -218,7 +218,7 @@ async def test_sessions_share_their_roles_limit(manager: Manager, issuer: LocalI
     [
         ("roles", {"subject": ["a"]}, "unknown field 'subject'"),
         ("roles", {"grants": [{"queue": ["a"]}]}, "unknown field 'queue'"),
-        ("roles", {"grants": [{"actions": ["Send"]}]}, "not an action"),
+        ("roles", {"grants": [{"actions": ["Send"]}]}, "not an SQS action"),
         ("roles", {"grants": [{"queues": ["arn:aws:sqs:a"]}]}, "not ARNs"),
         ("roles", {"subjects": ["*"]}, "role 'billing': subjects"),
         ("roles", {"issuers": ["other"]}, "issuers: must be"),

@@ -49,7 +49,7 @@ def test_a_manager_that_has_not_read_etcd() -> None:
 
 def test_a_manager_that_starts_waits_for_most_nodes(cluster: Cluster) -> None:
     cluster.link("ab")
-    assert cluster.health.not_ready() == "this manager starts: 2 of 4 nodes linked, 1 of this region's 1"
+    assert cluster.health.not_ready() == "this manager is starting: 2 of 4 nodes linked, 1 of this region's 1"
     cluster.now_s = START_SECONDS
     assert cluster.health.not_ready() == "", "from now on, it depends on what the manager reaches"
     cluster.restart()
@@ -60,7 +60,7 @@ def test_a_manager_that_starts_waits_for_most_nodes(cluster: Cluster) -> None:
 
 def test_a_manager_that_starts_waits_less_for_the_node_of_its_region(cluster: Cluster) -> None:
     cluster.link("bcd")
-    assert cluster.health.not_ready() == "this manager starts: 3 of 4 nodes linked, 0 of this region's 1"
+    assert cluster.health.not_ready() == "this manager is starting: 3 of 4 nodes linked, 0 of this region's 1"
     cluster.now_s = NEAR_NODES_SECONDS
     assert cluster.health.not_ready() == ""
 

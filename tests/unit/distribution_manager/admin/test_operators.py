@@ -97,11 +97,11 @@ async def test_a_removed_operator_is_refused_at_once(shell: Shell) -> None:
     assert (await shell.run(SECRET, "operators", "remove", "ann"))[:2] == (0, "removed: ann\n")
     status, _, error = await shell.run(token, "operators", "list")
     assert status == FAILED
-    assert "has another secret than this manager" in error
+    assert "secret or token is wrong or missing" in error
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "two words"])
 async def test_every_operator_has_a_name_that_logs_can_show(shell: Shell, name: str) -> None:
     status, _, error = await shell.run(SECRET, "operators", "add", name, "--role", "administer")
     assert status == FAILED
-    assert f"{name!r} is no name of an operator" in error
+    assert f"{name!r} is not a valid operator name" in error

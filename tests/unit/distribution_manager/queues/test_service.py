@@ -138,9 +138,9 @@ async def test_a_former_record_in_a_restored_etcd_is_not_changed() -> None:
     manager.core.env.version = 2
     queue = await manager.queues.create_queue("orders", {"ShadowFactor": "0"}, {})
     await manager.submit(queue.shard(0), Configure(Settings(version=queue.version + 1, retention_ms=1_209_600_000)))
-    with pytest.raises(UnavailableError, match="a former record of queue orders"):
+    with pytest.raises(UnavailableError, match="an outdated record of queue orders"):
         await manager.queues.change_queue(queue, INTERNAL, {"DelaySeconds": "7"})
-    with pytest.raises(UnavailableError, match="a former record of queue orders"):
+    with pytest.raises(UnavailableError, match="an outdated record of queue orders"):
         await manager.queues.create_queue("orders", {"MessageRetentionPeriod": "1209600"}, {})
     assert manager.find("orders") == queue
     assert manager.machine(queue.shard(0)).settings.retention_ms == 1_209_600_000

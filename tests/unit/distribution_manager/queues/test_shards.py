@@ -162,7 +162,7 @@ FAST = {"DeduplicationScope": "messageGroup", "FifoThroughputLimit": "perMessage
         ("q.fifo", {"Acknowledge": "first"}, "needs a standard queue"),
         ("q", {"Acknowledge": "first", "MaxMessagesPerShard": "10"}, "without MaxMessagesPerShard"),
         ("q", {"Acknowledge": "first", "MaxBytesPerShard": "2000000"}, "without MaxBytesPerShard"),
-        ("q", {"MaxBytesPerShard": "1048575"}, "from 1048576 to 999999999999999. A shard must have room"),
+        ("q", {"MaxBytesPerShard": "1048575"}, "from 1048576 to 999999999999999. A shard must fit"),
         ("q", {"MaxBytesPerShard": "1GB"}, "Must be an integer"),
         ("q", {"Shards": "0"}, "from 1 to 32"),
         ("q.fifo", {"Shards": "2"}, "FifoThroughputLimit=perMessageGroupId"),

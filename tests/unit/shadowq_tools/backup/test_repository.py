@@ -116,7 +116,7 @@ def test_pruning_is_refused_beside_a_running_backup(place: Place) -> None:
     add(place, 1, b"old")
     with writing(place.repository) as writer:
         manifest = manifest_of(writer, 2, b"new")
-        assert "another command writes" in place.backup("prune", "--keep-last", 1, status=1)
+        assert "another command is writing" in place.backup("prune", "--keep-last", 1, status=1)
         writer.commit(manifest)
     assert place.backup("check")["intact"] == [1, 2]
 

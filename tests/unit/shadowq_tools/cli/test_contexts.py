@@ -75,7 +75,7 @@ def test_the_file_of_contexts_is_private_and_has_no_secret(home: Path, secret: P
         (["add", "local", "--data", "x"], "local is always the cluster in .shadowq"),
         (["add", "live", "--manager", "x"], "--manager: 'x' is not host:port"),
         (["add", "live", "--manager", NOBODY, "--secret-file", "/nowhere"], "--secret-file: /nowhere cannot be read"),
-        (["add", "live", "--data", "x", "--tls-ca", "y"], "--tls-ca goes with --manager"),
+        (["add", "live", "--data", "x", "--tls-ca", "y"], "--tls-ca requires --manager"),
         (["use", "nowhere"], "there is no context 'nowhere': choose one of local"),
         (["remove", "local"], "local is always there"),
     ],

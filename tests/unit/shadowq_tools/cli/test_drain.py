@@ -47,4 +47,4 @@ def test_it_ends_when_two_looks_in_a_row_find_nothing(drain: Any, capsys: pytest
 
 def test_it_names_the_queues_that_do_not_move(drain: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert drain(BEGUN) == FAILED
-    assert "r1 is not drained: no other place can take p, q" in capsys.readouterr().err
+    assert "r1 is not drained: no other node can take p, q" in capsys.readouterr().err

@@ -77,7 +77,7 @@ def test_it_names_the_queues_that_no_other_region_can_take(watch: Any, capsys: p
     status, _ = watch(BEGUN, COPYING, COPYING | {"copying": 0, "holding": ["p"], "without_place": ["p"]})
     assert status == FAILED
     error = capsys.readouterr().err
-    assert "no other region has a fit node for 1 queues (p). Add a node in another region, or lower" in error
+    assert "no other region has an eligible node for 1 queues (p). Add a node in another region, or lower" in error
 
 
 def test_queues_that_etcd_lacks_are_not_left_behind(watch: Any, capsys: pytest.CaptureFixture[str]) -> None:
@@ -89,7 +89,7 @@ def test_a_long_copy_is_no_standstill(watch: Any, capsys: pytest.CaptureFixture[
     assert watch(BEGUN, *[COPYING] * 1_000, DONE)[0] == 0
     capsys.readouterr()
     assert watch(BEGUN)[0] == FAILED
-    assert "nothing has moved for 60 s. Look at the status of p, q" in capsys.readouterr().err
+    assert "nothing has moved for 60 s. Check the status of p, q" in capsys.readouterr().err
 
 
 def test_it_can_be_undone(watch: Any, capsys: pytest.CaptureFixture[str]) -> None:
@@ -97,4 +97,4 @@ def test_it_can_be_undone(watch: Any, capsys: pytest.CaptureFixture[str]) -> Non
     assert (status, managers.undone) == (0, True)
     assert "r1 is not evacuated any more" in capsys.readouterr().out
     assert watch(BEGUN, BEGUN | {"evacuating": False})[0] == FAILED
-    assert "somebody has ended the evacuation" in capsys.readouterr().err
+    assert "the evacuation was cancelled" in capsys.readouterr().err

@@ -90,7 +90,7 @@ def test_a_wrong_argument_of_a_node_gives_one_line(capsys: pytest.CaptureFixture
 
 def test_a_wrong_setting_of_a_manager_gives_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     assert cli.main(["manager", "--name", "m", "--region", "r"]) == FAILED
-    assert capsys.readouterr().err.startswith("shadowq: etcd: is needed: etcd's client endpoints")
+    assert capsys.readouterr().err.startswith("shadowq: etcd: is required: etcd's client endpoints")
 
 
 def test_an_unreachable_etcd_gives_one_line(
@@ -106,8 +106,8 @@ def test_an_unreachable_etcd_gives_one_line(
     [
         (["a", "a"], None, "different names"),
         (["a b"], None, "not a region's name"),
-        (None, 65535, "leaves no room"),
-        (None, -1, "leaves no room"),
+        (None, 65535, "is out of range"),
+        (None, -1, "is out of range"),
     ],
 )
 def test_wrong_regions_and_ports_are_refused(regions: list[str] | None, port: int | None, text: str) -> None:

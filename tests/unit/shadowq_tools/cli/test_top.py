@@ -10,7 +10,7 @@ from shadowq_tools.cli import top
 STOPPED = {"state": "unavailable", "reason": "no quorum", "count": 1, "queues": ["orders"]}
 OUTAGE = [
     "queue orders cannot be used: no quorum",
-    "m cannot reach etcd: what it knows of queues, keys and members is 23 s old",
+    "m cannot reach etcd: its cache of queues, keys and members is 23 s old",
 ]
 
 

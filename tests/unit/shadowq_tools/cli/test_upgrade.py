@@ -70,10 +70,10 @@ def finish(monkeypatch: pytest.MonkeyPatch) -> Any:
 def test_it_ends_when_all_shards_have_followed(finish: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert finish(7, 3, 0) == 0
     assert capsys.readouterr().out.startswith(
-        "the upgrade is finished: the cluster works at version 2\nif you come from release 0.1, restart the nodes"
+        "the upgrade is finished: the cluster is at version 2\nif you upgraded from release 0.1, restart the nodes"
     )
 
 
 def test_it_says_how_many_shards_do_not_follow(finish: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert finish(7, 3) == FAILED
-    assert "works at version 2, but 3 shards do not yet" in capsys.readouterr().err
+    assert "is at version 2, but 3 shards do not yet" in capsys.readouterr().err

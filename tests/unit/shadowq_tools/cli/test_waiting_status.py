@@ -69,7 +69,7 @@ def test_it_fails_with_what_is_missing(
 ) -> None:
     answers(last)
     assert main(COMMAND) == 1
-    assert f"the cluster is not complete: {problem}" in capsys.readouterr().err
+    assert f"the cluster is not healthy: {problem}" in capsys.readouterr().err
 
 
 def test_every_manager_that_was_named_has_to_answer(
@@ -79,4 +79,4 @@ def test_every_manager_that_was_named_has_to_answer(
     answers(report())
     monkeypatch.setattr(AdminClient, "silent", lambda _: ["manager-2:9424"])
     assert main(COMMAND) == 1
-    assert "the cluster is not complete: no manager answers at manager-2:9424" in capsys.readouterr().err
+    assert "the cluster is not healthy: no manager answers at manager-2:9424" in capsys.readouterr().err

@@ -72,14 +72,14 @@ def test_nothing_is_counted_in_a_queue_that_was_not_emptied() -> None:
 @pytest.mark.parametrize("option", ["--data=x", "--manager=x", "--context=x", "--site=x", "--region=x", "--by-hand"])
 def test_no_cluster_can_be_named(option: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["drill", "run", "two-regions-lost", "--yes", option]) == 1
-    assert f"its own: leave {option.partition('=')[0]} out" in capsys.readouterr().err
+    assert f"its own: omit {option.partition('=')[0]}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
     ("old", "new", "reason"),
     [
         ("[load]", '[[steps]]\nfault = "kill"\ntarget = "region"\naway_s = 90\n[load]', "either"),
-        ("wait_s", "outage_s", "outage_s out"),
+        ("wait_s", "outage_s", "omit failed_calls and outage_s"),
         ("cut_off_s = 3", "cut_off_s = -1", "cut_off_s"),
     ],
 )

@@ -132,5 +132,5 @@ def test_dropped_members_do_not_count_for_the_quorum_of_etcd(
 
 
 def test_a_node_that_runs_with_a_given_up_store_is_not_called_unreachable() -> None:
-    assert status._state({"state": "unreachable", "given_up": True}) == "given up by a recovery"
+    assert status._state({"state": "unreachable", "given_up": True}) == "abandoned by a recovery"
     assert status._state({"state": "stopped", "given_up": True}) == "stopped"

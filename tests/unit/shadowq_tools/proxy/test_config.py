@@ -37,7 +37,7 @@ def test_endpoints_keep_their_order() -> None:
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        ("", "endpoints: is needed"),
+        ("", "endpoints: is required"),
         ("--endpoints ,", "at least one URL"),
         ("--endpoints q1:9324", "is not a URL"),
         ("--endpoints 'http://a b'", "is not a URL"),
