@@ -260,7 +260,7 @@ class ManagerDriver:
             self._carry_out(self.core.take_work())
             self._set_alarm()
         except Exception:
-            log.exception("a turn of the core failed, and what it had to do is lost")
+            log.exception("an event-loop iteration of the core failed, and its output is lost")
             self.on_fatal()
 
     def _carry_out(self, work: Work) -> None:

@@ -242,7 +242,7 @@ class NodeDriver:
     def _no_room(self, batch: NodeBatch) -> None:
         """Nothing was written. The same batch is tried again later, and no other is taken before."""
         if not self.core.out_of_room:
-            log.error("the disk is full: this node refuses all writes until there is room")
+            log.error("the disk is full: this node refuses all writes until space is freed")
         self.core.out_of_room = True
         self._retry_timer = self._loop.call_later(ROOM_RETRY_SECONDS, self.guard, self._write, batch)
 
@@ -295,7 +295,7 @@ class NodeDriver:
         if not self._write_is_long and not self.snapshots_copying:
             self.write_scheduler.observe(seconds)
         if self.core.out_of_room:
-            log.warning("the disk has room again")
+            log.warning("the disk has free space again")
             self.core.out_of_room = False
             self.wake()
         self._idle_from_s = self._loop.time() + IDLE_SECONDS
@@ -366,7 +366,7 @@ class NodeDriver:
         if self._retry_timer is not None:
             self._retry_timer.cancel()
         for writer in list(self._links.values()):
-            writer.abort("this node stops")
+            writer.abort("this node is stopping")
         self._reader.shutdown(wait=False, cancel_futures=True)  # closing the store interrupts a running read
         if self._write_in_progress is not None:
             await asyncio.wait([self._write_in_progress])
@@ -375,9 +375,9 @@ class NodeDriver:
 
 def _log_set_back(former: FormerStore) -> None:
     text = (
-        "this node's disk was set back to an older state, as by a restored snapshot: it may lack what was written from "
-        "%s to about %s. Its replicas have no vote any more, and the other nodes fill them again. You need to do "
-        "nothing, unless shadowq status names queues that wait for your decision"
+        "this node's disk was rolled back to an older state, as by a restored snapshot: it may lack what was written "
+        "from %s to about %s. Its replicas cannot vote until they have resynced from other nodes. No action is "
+        "needed, unless shadowq status names queues that wait for your decision"
     )
     log.warning(text, utc_text(former.newest_ms), utc_text(former.until_ms))
 

@@ -33,8 +33,8 @@ from shadowq.protocol.node_messages import Token
 from shadowq.protocol.verdicts import AVAILABLE, STATES, QueueVerdict
 
 UNREACHABLE = "unreachable"
-NO_VOTE = "no vote, since the store is new or was set back"
-GIVEN_UP = "given up by a recovery"
+NO_VOTE = "no vote, since the store is new or was rolled back"
+GIVEN_UP = "abandoned by a recovery"
 QUARANTINED = "quarantined"
 NO_WRITES = "the disk is full or hangs"
 """Why a replica does not count."""
@@ -42,7 +42,7 @@ NO_WRITES = "the disk is full or hangs"
 UNLOCKED = Token(1, 0)
 """Of a new shard whose first owner has yet to take the lock: see Planner.first_record."""
 _RECOVER = "shadowq recover shows what can be saved (docs/disasters.md)."
-_BRING_ETCD = "Bring a majority of etcd's members back, and restart no manager until then."
+_BRING_ETCD = "Bring a majority of etcd's members back, and do not restart managers until then."
 _ASK_AGAIN = "Ask again, or finish the upgrade."
 _CORRECT = "A manager's log has the commands that correct it."
 
@@ -119,7 +119,9 @@ class Judge:
         short = [node for node in nodes if not self._nodes[node].has_room]
         if len(nodes) - len(short) < needed:
             reason = f"sends are refused, since disk or memory is nearly full on {_names(short)}"
-            return QueueVerdict("full", "no-room", reason, "Receive and delete messages, or give these nodes more.")
+            return QueueVerdict(
+                "full", "no-room", reason, "Receive and delete messages, or add disk or memory to these nodes."
+            )
         return AVAILABLE
 
     # --- the owner -------------------------------------------------------------------------------------------------
@@ -176,7 +178,7 @@ class Judge:
             reason = f"{me} reaches no quorum, and has no report of the links of {_names(untold)}"
             return QueueVerdict("unknown", "old-release", reason, _ASK_AGAIN)
         if count <= spare:
-            reason = f"no manager that {me} hears has links to a quorum"
+            reason = f"no manager that {me} reaches has links to a quorum"
             return QueueVerdict("unavailable", "no-quorum", reason, "Repair the network between the regions.")
         faults = "; ".join(f"{_names(nodes)}: {fault}" for fault, nodes in sorted(lacking.items()))
         cause, advice = self._way_out(shard, lacking, spare)
@@ -188,14 +190,14 @@ class Judge:
         """(cause, advice). ``spare``: how many replicas a quorum can do without."""
         recovery, lost = self._recoveries.recorded, len(lacking[NO_VOTE]) + len(lacking[GIVEN_UP])
         if recovery.number and not recovery.finished:
-            return "recovering", "A recovery is not finished. If it was interrupted, repeat shadowq recover."
+            return "recovering", "A recovery is not finished. If it was interrupted, rerun shadowq recover."
         if shard in self._set_back:
-            return "set-back", "Bring newer disks back, or decide: shadowq restored."
+            return "set-back", "Bring newer disks back, or accept the loss: shadowq restored."
         if lacking[QUARANTINED] and lost + len(lacking[QUARANTINED]) > spare:
             return "quarantined", "Their logs say why. Copy their data directories first: see docs/troubleshooting.md."
         if lost > spare:
-            return "no-votes", f"Unless the former disks can be brought back: {_RECOVER}"
-        steps = [f"Make room on {_names(lacking[NO_WRITES])}, or repair the disk."] if lacking[NO_WRITES] else []
+            return "no-votes", f"Unless the original disks can be brought back: {_RECOVER}"
+        steps = [f"Free disk space on {_names(lacking[NO_WRITES])}, or repair the disk."] if lacking[NO_WRITES] else []
         if lacking[UNREACHABLE]:
             steps.append(f"Bring back {_names(lacking[UNREACHABLE])}. If that is impossible: {_RECOVER}")
         return "no-votes" if lost else "no-quorum", " ".join(steps)

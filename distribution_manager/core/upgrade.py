@@ -67,7 +67,7 @@ class Upgrade:
             if manager == env.me.manager:
                 continue
             if manager_link is None:
-                found.append(f"manager {manager} is unreachable: start it, or wait until its lease has ended")
+                found.append(f"manager {manager} is unreachable: start it, or wait until its lease has expired")
             elif manager_link.newest < NEWEST:
                 found.append(f"manager {manager} still runs release {record.version or 'unknown'}")
         return found

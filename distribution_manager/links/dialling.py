@@ -203,7 +203,7 @@ class Dialler(Generic[Out, In, Welcome]):
                         await watch.end()
             except _DIAL_ERRORS as error:
                 refused = isinstance(error, aiohttp.WSServerHandshakeError) and error.status == HTTPStatus.UNAUTHORIZED
-                reason = "it has another secret: give the cluster's secret with --secret-file"
+                reason = "it has a different secret: give the cluster's secret with --secret-file"
                 self._note_release(peer, error)
                 self._warn_once(peer, address, reason if refused else explain(error))
             except Exception:

@@ -54,7 +54,7 @@ class ManagerListener:
 
     def close(self) -> None:
         for link in self._links.values():
-            link.abort("this manager stops")
+            link.abort("this manager is stopping")
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         if not self._settings.secret.accepts(request.headers.get("Authorization", "")):

@@ -185,7 +185,7 @@ class Replica:
         try:
             return decode_entry(item.data)
         except (msgspec.MsgspecError, ValueError) as error:
-            raise UnreadableError(f"shard {self.shard}: log entry {item.seq} cannot be understood: {error}") from error
+            raise UnreadableError(f"shard {self.shard}: log entry {item.seq} cannot be decoded: {error}") from error
 
     @property
     def time_ms(self) -> int:

@@ -128,8 +128,8 @@ def in_new_format(store: SqliteStore) -> SqliteStore | LogStore:
         if not isinstance(error, NoRoomError) and not is_full(error):
             raise
         log.warning(
-            "the store keeps its former format, which is slower: the disk has no room for a copy. "
-            "Make room, and restart the node"
+            "the store keeps its old format, which is slower: the disk has no space for a copy. Free disk space, and "
+            "restart the node"
         )
         return store
     store.close(keeps_lock=True)

@@ -98,11 +98,11 @@ class _Segment:
         self.size_bytes = os.fstat(self.descriptor).st_size
         packed = os.pread(self.descriptor, _SEGMENT_HEAD.size, 0)
         if len(packed) < _SEGMENT_HEAD.size or not packed.startswith(_MAGIC):
-            raise UnreadableError(f"{path.name} is no segment of a log")
+            raise UnreadableError(f"{path.name} is not a log segment")
         head: tuple[bytes, int, bytes, int] = _SEGMENT_HEAD.unpack(packed)
         _, self.number, self.salt, crc = head
         if crc != crc32(packed[:-4]):
-            raise CorruptError(f"the head of {path.name} is damaged")
+            raise CorruptError(f"the header of {path.name} is damaged")
         if path.name != _name(self.number):
             raise UnreadableError(f"{path.name} was {_name(self.number)}")
         self.seed = crc32(self.salt)
@@ -328,7 +328,7 @@ class SegmentLog:
         if len(value) < size_bytes:
             raise UnreadableError(f"{segment.path.name} is shorter than it was")
         if crc32(value) != crc:
-            raise CorruptError(f"a content in {segment.path.name} is damaged")
+            raise CorruptError(f"a payload in {segment.path.name} is damaged")
         return value
 
     def _open(self, segment: _Segment) -> OpenFile:

@@ -96,7 +96,7 @@ class Leases:
             for delivery in list(self._held.values()):
                 self.give_back(delivery)
             if not self.flush():
-                log.warning("ShadowQ is out of reach: %d messages will be delivered again", len(self._ending))
+                log.warning("ShadowQ is unreachable: %d messages will be delivered again", len(self._ending))
 
     def _end(self, step: _Step) -> None:
         with self._changed:

@@ -74,6 +74,6 @@ def was_recovered(version: int, later_version: int) -> bool:
 
 def given_up_text(node: str) -> str:
     return (
-        f"shadowq recover has given up the store of node {node}: save what only it holds with "
-        f"shadowq recover --export {node}, then start the node with an empty store"
+        f"shadowq recover has abandoned the store of node {node}: save what only it holds with shadowq recover "
+        f"--export {node}, then start the node with an empty store"
     )

@@ -54,11 +54,11 @@ def check_peer(peer: str, oldest: int, newest: int, cluster_version: int) -> Non
     if known < cluster_version:
         # what to do comes first: the reason for which a link is closed has 123 bytes at most, and the rest is cut off
         raise WrongReleaseError(
-            f"{peer} is of an old release: start the new release there. The cluster was upgraded to version "
+            f"{peer} runs an old release: start the new release there. The cluster was upgraded to version "
             f"{cluster_version}, and the old one knows {known} at most"
         )
     if oldest > cluster_version:
         raise WrongReleaseError(
-            f"{peer} is of a release that needs version {oldest}, but the cluster works at version {cluster_version}: "
+            f"{peer} runs a release that needs version {oldest}, but the cluster is at version {cluster_version}: "
             "finish the last upgrade first, or start an older release there"
         )

@@ -24,14 +24,14 @@ log = logging.getLogger("shadowq.worker")
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="shadowq worker",
-        description="Runs the tasks of a shadowq.Worker. A first signal lets them finish; a second gives them back.",
+        description="Runs the tasks of a shadowq.Worker. A first signal lets them finish; a second requeues them.",
         epilog="The access key comes from SHADOWQ_ACCESS_KEY_ID and SHADOWQ_SECRET_ACCESS_KEY, or AWS's variables.",
     )
     parser.add_argument("app", metavar="MODULE:NAME", help="where the Worker is, such as jobs:app")
     parser.add_argument("--grpc", metavar="ADDRESSES", help="managers, the nearest first (default: $SHADOWQ_GRPC)")
     parser.add_argument("--ca-file", metavar="FILE", help="CA of their certificates (default: $SHADOWQ_CA_FILE)")
     parser.add_argument("--queues", metavar="NAMES", help="only these of its queues, comma-separated")
-    parser.add_argument("--concurrency", metavar="N", type=int, help="tasks at a time (default: the Worker's)")
+    parser.add_argument("--concurrency", metavar="N", type=int, help="maximum concurrent tasks (default: the Worker's)")
     parser.add_argument(
         "--declare", action="store_true", help="set its queues to what this code declares, as for a rollback, and exit"
     )
@@ -89,7 +89,7 @@ async def _declare(worker: Worker, client: Client) -> None:
 
 async def _run(worker: Worker, client: Client) -> None:
     def stop() -> None:
-        log.info("stopping: tasks may go on for %g s, or until the second signal", worker.grace_s)
+        log.info("stopping: tasks may keep running for %g s, or until the second signal", worker.grace_s)
         worker.stop()
 
     for number in (signal.SIGTERM, signal.SIGINT):

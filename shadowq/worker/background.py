@@ -66,9 +66,7 @@ class _Background:
                 _write(writer, (target, call))
                 result, error = await _read(reader)
         except (OSError, EOFError) as problem:
-            raise ClientError(
-                "UNAVAILABLE", f"the process that calls for this forked one has failed: {problem}"
-            ) from None
+            raise ClientError("UNAVAILABLE", f"the gRPC helper of this forked process has failed: {problem}") from None
         if error is not None:
             raise error
         return result

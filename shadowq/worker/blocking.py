@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class BlockingClient:
-    """As ``Client``. Threads may share it, it survives a fork, and it need not be closed.
+    """A synchronous ``Client``. It is thread-safe and fork-safe, and need not be closed.
 
     Without ``managers`` and ``key``, within a task, it calls the cluster of that task's worker.
     """

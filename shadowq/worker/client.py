@@ -35,7 +35,7 @@ T = TypeVar("T")
 
 
 class Options(TypedDict, total=False):
-    """What a task can ask for: tasks.proto explains each. A time without a zone is local time."""
+    """A task's options: tasks.proto explains each. A time without a zone is local time."""
 
     metadata: Mapping[str, str | bytes]
     group: str
@@ -150,8 +150,8 @@ class Client:
     """Every method raises ClientError. Use it with ``async with``, on one event loop.
 
     ``managers``: gRPC addresses, the nearest first; ``https://`` before one, or a ``ca_file``, turns TLS on.
-    ``key``: (access key id, secret). Without these, the environment counts: see docs/workers.md.
-    ``patience_s``: the longest that a call takes, with all its retries. With 0, it makes one attempt.
+    ``key``: (access key id, secret). Defaults come from the environment: see docs/workers.md.
+    ``patience_s``: a call's total timeout, including retries. With 0, it makes one attempt.
     """
 
     def __init__(
@@ -185,16 +185,16 @@ class Client:
         await self.managers.close()
 
     async def create_queue(self, queue: str, **attributes: object) -> None:
-        """``attributes``: those of SQS and of docs/tasks.md. It succeeds, too, if the queue exists with them."""
+        """``attributes``: those of SQS and of docs/tasks.md. It is idempotent if the attributes match."""
         texts = {name: text_of(value) for name, value in attributes.items()}
         await self._call("CreateQueue", pb.CreateQueueRequest(queue=queue, attributes=texts))
 
     async def attributes(self, queue: str) -> dict[str, str]:
-        """Those that were set."""
+        """Returns the attributes that were set explicitly."""
         return dict((await self._call("GetQueueAttributes", pb.GetQueueAttributesRequest(queue=queue))).attributes)
 
     async def set_attributes(self, queue: str, **attributes: object) -> None:
-        """None removes one. For a schedule: ``**{"Schedule.nightly": {"cron": "@daily", "body": "tidy up"}}``."""
+        """None unsets one. For a schedule: ``**{"Schedule.nightly": {"cron": "@daily", "body": "tidy up"}}``."""
         texts = {name: "" if value is None else text_of(value) for name, value in attributes.items()}
         await self._call("SetQueueAttributes", pb.SetQueueAttributesRequest(queue=queue, attributes=texts))
 
@@ -203,11 +203,11 @@ class Client:
         return Counts(found.waiting, found.in_flight, found.delayed)
 
     async def submit(self, queue: str, body: object, **options: Unpack[Options]) -> str:
-        """Returns the task's id. A cluster of release 0.2 may store a retry twice, unless it has a ``unique_key``."""
+        """Returns the task's id. Automatic retries are idempotent, except during an upgrade from 0.2."""
         return (await self.submit_many(queue, [NewTask(body, **options)]))[0]
 
     async def submit_many(self, queue: str, tasks: Iterable[NewTask]) -> list[str]:
-        """Stores any number of tasks, in order. An error says in ``stored`` how far it has come."""
+        """Stores any number of tasks, in order. After an error, its ``stored`` lists those that were stored."""
         messages, ids = [task.message for task in tasks], list[str]()
         if problem := order_problem(messages):
             raise ClientError("INVALID_ARGUMENT", ": ".join(problem))
@@ -261,7 +261,7 @@ class Client:
                 stream.cancel()
 
     async def wait(self, queue: str, task: str, *, group: str = "") -> Status:
-        """The task's last status, once it has ended in any way."""
+        """Waits until the task has ended, successfully or not, and returns its final status."""
         (last,) = [status async for status in self.watch(queue, task, group=group) if status.ended]
         return last
 

@@ -49,7 +49,7 @@ class Submitter(Generic[P, R]):
     def using(self, *, client: BlockingClient | None = None, **options: Unpack[Options]) -> Submitter[P, R]:
         """``mail.using(delay=60, priority=5).submit(order)``"""
         if FUNCTION in options.get("metadata", {}):
-            raise ValueError(f"the metadata entry {FUNCTION!r} is taken: it has the function's name")
+            raise ValueError(f"the metadata entry {FUNCTION!r} is reserved: it holds the function's name")
         return Submitter(self.name, self._queue, self._signature, client or self._client, self._options | options)
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Job[R]:
@@ -81,7 +81,7 @@ class Function(Submitter[P, R], Generic[P, R, D]):
         self._function = function
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> D:
-        """Runs it here and now."""
+        """Calls the function directly, without the queue."""
         return self._function(*args, **kwargs)
 
     def __reduce__(self) -> str:
@@ -166,7 +166,7 @@ class Queue:
         return replace(self._declared, attributes=attributes, functions=frozenset(self._signatures))
 
     async def declare(self, client: Client, *, force: bool = False) -> None:
-        """``force``: also over what newer code has declared. Raises ClientError, and TypeError for bad annotations."""
+        """``force``: overwrite even newer declarations. Raises ClientError, and TypeError for bad annotations."""
         for signature in self._signatures.values():
             signature.types()
         await self.declaration().apply(client, force=force)

@@ -40,11 +40,11 @@ class Job(Generic[R_co]):
 
     @property
     def output(self) -> R_co:
-        """Stands for the result in the arguments of another ``submit``. That task waits for this one."""
+        """A placeholder for the result in the arguments of another ``submit``. That task waits for this one."""
         return cast("R_co", Output(self.queue, self.group, self.id))
 
     def result(self, timeout_s: float | None = None) -> R_co:
-        """Waits for it. Raises TaskFailed, TimeoutError."""
+        """Waits for the result. Raises TaskFailed, TimeoutError."""
         return self._result_in(self._client.wait(self.queue, self.id, group=self.group, timeout_s=timeout_s))
 
     async def aresult(self) -> R_co:
@@ -59,7 +59,7 @@ class Job(Generic[R_co]):
         return await run_async(self._client, partial(Client.status, queue=self.queue, task=self.id, group=self.group))
 
     def cancel(self) -> None:
-        """Also if it runs. Tasks that wait for it become dead letters."""
+        """Cancels the task, even if it is running. Tasks that depend on it become dead letters."""
         self._client.cancel(self.queue, self.id, group=self.group, running=True)
 
     async def acancel(self) -> None:

@@ -48,8 +48,8 @@ _PASSING = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL
 class ClientError(ShadowQError):
     """``code``: gRPC's, such as "NOT_FOUND". ``request_id``: for ``shadowq log``.
 
-    ``retry_after_s``: None if it would be of no use to repeat the call. ``stored``: the ids of the first tasks of a
-    submission, which are stored all the same.
+    ``retry_after_s``: None if the error is not retryable. ``stored``: the ids of the first tasks of a
+    submission, which are stored despite the error.
     """
 
     def __init__(self, code: str, text: str) -> None:

@@ -179,7 +179,7 @@ class _Child:
         except (EOFError, OSError):
             self.kill()
             self.process.join()
-            raise RuntimeError(f"the handler's process has ended with status {self.process.exitcode}") from None
+            raise RuntimeError(f"the handler's process has exited with status {self.process.exitcode}") from None
         result, error = told
         if error is not None:
             raise error

@@ -273,7 +273,7 @@ def _done(result: object) -> pb.Report:
 
 def _failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:
     if isinstance(error, Fail):
-        log.warning("task %s of %s is given up: %s", task.id, task.queue, error)
+        log.warning("task %s of %s has failed permanently: %s", task.id, task.queue, error)
         return pb.Report(failed=pb.Failed(reason=fitted(str(error), v1.TEXT_BYTES_MAX), failure=failure_of(error)))
     delay_s = handler.backoff.after(task.attempt)
     if not isinstance(error, Retry):
@@ -287,7 +287,7 @@ def _failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:
 
 async def _give_up(held: Held) -> pb.Report:
     held.began = True
-    log.warning("task %s of %s is given up: %s", held.task.id, held.task.queue, NO_ATTEMPT_LEFT)
+    log.warning("task %s of %s has failed permanently: %s", held.task.id, held.task.queue, NO_ATTEMPT_LEFT)
     return pb.Report(failed=pb.Failed(reason=NO_ATTEMPT_LEFT))
 
 

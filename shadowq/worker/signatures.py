@@ -162,4 +162,4 @@ def read_body(text: str) -> Body:
     try:
         return msgspec.json.decode(text, type=Body)
     except _BAD_VALUE as error:
-        raise Fail(f"the body is no call of a function: {error}") from None
+        raise Fail(f"the body is not a function call: {error}") from None

@@ -42,7 +42,7 @@ class Task:
     """One attempt at a task. A unit test can make one: ``Task("body")``.
 
     ``progress``: what was saved last, also by an earlier attempt. ``cancelled``: the attempt should end. Threads cannot
-    be interrupted, so a long handler in a thread should look at it now and then.
+    be interrupted, so a long handler in a thread should check it regularly.
     """
 
     body: str
@@ -74,7 +74,7 @@ class Task:
 
 
 class Retry(Exception):
-    """Raise it to try the task again after ``delay_s``; without that, after the handler's backoff."""
+    """Raise it to retry the task after ``delay_s``; without that, after the handler's backoff."""
 
     def __init__(self, delay_s: float | None = None) -> None:
         if not 0 <= (delay_s or 0) <= RETRY_S_MAX:
@@ -84,12 +84,12 @@ class Retry(Exception):
 
 
 class Fail(Exception):
-    """Raise it, with a reason, to give the task up. It goes to the dead-letter queue; without one, it is dropped."""
+    """Raise it to fail the task without a retry. It goes to the dead-letter queue; without one, it is dropped."""
 
 
 @dataclass(frozen=True)
 class Backoff:
-    """The wait after a failed attempt doubles from ``first_s`` to ``longest_s``. Jitter shortens it by up to half."""
+    """Exponential backoff: the delay doubles from ``first_s`` to ``longest_s``. Jitter shortens it by up to half."""
 
     first_s: float = 2.0
     longest_s: float = 900.0

@@ -26,7 +26,7 @@ def key_from_environment() -> Key | None:
 
 
 def watch_token(key: Key, queue: str, tasks: Iterable[str] = (), *, group: str = "", seconds: float = TOKEN_S) -> str:
-    """For a web page. It can watch these tasks, or without tasks the queue's counts, and do nothing else."""
+    """A web page's token. It can watch these tasks, or without tasks the queue's counts, and do nothing else."""
     claims = {"queue": queue, "tasks": [tasks] if isinstance(tasks, str) else list(tasks), "group": group}
     return _signed(key, aud=WATCH_AUDIENCE, exp=int(time.time() + seconds), **claims)
 

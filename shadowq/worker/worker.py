@@ -25,7 +25,7 @@ M = TypeVar("M", bound=Middleware)
 class Worker:
     """``concurrency``: how many tasks it runs at a time. ``processes``: how many of them in processes.
 
-    ``heartbeat_s``: if it dies, others get its tasks after three times this. ``grace_s``: how long tasks may go on
+    ``heartbeat_s``: if it dies, others get its tasks after three times this. ``grace_s``: how long tasks may run
     after ``stop``.
     """
 
@@ -60,7 +60,7 @@ class Worker:
     ) -> Callable[[H], H]:
         """Makes a function the queue's handler. A plain ``def`` runs in a thread, or with ``process`` in a process.
 
-        What it returns is the task's result. After an exception, or ``timeout_s``, the task is tried again.
+        What it returns is the task's result. After an exception, or ``timeout_s``, the task is retried.
         """
         if not isinstance(queue, str):
             raise TypeError('name the queue: @app.task("emails")')
@@ -106,11 +106,11 @@ class Worker:
     def client(self) -> Client:
         """For asynchronous handlers that submit tasks."""
         if self._run is None:
-            raise RuntimeError("the worker does not run")
+            raise RuntimeError("the worker is not running")
         return self._run.client
 
     async def run(self, client: Client) -> None:
-        """Until ``stop``. It outlasts any outage. Raises ClientError if a queue is missing, or access is denied."""
+        """Runs until ``stop``, through any outage. Raises ClientError if a queue is missing, or access is denied."""
         await self._carry_out(Run(self, client, failures=None))
 
     async def drain(self, client: Client | None = None) -> list[BaseException]:
@@ -121,7 +121,7 @@ class Worker:
         return failures
 
     def stop(self) -> None:
-        """Takes no more tasks. Those that run after ``grace_s``, or at a second call, are given back.
+        """Shuts down gracefully. Tasks still running after ``grace_s``, or at a second call, are requeued.
 
         Any thread may call it. Before ``run`` has begun, it does nothing.
         """
@@ -130,7 +130,7 @@ class Worker:
 
     async def _carry_out(self, run: Run) -> None:
         if self._run is not None:
-            raise RuntimeError("the worker runs already")
+            raise RuntimeError("the worker is already running")
         self._run = run
         try:
             await run.run()

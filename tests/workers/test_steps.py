@@ -81,7 +81,7 @@ async def test_what_cannot_be_kept_is_refused(shadowq: ShadowQ) -> None:
     assert BlockingClient().counts("steps") == (1, 0, 0)
     await app.drain()
     shadowq.advance(4 * DAY_S)
-    with pytest.raises(ClientError, match="could be forgotten"):
+    with pytest.raises(ClientError, match="could expire"):
         later.submit(first.output)
 
 

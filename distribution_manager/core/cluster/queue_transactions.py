@@ -38,7 +38,7 @@ CHANGE_ATTEMPTS_MAX = 16
 READS_MAX = 100
 """Keys that one transaction reads. etcd takes 128 operations."""
 
-FORMER_RECORD = "etcd has a former record of queue {}; the newest one is being put back"
+FORMER_RECORD = "etcd has an outdated record of queue {}; the newest one is being restored"
 
 
 class AttributesDifferError(RejectedError):
@@ -99,7 +99,7 @@ def create_queue(
         return CreatedQueue(wanted, record)
     found = yield from look_up(wanted.name)
     if found is None:
-        raise QueueBusyError(f"queue {wanted.name} is being created and deleted by others")
+        raise QueueBusyError(f"queue {wanted.name} is being created and deleted concurrently")
     differing = differing_attribute(found, wanted.attributes, shadow_factor)
     if differing is not None:
         raise AttributesDifferError(differing)
@@ -176,7 +176,7 @@ def change_queue(
         outcome = yield Transaction([Compare(key, item.mod_revision)], [Put(key, encode_record(after))], [key])
         if outcome.succeeded:
             return after
-    raise QueueBusyError(f"queue {before.name} is being changed by others")
+    raise QueueBusyError(f"queue {before.name} is being changed concurrently")
 
 
 def changed(
@@ -231,4 +231,4 @@ def delete_queue(metadata: QueueMetadata, now_ms: int) -> Generator[Transaction,
         )
         if outcome.succeeded:
             return
-    raise QueueBusyError(f"queue {metadata.name} is being changed by others")
+    raise QueueBusyError(f"queue {metadata.name} is being changed concurrently")

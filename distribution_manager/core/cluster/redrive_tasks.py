@@ -136,4 +136,4 @@ def _change(queue_id: str, change: Callable[[RedriveTasks], RedriveTasks]) -> Re
         outcome = yield Transaction([Compare(key, revision)], [Put(key, encode_record(after))], [key])
         if outcome.succeeded:
             return after
-    raise RedriveBusyError("the queue's move tasks are being changed by others")
+    raise RedriveBusyError("the queue's move tasks are being changed concurrently")

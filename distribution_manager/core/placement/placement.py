@@ -196,7 +196,7 @@ def why_not(
         if chosen is site:
             reason = site.unfit and f"{site.unfit}: used only if there is no other"
         elif chosen is not None:
-            reason = site.unfit or f"{chosen.node}, in the same region, holds a replica or has less to do"
+            reason = site.unfit or f"{chosen.node}, in the same region, holds a replica or has less load"
         else:
             reason = "its region is not among AllowedRegions"
         if reason:

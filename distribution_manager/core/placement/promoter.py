@@ -277,7 +277,7 @@ class Promoter:
         elif watched.well is None or watched.well[0] != node:
             watched.well = (node, now_ms)
         elif now_ms - watched.well[1] >= self.config.failback_after_ms:
-            why = f"{node} has been well for {now_ms - watched.well[1]} ms"
+            why = f"{node} has been healthy for {now_ms - watched.well[1]} ms"
             return ShardMove(watched.leader.shard, node, change_reasons.FAILBACK, why)
         return None
 

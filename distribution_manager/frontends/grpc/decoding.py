@@ -28,7 +28,7 @@ def decode_request(kind: type[Message], data: bytes) -> Message:
             raise invalid("", f"A request has at most {FIELDS_MAX} fields, with those of its lists and maps.")
         return kind.FromString(data)
     except DecodeError:
-        raise invalid("", f"The request is no {kind.DESCRIPTOR.full_name}.") from None
+        raise invalid("", f"The request is not a valid {kind.DESCRIPTOR.full_name}.") from None
 
 
 def _has_too_many_fields(kind: type[Message], data: bytes) -> bool:

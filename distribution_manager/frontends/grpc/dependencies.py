@@ -84,8 +84,8 @@ class Dependencies:
         needed_s = (expires_ms - ends_ms - self.is_retry * RETRY_WINDOW_MS) // 1000
         if needed_s > int(queue.attributes[STATUS_RETENTION]):
             return (
-                f"The result of {name} could be forgotten before this task runs. The queue must keep results for "
-                f"{needed_s} seconds ({STATUS_RETENTION}), or have a shorter {RETENTION}."
+                f"The result of {name} could expire before this task runs. The queue must keep results for {needed_s} "
+                f"seconds ({STATUS_RETENTION}), or have a shorter {RETENTION}."
             )
         return ""
 

@@ -327,7 +327,7 @@ class HttpConnection(asyncio.Protocol):
         if answered:
             self._exchanges.append(_Exchange(None))
         else:
-            busy = Problem(503, "This manager has too many unfinished requests; repeat the request.")
+            busy = Problem(503, "This manager has too many unfinished requests; retry the request.")
             self._exchanges.append(_Exchange(None, self._problem_response(request, busy), last=True))
         self._go_on()
 

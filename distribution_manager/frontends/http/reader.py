@@ -89,10 +89,10 @@ class RequestReader:
                 return None
             request = self.partial
             problem = request.problem if request is not None else None
-            raise BadRequestError(problem or Problem(400, f"This is no HTTP request: {error}."), request) from error
+            raise BadRequestError(problem or Problem(400, f"Malformed HTTP request: {error}."), request) from error
         if self.barren_bytes:  # no request ends here
             if self.barren_bytes > HEAD_BYTES_MAX:
-                problem = Problem(431, f"A request's head has at most {HEAD_BYTES_MAX} bytes.")
+                problem = Problem(431, f"A request's headers have at most {HEAD_BYTES_MAX} bytes.")
                 raise BadRequestError(problem, self.partial)
             if len(self._fields) > FIELDS_MAX:
                 raise BadRequestError(_TOO_MANY_FIELDS, None)
@@ -186,7 +186,7 @@ class RequestReader:
 
     def _problem_of(self, headers: Headers, version: str) -> Problem | None:
         if version not in ("1.1", "1.0"):
-            return Problem(400, f"HTTP/{version} is not understood: HTTP/1.1 is.")
+            return Problem(400, f"HTTP/{version} is not supported: HTTP/1.1 is.")
         hosts = len(headers.getall("host")) if "host" in headers else 0
         if hosts > 1 or (hosts == 0 and version == "1.1") or len(headers.get("host", "")) > HOST_CHARACTERS_MAX:
             return Problem(400, f"A request has one Host header, of at most {HOST_CHARACTERS_MAX} characters.")
@@ -195,7 +195,7 @@ class RequestReader:
             if version == "1.0":
                 return Problem(400, "HTTP/1.0 has no Transfer-Encoding.")
             if coding.lower() != "chunked":
-                return Problem(501, "Transfer-Encoding: only chunked is understood.")
+                return Problem(501, "Transfer-Encoding: only chunked is supported.")
         length = headers.get("content-length")
         if length is not None and length.isdigit() and int(length) > self._body_bytes_max:
             return self._too_large()

@@ -209,7 +209,7 @@ def sqs_error(error: Exception, *, query: bool = False) -> SqsError:
         return refusal_error(error.reason)
     for kind, family in _KINDS.items():
         if isinstance(error, family):
-            return SqsError(kind, str(error) or "There was no answer in time; repeat the request.")
+            return SqsError(kind, str(error) or "There was no answer in time; retry the request.")
     return SqsError(errors.INTERNAL_FAILURE, "The request failed because of an internal error.")
 
 

@@ -249,7 +249,7 @@ def check(claim: Claim, keys: SigningKeys, message: SignedRequest) -> None:
     declared = headers.get("x-amz-content-sha256")
     if declared is not None and declared != digest:
         if declared.startswith(("UNSIGNED-PAYLOAD", "STREAMING-")):
-            raise _mismatch(f"The body must be signed: {declared[:40]} is not taken.")
+            raise _mismatch(f"The body must be signed: {declared[:40]} is not accepted.")
         raise _mismatch("The provided x-amz-content-sha256 header does not match what was computed.")
     expected = sign(keys.of(claim.terms.scope), claim, canonical_request(message, claim.terms.names, digest, presigned))
     if not hmac.compare_digest(expected, claim.signature.encode("utf-8", "surrogateescape")):

@@ -132,7 +132,7 @@ async def _change_policy(call: Call, queue: QueueMetadata, edit: Callable[[list[
         except ChangedMeanwhileError:
             continue
         return
-    raise UnavailableError(f"The policy of queue {queue.name} is being changed by others.")
+    raise UnavailableError(f"The policy of queue {queue.name} is being changed concurrently.")
 
 
 def _permission(request: AddPermissionRequest) -> tuple[str, list[str], list[str]]:

@@ -203,7 +203,7 @@ def load(rows: Iterable[Row], reader: RowReader) -> State:
             elif kind not in READ_ON_DEMAND:
                 _load_row(state, kind, key, value)
         except (msgspec.MsgspecError, ValueError, LookupError) as error:
-            raise UnreadableError(f"row ({kind}, {key}) cannot be understood: {error!r}") from error
+            raise UnreadableError(f"row ({kind}, {key}) cannot be decoded: {error!r}") from error
     state.mix_scopes()
     try:
         state.rebuild_order()

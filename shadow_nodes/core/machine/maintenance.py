@@ -83,8 +83,8 @@ def upgrade(state: State, command: Upgrade) -> None:
     """
     if command.version > NEWEST:
         raise UnreadableError(
-            f"the log goes on at version {command.version}, and this release knows version {NEWEST} at most: "
-            "start the newer release again"
+            f"the log continues at version {command.version}, and this release knows version {NEWEST} at most: start "
+            "the newer release again"
         )
     if state.version == 1 and command.version > 1:
         state.accepted.use_all(state.now_ms)

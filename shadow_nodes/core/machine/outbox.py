@@ -204,7 +204,7 @@ def _content_in(row: bytes, number: int) -> Content:
     try:
         return _decode_message(row).content
     except msgspec.MsgspecError as error:
-        raise UnreadableError(f"row ({Kind.OUTBOX}, {number}) cannot be understood: {error}") from error
+        raise UnreadableError(f"row ({Kind.OUTBOX}, {number}) cannot be decoded: {error}") from error
 
 
 def _read_moving(read_former: Callable[[], Content], rows: RowReader, number: int) -> Content:

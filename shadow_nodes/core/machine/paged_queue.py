@@ -104,7 +104,7 @@ class PagedQueue:
         try:
             page = decode_page(self._rows.read(self._kind, number))
         except msgspec.MsgspecError as error:
-            raise UnreadableError(f"row ({self._kind}, {number}) cannot be understood: {error}") from error
+            raise UnreadableError(f"row ({self._kind}, {number}) cannot be decoded: {error}") from error
         expected = min(PAGE_MESSAGES, self.next - number * PAGE_MESSAGES)
         if len(page) != expected:
             raise UnreadableError(f"row ({self._kind}, {number}) has {len(page)} messages instead of {expected}")

@@ -82,7 +82,7 @@ class Pages:
         try:
             page = self.cached[number] = decode(data)
         except msgspec.MsgspecError as error:
-            raise UnreadableError(f"row ({kind}, {number}) cannot be understood: {error}") from error
+            raise UnreadableError(f"row ({kind}, {number}) cannot be decoded: {error}") from error
         return page
 
     def add(self, kind: int, keys: list[Any], values: list[Any], children: list[int]) -> int:

@@ -214,12 +214,12 @@ class Database:
                 pause_s = RETRY_SECONDS if reason else 0
                 if str(error) != reason:
                     reason = str(error)
-                    log.warning("the database cannot be used, still trying: %s", reason)
+                    log.warning("the database cannot be used, retrying: %s", reason)
                 if time.monotonic() - began_s >= OUTAGE_SECONDS_MAX or self._closing.wait(pause_s):
                     raise OSError(f"the database cannot be used: {reason}") from None
             else:
                 if reason:
-                    log.warning("the database is back after %.1f s, and lacks nothing", time.monotonic() - began_s)
+                    log.warning("the database is back after %.1f s, with no data lost", time.monotonic() - began_s)
                 return result
 
     def stop_waiting(self) -> None:
@@ -238,7 +238,8 @@ def _not_ours(known: Stamp, rows: Rows) -> Exception:
     found = Stamp(*rows[0])
     if found.writes < known.writes:
         return NotOursError(
-            f"the database lacks the last {known.writes - found.writes} transactions that it has acknowledged, "
-            "as after a failover to a standby that was behind: start this node again, and the other nodes fill it"
+            f"the database lacks the last {known.writes - found.writes} transactions that it has acknowledged, as "
+            "after a failover to a standby that was behind: start this node again, and it resyncs from the other "
+            "nodes"
         )
     return NotOursError("another process has written to this node's database: only one may use it")

@@ -28,8 +28,8 @@ def parse_store(text: str) -> str | None:
     # wider than the grammar of URLs: people forget to escape the "/" and "@" in their passwords
     if re.search(r":.*@", rest, re.DOTALL) or re.search(r"(password|secret)\s*=", unquote(rest), re.IGNORECASE):
         raise ValueError(
-            "the URL has a password, which lists of processes would show: "
-            "put the password into a file, and name that with store-password-file"
+            "the URL has a password, which would be visible in the process list: put the password into a file, and "
+            "name that with store-password-file"
         )
     return text
 

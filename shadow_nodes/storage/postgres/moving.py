@@ -52,7 +52,7 @@ def _copy_in(location: Location, name: NodeName, path_dir: Path) -> None:
         lock = DirectoryLock(path_dir)
         stack.callback(lock.release)
         if not has_store(path_dir):
-            raise ConfigError(f"move-store: {path_dir} has no embedded store: check data, or leave move-store out")
+            raise ConfigError(f"move-store: {path_dir} has no embedded store: check data, or omit move-store")
         database = stack.enter_context(closing(Database(location)))
         row = find_store(database, name, path_dir)
         source = stack.enter_context(closing(embedded.open_locked(path_dir, lock)))

@@ -45,8 +45,8 @@ def open_or_replace(location: Location, name: NodeName, path_dir: Path) -> tuple
         row = find_store(database, name, path_dir)
         if has_store(path_dir):
             raise ConfigError(
-                f"store: this node has an embedded store in {path_dir}: "
-                "run this command once with --move-store to-postgresql, or leave store out"
+                f"store: this node has an embedded store in {path_dir}: run this command once with --move-store "
+                "to-postgresql, or omit store"
             )
         if row is None and marked is None:
             schema.create(connection, name, Phase.IN_USE, 0)
@@ -87,7 +87,7 @@ def find_store(database: Database, name: NodeName, path_dir: Path) -> schema.Sto
         )
     if phase == Phase.MOVING_IN and mark.exists():
         raise ConfigError(
-            f"store: {url} was set back to an unfinished copy of this node's store: restore a later state of it; "
+            f"store: {url} was rolled back to an unfinished copy of this node's store: restore a later state of it; "
             f"only if all other nodes are healthy, rename the schema shadowq and remove {mark}"
         )
     return row
@@ -112,8 +112,8 @@ def load(database: Database, name: NodeName, mark_dir: Path | None) -> PostgresS
         doubt = f"has changed its timeline from {row.timeline} to {database.timeline}, and may lack transactions"
     if doubt:
         log.warning(
-            "the database %s. This node's replicas have no vote until the other nodes have filled them again. "
-            "You need to do nothing, unless shadowq status names queues that wait for your decision",
+            "the database %s. This node's replicas cannot vote until they have resynced from other nodes. No action "
+            "is needed, unless shadowq status names queues that wait for your decision",
             doubt,
         )
         catalog.identity = _set_back(catalog.identity)
@@ -135,8 +135,8 @@ def explaining(location: Location) -> Iterator[None]:
         yield
     except UnavailableError as error:
         raise ConfigError(
-            f"store: cannot use {location.url}: {error}; "
-            "check the URL and store-password-file, and that the server runs and is no standby"
+            f"store: cannot use {location.url}: {error}; check the URL and store-password-file, and that the server "
+            "is running and is not a standby"
         ) from error
     except StatementError as error:
         if error.state != NO_PRIVILEGE:

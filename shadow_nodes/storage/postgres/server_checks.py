@@ -11,8 +11,8 @@ from shadow_nodes.storage.postgres.location import Location
 from shadowq.protocol.errors import ConfigError
 
 REQUIRED = {
-    "fsync": ("on", "a loss of power loses acknowledged messages"),
-    "full_page_writes": ("on", "a loss of power can damage the store"),
+    "fsync": ("on", "a power failure loses acknowledged messages"),
+    "full_page_writes": ("on", "a power failure can damage the store"),
     "zero_damaged_pages": ("off", "damaged rows vanish unnoticed"),
     "ignore_checksum_failure": ("off", "damaged pages are used"),
     "autovacuum": ("on", "the space of deleted messages is never used again"),
@@ -60,7 +60,7 @@ def _check(found: dict[str, str], *, is_durable: bool) -> None:
     for name, (value, otherwise) in REQUIRED.items():
         if found.get(name, value) == value or (is_durable and name in OF_LOCAL_DISKS):
             continue
-        other_way = ", or set store-is-durable if its storage does without" if name in OF_LOCAL_DISKS else ""
+        other_way = ", or set store-is-durable if its storage does not need it" if name in OF_LOCAL_DISKS else ""
         raise ConfigError(
             f"store: the database has {name} = {found[name]}, so {otherwise}: give it {name} = {value}{other_way}"
         )

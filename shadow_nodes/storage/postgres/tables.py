@@ -122,7 +122,7 @@ def decode(intact: bytes, kind: type[T], what: str) -> T:
     try:
         return msgspec.msgpack.decode(intact, type=kind)
     except (msgspec.MsgspecError, ValueError) as error:
-        raise UnreadableError(f"{what} cannot be understood: {error}") from error
+        raise UnreadableError(f"{what} cannot be decoded: {error}") from error
 
 
 def select_page(columns: str, keys: KeyRange, rows_max: int, bytes_max: int) -> Statement:

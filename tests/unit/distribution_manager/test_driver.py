@@ -68,7 +68,7 @@ async def test_a_turn_that_fails_ends_the_process(
     monkeypatch.setattr(driver.core, "flush", lambda: 1 // 0)
     driver.enter()
     await failed.wait()
-    assert "a turn of the core failed" in caplog.text
+    assert "an event-loop iteration of the core failed" in caplog.text
 
 
 async def test_a_driver_that_is_closed_has_not_failed(driver: ManagerDriver) -> None:

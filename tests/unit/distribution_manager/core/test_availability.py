@@ -35,7 +35,7 @@ def test_two_new_stores_leave_only_a_recovery(world: World) -> None:
         world.replace_store(name)
     found = verdict(world)
     assert (found.state, found.cause) == ("unavailable", "no-votes")
-    assert found.advice.startswith("Unless the former disks can be brought back: shadowq recover")
+    assert found.advice.startswith("Unless the original disks can be brought back: shadowq recover")
 
 
 def test_nodes_that_are_away_can_be_brought_back(world: World) -> None:

@@ -120,7 +120,7 @@ def test_a_node_refuses_managers_that_could_not_read_its_logs() -> None:
     old = Hello(OLDEST, "test", "old", 1, "a")
     node.core.connected(98, old, node.now())
     finish(world)
-    with pytest.raises(ProtocolError, match=r"manager old is of an old release: start the new release there"):
+    with pytest.raises(ProtocolError, match=r"manager old runs an old release: start the new release there"):
         node.core.connected(99, old, node.now())
-    with pytest.raises(ProtocolError, match="manager old is of an old release"):  # its link was up before
+    with pytest.raises(ProtocolError, match="manager old runs an old release"):  # its link was up before
         node.core.receive(98, [Fence(SHARD, Token(99, 1))], node.now())

@@ -118,7 +118,7 @@ async def test_a_wrong_secret_is_refused(
     links: ManagerLinks, peer: Peer, journal: Journal, caplog: pytest.LogCaptureFixture
 ) -> None:
     links.set_targets({"b": peer.address})
-    await until(lambda: any("another secret" in record.getMessage() for record in caplog.records))
+    await until(lambda: any("a different secret" in record.getMessage() for record in caplog.records))
     assert journal.events == []
 
 

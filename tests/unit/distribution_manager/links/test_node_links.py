@@ -194,7 +194,7 @@ async def test_a_node_of_an_old_release_is_named_until_the_new_one_runs_there(
     links._cluster_version = lambda: 2
     links.set_targets({"n1": node.address})
     await until(lambda: links.wrong_releases)
-    assert links.wrong_releases["n1"].startswith("node n1 is of an old release: start the new release there")
+    assert links.wrong_releases["n1"].startswith("node n1 runs an old release: start the new release there")
     node.welcome = msgspec.structs.replace(node.welcome, newest=2)
     await until(lambda: journal.count("up"))
     assert not links.wrong_releases

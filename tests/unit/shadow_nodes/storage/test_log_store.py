@@ -363,7 +363,7 @@ def test_a_store_without_room_for_a_copy_keeps_its_format(
     with monkeypatch.context() as patch:
         patch.setattr(opening, "copy_store", refuse)
         assert reopened(path_dir) == (SqliteStore, found)
-    assert "Make room, and restart the node" in caplog.messages[-1]
+    assert "Free disk space, and restart the node" in caplog.messages[-1]
     assert reopened(path_dir) == (LogStore, found)
     assert caplog.messages[-1] == "the store has the new format"
 

@@ -155,7 +155,7 @@ def bad_row() -> ShardWrite:
 
 
 @pytest.mark.parametrize(
-    ("write", "reason"), [(bad_entry, "log entry 6 cannot be understood"), (bad_row, "row .* unknown kind")]
+    ("write", "reason"), [(bad_entry, "log entry 6 cannot be decoded"), (bad_row, "row .* unknown kind")]
 )
 def test_rows_and_entries_that_the_state_machine_cannot_read_are_refused(
     tmp_path: Path, write: Callable[[], ShardWrite], reason: str

@@ -89,7 +89,7 @@ def test_a_former_record_of_a_queue_is_not_changed(cluster: MemoryCluster) -> No
     """P9: etcd was restored from a backup. With a former retention period, messages would expire."""
     run(cluster, queue_transactions.create_queue(QUEUE, REPLICAS, ME, 1))
     change = queue_transactions.change_queue(QUEUE.queue_id, {"DelaySeconds": "1"}, {}, None, 1, logged_version=2)
-    with pytest.raises(queue_transactions.QueueBusyError, match="a former record of queue orders"):
+    with pytest.raises(queue_transactions.QueueBusyError, match="an outdated record of queue orders"):
         run(cluster, change)
 
 

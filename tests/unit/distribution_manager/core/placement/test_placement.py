@@ -160,7 +160,7 @@ def test_reasons_why_a_node_is_not_chosen() -> None:
         item.node: why for item, why in why_not(sites, preferences=Preferences(frozenset({"dublin", "paris", "tokyo"})))
     }
     assert reasons == {
-        "busier": "node-dublin, in the same region, holds a replica or has less to do",
+        "busier": "node-dublin, in the same region, holds a replica or has less load",
         "node-paris": "disk nearly full: used only if there is no other",
         "node-virginia": "its region is not among AllowedRegions",
     }

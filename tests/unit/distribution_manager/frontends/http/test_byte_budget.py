@@ -143,7 +143,7 @@ async def test_unfinished_bodies_share_one_bound_and_honest_requests_pass(served
     reader, _ = attackers[0]
     status, headers, body = await answer(reader)
     assert (status, headers["connection"]) == (503, "close")
-    assert b"repeat the request" in body
+    assert b"retry the request" in body
     assert await ends(reader) == b""
 
 

@@ -360,7 +360,7 @@ def test_an_added_target_or_token_is_refused() -> None:
 
 def test_bodies_must_be_signed() -> None:
     message = signed(**{"X-Amz-Content-SHA256": "UNSIGNED-PAYLOAD"})
-    assert "UNSIGNED-PAYLOAD is not taken" in refused("SignatureDoesNotMatch", message)
+    assert "UNSIGNED-PAYLOAD is not accepted" in refused("SignatureDoesNotMatch", message)
 
 
 @pytest.mark.parametrize(("late_s", "accepted"), [(-900, True), (900, True), (-901, False), (901, False)])

@@ -126,7 +126,7 @@ def test_no_rows_load_as_a_new_machine() -> None:
 def test_malformed_rows_are_refused() -> None:
     store = RowStore()
     store.rows[(Kind.HEADER, 0)] = b"\xc1"
-    with pytest.raises(UnreadableError, match=r"row \(0, 0\) cannot be understood"):
+    with pytest.raises(UnreadableError, match=r"row \(0, 0\) cannot be decoded"):
         store.load()
     shard = Shard(fifo=True)
     shard.checkpoint()
