@@ -217,7 +217,7 @@ def test_replay_copies_every_message_of_a_standard_queue_once(cluster: LocalClus
     until(lambda: int(sqs.get_queue_attributes(QueueUrl=target, AttributeNames=names)["Attributes"][names[0]]) >= 10)
     slow.send_signal(signal.SIGINT)
     _, stderr = slow.communicate(timeout=WAIT_S)
-    match = re.search(r"go on with: shadowq (replay .*)", stderr)
+    match = re.search(r"continue with: shadowq (replay .*)", stderr)
     assert match, stderr
     for _ in range(2):
         shadowq(cluster, *match[1].split())
