@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import get_args
+from types import UnionType
+from typing import Any, get_args
 
+import msgspec
 import pytest
 
 from distribution_manager.console.server import STATIC
@@ -15,11 +17,13 @@ from shadowq.admin.access import NewKey, NewOperator
 from shadowq.admin.queues import ShardAttributes
 from shadowq.admin.recovery import Plan
 from shadowq.admin.route import OperatorRole
+from shadowq.drill_report import Published
 from shadowq.protocol.errors import ProtocolError
 from tests.releases import REPOSITORY
 from tools.reference import admin_api
 
 ALL = routes.TABLE.values()
+SCRIPTS = "".join(path.read_text("utf-8") for path in STATIC.rglob("*.js") if path.parent.name != "vendor")
 
 
 def test_the_reference_is_current() -> None:
@@ -41,11 +45,23 @@ def test_the_role_look_neither_changes_anything_nor_sees_bodies() -> None:
 
 
 def test_the_console_is_served_exactly_the_routes_that_its_pages_use() -> None:
-    scripts = "".join(path.read_text("utf-8") for path in STATIC.rglob("*.js") if path.parent.name != "vendor")
-    calls = re.findall(r'(?<![.\w])(get|getLines|useLive|post)\("([^"]+)"', scripts)
+    calls = re.findall(r'(?<![.\w])(get|getLines|useLive|post)\("([^"]+)"', SCRIPTS)
     used = {("POST" if function == "post" else "GET", f"/admin/{path}") for function, path in calls}
     used.add(("POST", "/admin/evacuate"))  # chosen in a form
     assert used == {(route.method, route.path) for route in ALL if route.console}
+
+
+def field_names(kind: Any) -> set[str]:
+    """At any depth. msgspec takes no union of TypedDicts."""
+    _, schemas = msgspec.json.schema_components(get_args(kind) if isinstance(kind, UnionType) else [kind])
+    return {name for schema in schemas.values() for name in schema.get("properties", ())}
+
+
+def test_the_console_names_only_fields_that_its_routes_have() -> None:
+    """Its own names are in camelCase, so snake_case marks a field. Fields of one word are left to tests/console."""
+    named = set(re.findall(r"\b[a-z][a-z0-9]*(?:_[a-z0-9]+)+\b(?!\.py)", SCRIPTS.replace(r"\n", " ")))
+    declared = field_names(Published).union(*(field_names(kind) for one in ALL if one.console for kind in one.types))
+    assert named - declared == {"aws_access_key_id", "aws_secret_access_key"}  # of a credentials file
 
 
 def test_the_types_agree_with_the_records_of_the_manager() -> None:
