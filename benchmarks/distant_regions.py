@@ -27,9 +27,9 @@ from benchmarks.measuring import python_build, table
 from benchmarks.systems import ShadowQ
 from benchmarks.traffic import Regions
 from benchmarks.workloads import LIFE, SEND, Bench, Workload, measured
-from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
 from shadowq_tools.local_cluster.relay import RelayedLink, link_name
+from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 
 NEARER_MS, FARTHER_MS = 40.0, 80.0
 """Round trips from the first region to the others."""

@@ -25,8 +25,8 @@ from benchmarks.client import SqsClient
 from benchmarks.distant_regions import SETTLE_SECONDS, delays
 from benchmarks.measuring import cpu_seconds, python_build, run_concurrently, table
 from shadowq_tools.local_cluster.cluster import LocalCluster
-from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
+from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 
 POLL_ARRIVES_SECONDS = 0.15
 CALLERS = 32

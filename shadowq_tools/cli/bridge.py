@@ -148,15 +148,15 @@ def _run_kafka(options: argparse.Namespace) -> int:
     _check_routes(options.inbound, options.outbound)
     if find_spec("confluent_kafka") is None:
         return fail('the bridge needs the extra kafka: run pip install ".[kafka]" in a clone of ShadowQ')
-    from shadowq_tools.bridge import inbound, kafka, outbound, process  # noqa: PLC0415 - needs the extra
+    from shadowq_tools.bridge import from_kafka, kafka, process, to_kafka  # noqa: PLC0415 - needs the extra
 
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=not options.json)
     settings = kafka.read_settings(options.kafka_settings) if options.kafka_settings else {}
     brokers, admin, stop = kafka.Kafka(options.brokers, settings), choose_cluster(options).admin(), Event()
-    rules = inbound.InboundRules(options.depth_max, options.refused == "note", options.generation)
+    rules = from_kafka.InboundRules(options.depth_max, options.refused == "note", options.generation)
     routes = [
-        *(inbound.Inbound(topic, queue, brokers, admin, stop, rules=rules) for topic, queue in options.inbound),
-        *(outbound.Outbound(topic, queue, brokers, admin, stop) for queue, topic in options.outbound),
+        *(from_kafka.Inbound(topic, queue, brokers, admin, stop, rules=rules) for topic, queue in options.inbound),
+        *(to_kafka.Outbound(topic, queue, brokers, admin, stop) for queue, topic in options.outbound),
     ]
     for route in routes:
         route.check()

@@ -17,8 +17,8 @@ from shadowq_tools.drills.checkers import check
 from shadowq_tools.drills.history import Recorder
 from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
-from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
 from shadowq_tools.local_cluster.relay import RelayedLink, link_name
+from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from tests.drills.lean_workload import LeanWorkload, Rate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]

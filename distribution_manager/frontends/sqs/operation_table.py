@@ -11,11 +11,11 @@ from distribution_manager.access.policy import BATCHES
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import (
     message_move_tasks,
-    messages,
     models,
     queues,
     received_messages,
     receives,
+    sends,
     tags_and_permissions,
 )
 from distribution_manager.frontends.sqs.bundles import Bundling
@@ -76,8 +76,8 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
     ],
     models.ReceiveMessageRequest: [("ReceiveMessage", _on_queue(receives.receive_message))],
     models.RemovePermissionRequest: [("RemovePermission", tags_and_permissions.remove_permission)],
-    models.SendMessageBatchRequest: [("SendMessageBatch", _on_queue(messages.send_message_batch))],
-    models.SendMessageRequest: [("SendMessage", _on_queue(messages.send_message))],
+    models.SendMessageBatchRequest: [("SendMessageBatch", _on_queue(sends.send_message_batch))],
+    models.SendMessageRequest: [("SendMessage", _on_queue(sends.send_message))],
     models.SetQueueAttributesRequest: [("SetQueueAttributes", queues.set_queue_attributes)],
     models.StartMessageMoveTaskRequest: [("StartMessageMoveTask", message_move_tasks.start_message_move_task)],
     models.TagQueueRequest: [("TagQueue", tags_and_permissions.tag_queue)],
@@ -85,7 +85,7 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
 }
 
 _BUNDLINGS = {
-    "SendMessage": messages.SENDS,
+    "SendMessage": sends.SENDS,
     "ReceiveMessage": receives.RECEIVES,
     "DeleteMessage": received_messages.DELETES,
 }

@@ -9,7 +9,6 @@ from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import TOTAL_TOO_LONG, Call, refusal_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value, missing_parameter
-from distribution_manager.frontends.sqs.messages import failed_entry
 from distribution_manager.frontends.sqs.models import (
     BatchResult,
     ChangeMessageVisibilityBatchRequest,
@@ -20,6 +19,7 @@ from distribution_manager.frontends.sqs.models import (
     IdEntry,
     QueueRequest,
 )
+from distribution_manager.frontends.sqs.sends import failed_entry
 from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, split_texts
 from distribution_manager.frontends.sqs.validation import check_batch, check_visibility
 from distribution_manager.later import Later

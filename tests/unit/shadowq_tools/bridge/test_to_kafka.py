@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shadowq.protocol.commands import Export, OutboxMessage, Receive, Upgrade
-from shadowq_tools.bridge.outbound import fingerprint
+from shadowq_tools.bridge.to_kafka import fingerprint
 from tests.unit.shadow_nodes.core.machine.machine_driver import Shard
 
 
