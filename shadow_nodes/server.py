@@ -24,6 +24,7 @@ from shadow_nodes.config import NodeSettings
 from shadow_nodes.copy_room import CopyRoom
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.node import NodeConfig, NodeCore
+from shadow_nodes.core.pending import LinkId
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.deprecated import deprecated_gauges
 from shadow_nodes.driver import NodeDriver
@@ -124,6 +125,7 @@ class NodeServer:
         self._meter = LoadMeter(self._disk_space)
         self._rows_saved_s = 0.0
         self._may_change_format = False
+        self._unmeasured_bytes = 0
         self._load_timer: asyncio.TimerHandle | None = None
         self._health: NodeHealth | None = None
         self._health_listener: HealthListener | None = None
@@ -257,7 +259,7 @@ class NodeServer:
             if len(messages) > 1:
                 driver.step(link, messages[1:])
             socket.on_progress = lambda: driver.step(link, [])
-            await socket.read(lambda frame: driver.step(link, decode_to_node(frame)))
+            await socket.read(lambda frame: self._take_frame(link, frame))
         finally:
             driver.disconnected(link)
             log.info(
@@ -368,10 +370,19 @@ class NodeServer:
         for name, (text, read) in deprecated_gauges(core).items():
             metrics.add_gauge(f"shadowq_node_{name}", text, read)
 
+    def _take_frame(self, link: LinkId, frame: bytes) -> None:
+        self.driver.step(link, decode_to_node(frame))
+        self._unmeasured_bytes += len(frame)
+        if self.core.room.memory.may_have_ended(self._unmeasured_bytes):
+            self._measure()
+
     def _measure(self) -> None:
+        if self._load_timer is not None:
+            self._load_timer.cancel()
+        self._unmeasured_bytes = 0
+        self.driver.guard(self._measure_now)
         interval_s = SCARCE_INTERVAL_SECONDS if self.core.room.memory.scarce else LOAD_INTERVAL_SECONDS
         self._load_timer = asyncio.get_running_loop().call_later(interval_s, self._measure)
-        self.driver.guard(self._measure_now)
 
     def _measure_now(self) -> None:
         self._learn_version(self.core.shards_version)

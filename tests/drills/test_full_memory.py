@@ -40,6 +40,10 @@ WITHOUT_MEMORY_TO_START = """
 memory_meter.LOADING_RESERVE_FRACTION = 2.5
 memory_meter.LOADING_CHECK_SECONDS = 0.001
 """
+WITHOUT_TIMERS = """
+from shadow_nodes import server
+server.LOAD_INTERVAL_SECONDS = server.SCARCE_INTERVAL_SECONDS = 3600
+"""
 
 
 class Owner:
@@ -102,3 +106,16 @@ async def test_a_node_takes_no_more_memory_than_its_limit(
     processes.append(start(tmp_path, databases))
     processes[2].port()
     assert resident_bytes_max(processes[2]) < MEMORY_MAX
+
+
+async def test_a_node_notices_a_full_memory_however_fast_it_fills(
+    processes: list[Process], tmp_path: Path, databases: Databases | None
+) -> None:
+    processes.append(start(tmp_path, databases, WITHOUT_TIMERS))
+    async with aiohttp.ClientSession() as session:
+        manager = await Manager.connect(session, processes[0].port())
+        await manager.fence()
+        owner, has_room = Owner(manager), True
+        while has_room:
+            has_room = (await owner.do(*[Send([Content("body", group_id=GROUP_ID)])] * 100)).has_room
+            assert resident_bytes_max(processes[0]) < MEMORY_MAX
