@@ -222,6 +222,7 @@ Cause = Callable[[Node, int], list[Command]]
     [(exhausted, 1), (redriven, 1)]
     + [(cause, 2) for cause in (exhausted, redriven, past_their_deadline, moved_by_an_operator, evicted)],
 )
+@pytest.mark.slow
 def test_an_entry_that_fills_the_outbox_takes_little_memory(node: Node, cause: Cause, version: int) -> None:
     commands = cause(node, version)
     with little_memory():
@@ -276,6 +277,7 @@ def test_copies_for_a_queue_that_takes_nothing_leave_the_memory(node: Node) -> N
 
 
 @pytest.mark.parametrize(("version", "task"), [(1, None), (2, None), (3, TaskOptions(priority=1))])
+@pytest.mark.slow
 def test_the_results_of_a_crowd_of_receives_take_little_memory(
     node: Node, version: int, task: TaskOptions | None
 ) -> None:

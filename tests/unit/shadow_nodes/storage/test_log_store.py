@@ -326,6 +326,7 @@ def test_a_store_keeps_its_format_until_the_upgrade_is_finished(former: tuple[Pa
 
 
 @pytest.mark.parametrize("step", range(7))
+@pytest.mark.slow
 def test_a_crash_while_the_format_changes_loses_nothing(
     former: tuple[Path, list[object]], step: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -363,7 +364,7 @@ def test_a_store_without_room_for_a_copy_keeps_its_format(
     with monkeypatch.context() as patch:
         patch.setattr(opening, "copy_store", refuse)
         assert reopened(path_dir) == (SqliteStore, found)
-    assert "Make room, and restart the node" in caplog.messages[-1]
+    assert "Free disk space, and restart the node" in caplog.messages[-1]
     assert reopened(path_dir) == (LogStore, found)
     assert caplog.messages[-1] == "the store has the new format"
 

@@ -126,6 +126,7 @@ def test_unchanged_files_are_read_completely(live: Specimen, closed: Specimen) -
 
 
 @pytest.mark.parametrize("stale_mark", [False, True])
+@pytest.mark.slow
 def test_flipped_bits_in_the_log_are_noticed(live: Specimen, stale_mark: bool) -> None:
     """With the mark, every flip is noticed. Without it, a flip in the last transaction may silently drop that one."""
     wal = live.files[WAL]
@@ -143,6 +144,7 @@ def test_flipped_bits_in_the_log_are_noticed(live: Specimen, stale_mark: bool) -
             assert found == REPLACED or position in unknown, position
 
 
+@pytest.mark.slow
 def test_a_truncated_log_is_refused(live: Specimen) -> None:
     """It may be an incomplete copy. And disks that report writes too early may do so on all nodes at once."""
     wal = live.files[WAL]
@@ -196,6 +198,7 @@ def test_frames_of_an_older_log_after_the_end_are_ignored(live: Specimen) -> Non
 
 
 @pytest.mark.parametrize("name", ["live", "closed"])
+@pytest.mark.slow
 def test_flipped_bits_in_the_database_are_noticed(name: str, request: pytest.FixtureRequest) -> None:
     """After the first page, a checksum or SQLite proves the damage.
 
@@ -228,6 +231,7 @@ def test_a_truncated_database_is_refused(name: str, request: pytest.FixtureReque
     assert specimen.opened({DATABASE: None}) == REFUSED
 
 
+@pytest.mark.slow
 def test_a_missing_or_damaged_mark_is_noticed(live: Specimen) -> None:
     mark = live.files[MARK]
     assert live.opened({MARK: None}) == REFUSED
