@@ -46,7 +46,7 @@ TURN_MS_MAX = 10
 """A turn is not made longer once it has so many calls of clients, or has lasted so long. A pause that has begun
 may take it RETURN_MS_MAX beyond that time."""
 TURN_STEPS_MAX = 24
-"""Nor once it has so many last steps: each is for another queue or caller, so waiting would save few entries. More
+"""A turn with so many last steps ends: each is for another queue or caller, so waiting would save few entries. More
 steps are sent in parts of about this size. The nodes then write one part while the manager prepares the next."""
 RETURN_SHARE = 1.0
 RETURN_MS_MAX = 2

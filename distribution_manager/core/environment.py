@@ -220,8 +220,8 @@ class Environment:
 
     def flush_soon(self, shard: ShardKey) -> None:
         """The shard's owner is flushed at the end of this turn."""
-        self.timers.changed[shard] = False
+        self.timers.changed[shard] = True
 
     def sequence_soon(self, shard: ShardKey) -> None:
         """The same, for a new operation. If nothing else happens to the shard in this turn, its alarm stays right."""
-        self.timers.changed.setdefault(shard, True)
+        self.timers.changed.setdefault(shard, False)

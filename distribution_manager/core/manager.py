@@ -208,11 +208,11 @@ class ManagerCore:
             if self._in_question or self._managers_in_question:
                 self._reroute()
             shards, timers.changed = timers.changed, {}
-            for shard, only_new_operations in shards.items():
+            for shard, sets_alarm in shards.items():
                 owner = owners.get(shard)
                 if owner is not None:
                     self.ownership.active[shard] = owner
-                    if owner.flush(only_new_operations):
+                    if owner.flush(sets_alarm):
                         self._read_index.want(shard)
         self._read_index.begin()
         if self.router.is_busy:

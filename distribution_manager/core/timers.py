@@ -24,7 +24,7 @@ class Timers:
 
     def __init__(self) -> None:
         self.changed: dict[ShardKey, bool] = {}
-        """Whether each has only got new operations."""
+        """Whether each needs its alarm set again."""
         self._heap: list[_Item] = []
         self._alarms: dict[ShardKey, tuple[int, int]] = {}
         """The time and number of each valid alarm."""

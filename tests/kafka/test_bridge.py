@@ -247,7 +247,7 @@ def test_a_route_behind_a_stuck_dead_letter_is_down_and_shows_its_whole_lag(brok
         )
     assert site.sqs.receive_message(QueueUrl=site.url(queue), VisibilityTimeout=0)["Messages"]
     site.sqs.delete_queue(QueueUrl=site.url(dead))
-    impatient = "from shadowq_tools.bridge import outbound; outbound.STUCK_S = 1"
+    impatient = "from shadowq_tools.bridge import to_kafka; to_kafka.STUCK_S = 1"
     bridge = site.bridge(broker, f"--out {queue}:{topic}", impatient)
     wait_for(lambda: "check that its dead-letter queue" in bridge.log.read_text(), WAIT_S, "the bridge says why")
     bridge.shows("lag", 3)

@@ -24,6 +24,7 @@ import msgspec
 
 import distribution_manager.core.manager as manager_module
 import distribution_manager.core.shard.leader as leader_module
+import distribution_manager.core.shard.owner as owner_module
 import shadow_nodes.core.node as node_module
 import shadow_nodes.core.replica as replica_module
 from distribution_manager.core.cluster.quorum import quorum
@@ -36,6 +37,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.records import ReplicaId as ReplicaName
 from distribution_manager.core.cluster.transactions import Put, Transaction
+from distribution_manager.core.limits import STALL_MS
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.change_reasons import BUSIER_NODE, CLAIMED, FULLER_NODE
 from distribution_manager.core.shard.membership import Membership, RecordChange
@@ -426,6 +428,29 @@ class WatchedMembership(Membership):
         return super()._begin(wanted)
 
 
+class WatchedLeader(leader_module.Leader):
+    """It skips flushes and alarms for speed. Other traffic would hide one that is missing."""
+
+    def receive(self, node: str, message: Any) -> None:
+        super().receive(node, message)
+        self._check_alarm()
+
+    def flush(self, sets_alarm: bool) -> bool:
+        wanted = super().flush(sets_alarm)
+        self._check_alarm()
+        return wanted
+
+    def _check_alarm(self) -> None:
+        timers, now_ms = self._env.timers, self._env.now.monotonic_ms
+        if self.deposed or self.shard in timers.changed:
+            return
+        waits = self._sequencer.waiting or self._results.waiting or self._read_index.under_way
+        if waits or self.replication.awaits_follower:
+            alarm = timers._alarms.get(self.shard)
+            assert alarm is not None, "an owner waits without an alarm"
+            assert alarm[0] <= now_ms + STALL_MS, "an owner waits with a late alarm"
+
+
 class WatchedKeeper(Keeper):
     def _write(self, before: QueueMetadata, after: QueueMetadata, records: list[Put]) -> None:
         if Watch.current is not None and after.layout_number > before.layout_number:
@@ -439,6 +464,7 @@ def watching(watch: Watch) -> Iterator[None]:
         (manager_module, "Keeper", WatchedKeeper),
         (node_module, "Replica", WatchedReplica),
         (replica_module, "Machine", WatchedMachine),
+        (owner_module, "Leader", WatchedLeader),
         (leader_module, "Replication", WatchedReplication),
         (leader_module, "ReadIndex", WatchedReadIndex),
         (leader_module, "Membership", WatchedMembership),

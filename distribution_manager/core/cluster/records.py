@@ -51,6 +51,7 @@ Role = Literal["look", "read", "operate", "administer"]
 ROLES: tuple[Role, ...] = get_args(Role)
 
 SHARED_SETS_MAX = 1_024
+"""Replica sets that are remembered, so that records can share them."""
 _QUEUE_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
 SHARD_PATTERN = re.compile(r"[0-9a-f]{16}/(0|[1-9][0-9]*)", re.ASCII)
 _NAME_PATTERNS = {"meta": _QUEUE_ID, "graves": _QUEUE_ID, "moves": _QUEUE_ID, "shards": SHARD_PATTERN}

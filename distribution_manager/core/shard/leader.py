@@ -4,6 +4,7 @@ Model: it begins with the log that the takeover chose, and an opening entry of i
 applied, the owner serves. Each request waits in one of four parts: WaitingReceives, Sequencer, Results or ReadIndex.
 These parts do the work; this file connects them.
 Invariant: nothing is answered before a quorum holds it under this epoch. The one exception is in early_acks.py.
+Whatever waits here has a flush or an alarm ahead of it: the simulation checks that.
 """
 
 from __future__ import annotations
@@ -533,7 +534,7 @@ class Leader:
 
     # --- turns and time --------------------------------------------------------------------------------------------
 
-    def flush(self, only_new_operations: bool) -> bool:
+    def flush(self, sets_alarm: bool) -> bool:
         """Ends a turn: puts waiting operations into entries, as far as the bounds allow, and sends them.
 
         Returns whether a request waits for the next round of the read index.
@@ -549,7 +550,7 @@ class Leader:
         replication.stream(wants_results=waits or self._needs_summary())
         if waits:
             replication.send_commit(replication.acting)
-        if waits or self._sequencer.waiting or not only_new_operations:
+        if waits or self._sequencer.waiting or sets_alarm:
             self._set_alarm()
         return self.serving and self._read_index.wanted
 

@@ -160,7 +160,7 @@ class ShardOwner:
 
     # --- turns and time --------------------------------------------------------------------------------------------
 
-    def flush(self, only_new_operations: bool) -> bool:
+    def flush(self, sets_alarm: bool) -> bool:
         """At the end of a turn. Returns whether a request waits for the next round of the read index."""
         self.read_news()
         state = self.state
@@ -169,7 +169,7 @@ class ShardOwner:
         if state.deposed:
             self.lose()
             return False
-        return state.flush(only_new_operations)
+        return state.flush(sets_alarm)
 
     def send_commit_notice(self) -> None:
         self.read_news()

@@ -3,7 +3,7 @@
 Model: calls that come in one turn (driver.py), from one caller, for one queue, wait until the end of the turn. That
 delays no call: nothing leaves the manager earlier. Their queue is then found once, and access is checked once. Those
 for one shard are a *bundle*, which becomes one operation. If anything is unusual, each of its calls goes alone.
-A call whose client hangs up is logged at once, and stays in its bundle.
+A call whose client hangs up is logged at once, and stays in a bundle that has begun.
 Invariants: a bundle has no more bytes than a batch of SQS; for a FIFO queue, no more messages either. None of its calls
 was answered before another began, so any order among them is right. The operation log knows the request of each call.
 """
