@@ -165,10 +165,8 @@ def _give_again(state: State, command: Receive, until_ms: int) -> list[Received]
     """Delivers messages again that this receive got before, if they are still in flight.
 
     A retry shortens no timeout: it may come late, when its client has the messages from another retry.
-    A bundle gets none: the retry of one call may hold a message that would now go to another call.
+    A bundle gets none after a missing one: they would go to other calls, though their own calls' retries may hold them.
     """
-    if is_bundle(command.calls):
-        return []
     renewed: list[Received] = []
     for key, number in command.again:
         message = state.find(key)
@@ -176,6 +174,8 @@ def _give_again(state: State, command: Receive, until_ms: int) -> list[Received]
             is_retry = command.attempt > FIRST_ATTEMPT
             _extend(state, message, max(until_ms, message.delivery.until_ms) if is_retry else until_ms)
             renewed.append(_for_result(state, message))
+        elif is_bundle(command.calls):
+            break
     return renewed
 
 
