@@ -581,12 +581,16 @@ class Replica:
         return self._write is not None or self.checkpoint_due
 
     def checkpoint_can_wait(self) -> bool:
-        """Whether it only writes one small entry. Another entry or a commit notice will follow that."""
+        """Whether it only writes one small entry. Another entry or a commit notice will follow that.
+
+        A small entry may move many bytes into the outbox, so that has to be written already.
+        """
         entries = () if self._write is None else self._write.entries
         return (
             len(entries) == 1
             and len(entries[0].data) <= SMALL_ENTRY_BYTES_MAX
             and entries[0].seq % SMALL_ENTRIES_PER_CHECK > 0
+            and not any(self.machine.unwritten_outbox_bytes())
         )
 
     @property

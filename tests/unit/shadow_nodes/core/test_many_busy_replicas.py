@@ -6,7 +6,7 @@ from shadow_nodes.core import replica, room_keeper
 from shadow_nodes.core.replica import SMALL_ENTRIES_PER_CHECK, SMALL_ENTRY_BYTES_MAX
 from shadow_nodes.core.shard_clock import ShardClock
 from shadowq.now import Now
-from shadowq.protocol.commands import Content, Send
+from shadowq.protocol.commands import Content, Redrive, Send
 from shadowq.protocol.node_messages import Append, Position
 from tests.unit.shadow_nodes.core.test_disk_nearly_full import NOW, SHARD, TOKEN, Node
 
@@ -43,3 +43,14 @@ def test_a_time_is_allowed_without_a_check_only_if_the_check_would_pass():
     assert not clock.too_late(clock.allowed_ms, 0, 0, Now(10, 10)), "its Unix clock was set back again"
     clock.promise(5, Now(10, 10))
     assert clock.allowed_ms == 0
+
+
+def test_no_checkpoint_waits_if_small_entries_fill_the_outbox(node, monkeypatch):
+    body_bytes = 100_000
+    for _ in range(SMALL_ENTRIES_PER_CHECK):
+        checkpoints_after(node, "x" * body_bytes)
+    monkeypatch.setattr(replica, "CHECKPOINT_COPIED_BYTES_MAX", body_bytes)
+    for _ in range(SMALL_ENTRIES_PER_CHECK):
+        node.do(Redrive(task="t", target="other", max_messages=1))
+        assert body_bytes <= sum(node.core.replicas[SHARD].machine.unwritten_outbox_bytes()) < 2 * body_bytes
+        node.write()
