@@ -275,7 +275,8 @@ class Replication:
             if newest is None:  # mostly, all followers lack just this entry
                 previous = self.window[-2].position if len(self.window) > 1 else self.base
                 newest = self._append_after(previous, [self.window[-1].data])
-            self._send(follower, newest, wants_results)
+            # if this entry is committed already, no notice will follow it
+            self._send(follower, newest, wants_results or self.commit_seq == last_seq)
             follower.next_seq += 1
 
     def _send_entries(self, follower: Follower) -> None:

@@ -84,3 +84,18 @@ def test_any_other_command_brings_a_summary_with_the_next_entry():
     world.ask(SEND)
     world.run(20)
     assert leader.summary.held == 0
+
+
+def test_an_acting_replica_that_catches_up_by_one_committed_entry_sends_a_summary():
+    world, leader = serving()
+    world.ask(None)
+    world.delays["m1", "a"] = 10
+    world.loses = lambda source, target, message: target == "a"
+    world.ask(SEND)
+    world.loses = lambda source, target, message: False
+    world.ask(SEND)
+    while leader.replication.keeps_up("a"):
+        world.run(1)
+    world.ask(SEND)
+    world.run(5_000)
+    assert (leader.replication.acting, leader.summary.held) == ("a", 4)
