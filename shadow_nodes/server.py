@@ -24,6 +24,7 @@ from shadow_nodes.config import NodeSettings
 from shadow_nodes.copy_room import CopyRoom
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.node import NodeConfig, NodeCore
+from shadow_nodes.core.pending import LinkId
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.deprecated import deprecated_gauges
 from shadow_nodes.driver import NodeDriver
@@ -124,6 +125,7 @@ class NodeServer:
         self._meter = LoadMeter(self._disk_space)
         self._rows_saved_s = 0.0
         self._may_change_format = False
+        self._unmeasured_bytes = 0
         self._load_timer: asyncio.TimerHandle | None = None
         self._health: NodeHealth | None = None
         self._health_listener: HealthListener | None = None
@@ -257,10 +259,15 @@ class NodeServer:
             if len(messages) > 1:
                 driver.step(link, messages[1:])
             socket.on_progress = lambda: driver.step(link, [])
-            await socket.read(lambda frame: driver.step(link, decode_to_node(frame)))
+            await socket.read(lambda frame: self._take_frame(link, frame))
         finally:
             driver.disconnected(link)
-            log.info("manager %s is gone: %s", hello.manager, writer.broken or socket.ended or "refused", extra=extra)
+            log.info(
+                "manager %s has disconnected: %s",
+                hello.manager,
+                writer.broken or socket.ended or "refused",
+                extra=extra,
+            )
 
     # --- for operators ---------------------------------------------------------------------------------------------
 
@@ -363,10 +370,19 @@ class NodeServer:
         for name, (text, read) in deprecated_gauges(core).items():
             metrics.add_gauge(f"shadowq_node_{name}", text, read)
 
+    def _take_frame(self, link: LinkId, frame: bytes) -> None:
+        self.driver.step(link, decode_to_node(frame))
+        self._unmeasured_bytes += len(frame)
+        if self.core.room.memory.may_have_ended(self._unmeasured_bytes):
+            self._measure()
+
     def _measure(self) -> None:
+        if self._load_timer is not None:
+            self._load_timer.cancel()
+        self._unmeasured_bytes = 0
+        self.driver.guard(self._measure_now)
         interval_s = SCARCE_INTERVAL_SECONDS if self.core.room.memory.scarce else LOAD_INTERVAL_SECONDS
         self._load_timer = asyncio.get_running_loop().call_later(interval_s, self._measure)
-        self.driver.guard(self._measure_now)
 
     def _measure_now(self) -> None:
         self._learn_version(self.core.shards_version)
@@ -376,11 +392,15 @@ class NodeServer:
         if load.has_room:
             self.core.store.make_reserve()
         if load.has_room != had_room:
-            state = "the disk has room again" if load.has_room else "the disk is nearly full: queues may not grow"
+            state = (
+                "the disk has free space again" if load.has_room else "the disk is nearly full: sends may be refused"
+            )
             log.warning("%s; %d bytes are free", state, load.disk_free_bytes)
         memory = self.memory.measure(self.core.room.contents_bytes)
         if memory.has_room != self.core.room.memory.has_room:
-            state = "the memory has room again" if memory.has_room else "the memory is nearly full: queues may not grow"
+            state = (
+                "enough memory is free again" if memory.has_room else "the memory is nearly full: sends may be refused"
+            )
             log.warning("%s; the limit is %s", state, self.memory.limit)
         self.core.measured(load if memory.has_room else short_of_memory(load), memory)
         if self.settings.store is not None and time.monotonic() - self._rows_saved_s >= JOBS_VIEW_SECONDS:
