@@ -8,7 +8,6 @@ Invariant: a connection serves one request at a time. A forked child takes over 
 from __future__ import annotations
 
 import contextlib
-import http.client
 import os
 import socket
 import ssl
@@ -22,15 +21,15 @@ from typing import Final
 
 from shadowq.client.attempts import Attempt, Attempts
 from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S
+from shadowq.contrib.http_messages import encode_request, read_response
 
 CONNECT_S_MAX: Final = 5.0
 IDLE_S_MAX: Final = 50.0
 """An older connection is not used again: managers close theirs after 75 s, many load balancers after 60 s."""
-FAILURES: Final = (OSError, http.client.HTTPException)
 
 _DISCARD_UNSENT: Final = struct.pack("ii", 1, 0)
 """For SO_LINGER. Otherwise the kernel would deliver an abandoned request minutes later, when its manager is back."""
-_Idle = deque[tuple[http.client.HTTPConnection, float]]
+_Idle = deque[tuple[socket.socket, float]]
 """(connection, when it was last used)"""
 
 
@@ -62,23 +61,28 @@ class HangUp:
 class _Request:
     """``abandoned``: why, or ""."""
 
-    def __init__(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]) -> None:
-        self.parts = method, path, body, headers
+    def __init__(self, method: str, path: str, body: bytes, headers: Mapping[str, str]) -> None:
+        self.data = encode_request(method, path, headers, body)
         self.abandoned = ""
-        self.socket: socket.socket | None = None
+        self._socket: socket.socket | None = None
         self._lock = threading.Lock()
 
     def abandon(self, reason: str) -> None:
         with self._lock:
-            if self.socket is not None:
+            if self._socket is not None:
                 self.abandoned = reason
                 with contextlib.suppress(OSError):
-                    self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _DISCARD_UNSENT)
-                    socket.socket.shutdown(self.socket, socket.SHUT_RDWR)
+                    self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _DISCARD_UNSENT)
+                    socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
-    def uses(self, used: socket.socket | None) -> None:
+    def uses(self, used: socket.socket) -> None:
         with self._lock:
-            self.socket = used
+            self._socket = used
+
+    def release(self) -> socket.socket | None:
+        with self._lock:
+            used, self._socket = self._socket, None
+            return used
 
 
 class Connections:
@@ -96,7 +100,7 @@ class Connections:
     def post(
         self, index: int, headers: Mapping[str, str], body: bytes, timeout_s: float, hang_up: HangUp
     ) -> tuple[int, bytes]:
-        """Returns the status and the body. Raises FAILURES."""
+        """Returns the status and the body. Raises OSError."""
         request = _Request("POST", "/", body, headers)
         attempt = Attempt(index, time.monotonic(), request.abandon)
         try:
@@ -117,77 +121,78 @@ class Connections:
 
     def _probe(self, index: int) -> None:
         """Release 0.2 answers with a 4xx, which is a sign of life. The connection is then ready for a failover."""
-        request, problem = _Request("GET", "/readyz", None, {}), "the probe has failed"
+        problem = "the probe has failed"
         try:
+            request = _Request("GET", "/readyz", b"", {"host": authority_of(*self._hosts[index])})
             try:
                 status, _ = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
             except ConnectionError:  # perhaps only an idle connection was closed
                 status, _ = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
             problem = "" if status < 500 else f"not ready: HTTP {status}"
-        except FAILURES as error:
+        except OSError as error:
             problem = str(error) or problem
         finally:
             self.failover.probed(index, time.monotonic(), problem)
 
     def _exchange(self, index: int, request: _Request, timeout_s: float, hang_up: HangUp) -> tuple[int, bytes]:
-        connection, reusable = self._connection(index), False
+        reusable = False
         try:
-            if connection.sock is None:
-                self._connect(connection, request, min(timeout_s, CONNECT_S_MAX))
-            request.uses(connection.sock)
-            connection.sock.settimeout(timeout_s)
-            connection.request(*request.parts)
-            hang_up.watch(connection.sock)
-            with connection.getresponse() as response:
-                answer = response.status, response.read()
-            reusable = True
-        except FAILURES:
+            connection = self._idle_connection(index) or self._connect(index, request, min(timeout_s, CONNECT_S_MAX))
+            request.uses(connection)
+            connection.settimeout(timeout_s)
+            connection.sendall(request.data)
+            hang_up.watch(connection)
+            status, body, reusable = read_response(connection)
+        except OSError:
             if not hang_up.wanted.is_set():
                 _close([self._idle[index]])
             if not request.abandoned:
                 raise
         finally:
             hang_up.watch(None)
-            request.uses(None)
-            if reusable and not (hang_up.wanted.is_set() or request.abandoned):
-                self._idle[index].append((connection, time.monotonic()))
-            else:
-                connection.close()
+            if used := request.release():
+                if reusable and not (hang_up.wanted.is_set() or request.abandoned):
+                    self._idle[index].append((used, time.monotonic()))
+                else:
+                    used.close()
         if request.abandoned:  # an answer may be cut short
             raise ConnectionAbortedError(request.abandoned)
-        return answer
+        return status, body
 
-    def _connection(self, index: int) -> http.client.HTTPConnection:
+    def _idle_connection(self, index: int) -> socket.socket | None:
         with contextlib.suppress(IndexError):
             while True:
                 connection, used_s = self._idle[index].pop()
                 if time.monotonic() - used_s < IDLE_S_MAX:
                     return connection
                 connection.close()
-        return http.client.HTTPConnection(*self._hosts[index])
+        return None
 
-    def _connect(self, connection: http.client.HTTPConnection, request: _Request, timeout_s: float) -> None:
-        """http.client would show its socket only once that is connected."""
-        addresses = socket.getaddrinfo(connection.host, connection.port, type=socket.SOCK_STREAM)
+    def _connect(self, index: int, request: _Request, timeout_s: float) -> socket.socket:
+        """``socket.create_connection`` would show its socket only once that is connected."""
+        host, port = self._hosts[index]
+        addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         for number, (family, kind, protocol, _, address) in enumerate(addresses, 1):
             try:
-                connection.sock = socket.socket(family, kind, protocol)
-                request.uses(connection.sock)
-                connection.sock.settimeout(timeout_s)
-                connection.sock.connect(address)
+                request.uses(connection := socket.socket(family, kind, protocol))
+                connection.settimeout(timeout_s)
+                connection.connect(address)
                 break
             except OSError:
                 if request.abandoned or number == len(addresses):
                     raise
-                request.uses(None)
-                connection.close()
-        connection.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if self._tls is not None:
-            connection.sock = self._tls.wrap_socket(
-                connection.sock, server_hostname=connection.host, do_handshake_on_connect=False
-            )
-            request.uses(connection.sock)
-            connection.sock.do_handshake()
+                if failed := request.release():
+                    failed.close()
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._tls is None:
+            return connection
+        request.uses(secure := self._tls.wrap_socket(connection, server_hostname=host, do_handshake_on_connect=False))
+        secure.do_handshake()
+        return secure
+
+
+def authority_of(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _start(function: Callable[..., None], *arguments: object) -> bool:

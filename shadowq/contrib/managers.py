@@ -21,7 +21,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from shadowq.client.attempts import invocation_headers
 from shadowq.client.redirect import SQS_REDIRECT
-from shadowq.contrib.connections import FAILURES, Connections, HangUp
+from shadowq.contrib.connections import Connections, HangUp, authority_of
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.text_files import wrong_encoding
 
@@ -68,8 +68,7 @@ class Address:
     region: str = DEFAULT_REGION
 
     def authority(self, index: int) -> str:
-        host, port = self.hosts[index]
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return authority_of(*self.hosts[index])
 
     @classmethod
     def parse(cls, urls: str | Sequence[str]) -> Address:
@@ -121,7 +120,8 @@ class Managers:
         for pause_s in ROUND_PAUSES_S:
             if time.monotonic() - began_s > ROUNDS_S_MAX:
                 break
-            hang_up.wanted.wait(pause_s)
+            if pause_s:
+                hang_up.wanted.wait(pause_s)
             tried: set[int] = set()
             while (index := connections.failover.choose(time.monotonic(), tried)) not in tried:
                 if hang_up.wanted.is_set():
@@ -131,7 +131,7 @@ class Managers:
                 head = {**(headers or {}), **next(invocation), **_signed_headers(self.address, authority, action, body)}
                 try:
                     return _decode(*connections.post(index, head, body, timeout_s, hang_up))
-                except (*FAILURES, UnavailableError) as error:
+                except (OSError, UnavailableError) as error:
                     problems[authority] = f"{authority}: {error}"
                     connections.failover.failed(index)
                     if isinstance(error, TimeoutError):

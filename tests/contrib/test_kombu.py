@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -47,6 +48,15 @@ def drained(queue: Queue) -> list[object]:
 )
 def test_topics_match_as_in_amqp(pattern: str, keys: str) -> None:
     assert [key for key in ("", "a", "a.b", "a.x.b", "ab") if topic_matches(pattern, key)] == keys.split(",")
+
+
+def test_each_delivery_has_its_own_tag_and_headers_keep_their_types(one: Connection) -> None:
+    queue, headers = declared(one, "q"), {"price": Decimal("1.10"), "raw": b"\xff"}
+    one.Producer().publish("x", "q", headers=headers)
+    (first := queue.get()).requeue()
+    second = queue.get()
+    assert first.delivery_tag != second.delivery_tag
+    assert second.headers == headers
 
 
 def test_senders_follow_the_bindings_of_others(one: Connection, other: Connection) -> None:

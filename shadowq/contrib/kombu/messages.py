@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import time
-import uuid
 from datetime import datetime
 from typing import Any, Final
 
@@ -18,6 +18,8 @@ TRANSIENT: Final = 1
 """A delivery mode."""
 
 Envelope = dict[str, Any]
+
+_deliveries = itertools.count(1)
 
 
 def attributes_of(envelope: Envelope, *, zero_first: bool) -> dict[str, object]:
@@ -41,8 +43,9 @@ def due_unix_s(envelope: Envelope) -> float:
 
 def envelope_of(delivery: Delivery) -> Envelope:
     """Raises ValueError, KeyError or TypeError if the message is not from kombu."""
-    envelope: Envelope = json.loads(delivery.body)
-    envelope["properties"]["delivery_tag"] = str(uuid.uuid4())  # of this delivery: the message may have others
+    hook = json.object_hook if "__type__" in delivery.body else None  # it doubles the time, and few need it
+    envelope: Envelope = json.loads(delivery.body, object_hook=hook)
+    envelope["properties"]["delivery_tag"] = _tag(delivery)
     envelope["properties"]["delivery_info"]["redelivered"] = delivery.receive_count > 1
     return envelope
 
@@ -50,5 +53,10 @@ def envelope_of(delivery: Delivery) -> Envelope:
 def plain_envelope_of(delivery: Delivery) -> Envelope:
     """For a message that another SQS client has sent."""
     info = {"exchange": "", "routing_key": delivery.queue, "redelivered": delivery.receive_count > 1}
-    properties = {"delivery_tag": str(uuid.uuid4()), "delivery_info": info}
+    properties = {"delivery_tag": _tag(delivery), "delivery_info": info}
     return {"body": delivery.body, "content-type": "text/plain", "content-encoding": "utf-8", "properties": properties}
+
+
+def _tag(delivery: Delivery) -> str:
+    """A message may be delivered several times."""
+    return f"{delivery.message_id}-{next(_deliveries)}"
