@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 from shadowq.worker.client import Client
@@ -28,6 +29,10 @@ class Handler:
     process: bool
     attempts: int = 0
     prepare: Callable[[Task, Client], Awaitable[None]] | None = None
+
+    @cached_property
+    def is_async(self) -> bool:
+        return inspect.iscoroutinefunction(self.function)
 
     def is_exhausted(self, attempt: int, lost_attempts: int) -> bool:
         """A last attempt that died beside other tasks is granted again: one of those may have caused the crash."""

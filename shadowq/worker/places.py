@@ -10,10 +10,8 @@ Invariant: a suspect begins only when the queues know how all other tasks have e
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
 from shadowq.v1 import tasks_pb2 as pb
@@ -99,16 +97,27 @@ class Places:
             self._suspect = None
         self._wake()
 
-    @contextlib.asynccontextmanager
-    async def place_for(self, held: Held) -> AsyncIterator[None]:
+    async def take_place(self, held: Held) -> None:
+        """Unless this is cancelled, ``leave_place`` must follow."""
         if held is self._suspect:
             log.warning("task %s of %s may have crashed a worker: it will run alone", held.task.id, held.task.queue)
             while not self._is_alone(held):  # noqa: ASYNC110 - it is rare, and has many causes
                 await asyncio.sleep(ALONE_LOOK_S)
             self._alone_wait_s = ALONE_WAIT_S
-        async with self._process_slots if held.process else contextlib.nullcontext(), self._slots:
-            held.began, self._moved_s = True, time.monotonic()
-            yield
+        if held.process:
+            await self._process_slots.acquire()
+        try:
+            await self._slots.acquire()
+        except asyncio.CancelledError:
+            if held.process:
+                self._process_slots.release()
+            raise
+        held.began, self._moved_s = True, time.monotonic()
+
+    def leave_place(self, held: Held) -> None:
+        self._slots.release()
+        if held.process:
+            self._process_slots.release()
 
     def give_back_waiting(self, but: Held | None = None) -> None:
         for held in self.held - {but}:

@@ -32,7 +32,7 @@ from shadowq.worker.managers import ClientError
 from shadowq.worker.places import STALLED_S, Held, Places
 from shadowq.worker.pools import Processes, Threads
 from shadowq.worker.task import Fail, Retry, Task, short_text_of, unstorable
-from shadowq.worker.tracing import span
+from shadowq.worker.tracing import is_traced, span
 
 if TYPE_CHECKING:
     from shadowq.worker.worker import Worker
@@ -185,15 +185,16 @@ class Run:
 
     def _take(self, given: pb.Task) -> None:
         task, handler = Task.of(given), self._worker.handlers[given.queue]
-        left_s = given.time_left.ToMilliseconds() / 1000
-        deadline_s = self._loop.time() + left_s if given.HasField("time_left") else None
+        deadline_s = None
+        if given.HasField("time_left"):
+            deadline_s = self._loop.time() + given.time_left.ToMilliseconds() / 1000
         held, leases = Held(task, given.receipt, handler.process), self._places.links[handler.process].leases
-        if given.queue in self._worker.queues:
-            handler = self._worker.queues[given.queue].handler_of(task)
+        if task.queue in self._worker.queues:
+            handler = self._worker.queues[task.queue].handler_of(task)
         exhausted = handler.is_exhausted(task.attempt, given.lost_attempts)
         suspect = is_suspect(task.attempt, given.lost_attempts, handler.attempts or given.attempts_max)
         held.running = self._loop.create_task(_give_up(held) if exhausted else self._outcome(handler, held, deadline_s))
-        lease = Lease(given.queue, given.receipt, partial(_lost, held))
+        lease = Lease(task.queue, held.receipt, partial(_lost, held))
         task.on_save = lambda progress: self._loop.call_soon_threadsafe(leases.save, lease, progress)
         leases.add(lease)
         self._places.add(held, suspect=suspect and not exhausted)
@@ -204,6 +205,7 @@ class Run:
 
     def _finish(self, handler: Handler, held: Held) -> pb.Report:
         self._places.remove(held)
+        held.task.on_save = None  # a reference cycle, which would keep the body until the next garbage collection
         if not held.began:
             return _unstarted(PASS_ON_S if held.passed_on else 0)
         if held.running.cancelled() or held.running.exception() is not None:
@@ -213,9 +215,9 @@ class Run:
         return held.running.result()
 
     async def _outcome(self, handler: Handler, held: Held, deadline_s: float | None) -> pb.Report:
+        await self._places.take_place(held)
         try:
-            async with self._places.place_for(held):
-                return _done(await self._attempt(handler, held.task, deadline_s))
+            return _done(await self._attempt(handler, held.task, deadline_s))
         except NotHere as reason:
             if self._loop.time() >= self._quiet_until_s:
                 self._quiet_until_s = self._loop.time() + STALLED_S
@@ -227,6 +229,8 @@ class Run:
             if self._failures is not None:
                 self._failures.append(error)
             return _failed(handler, held.task, error)
+        finally:
+            self._places.leave_place(held)
 
     async def _attempt(self, handler: Handler, task: Task, deadline_s: float | None) -> object:
         if handler.prepare is not None:
@@ -236,6 +240,8 @@ class Run:
         call: Next = partial(self._call, handler, deadline_s)
         for middleware in reversed(self._worker.middlewares):
             call = partial(_through, middleware, call)
+        if not is_traced():
+            return await call(task)
         with span("process", task.queue, task_id=task.id, parent=task.traceparent) as headers:
             task.traceparent = headers.get("traceparent", task.traceparent)
             return await call(task)
@@ -246,11 +252,16 @@ class Run:
         if handler.process:
             async with asyncio.timeout_at(deadline_s):
                 return await self._processes.run(handler.function, task, handler.timeout_s)
+        if deadline_s is None and handler.timeout_s is None:
+            return await self._call_here(handler, task)
         async with asyncio.timeout_at(deadline_s), asyncio.timeout(handler.timeout_s):
-            if inspect.iscoroutinefunction(handler.function):
-                return await handler.function(task)
-            result = await self._threads.run(handler.function, task)
-            return await result if inspect.isawaitable(result) else result  # a decorator may hide an async def
+            return await self._call_here(handler, task)
+
+    async def _call_here(self, handler: Handler, task: Task) -> object:
+        if handler.is_async:
+            return await handler.function(task)
+        result = await self._threads.run(handler.function, task)
+        return await result if inspect.isawaitable(result) else result  # a decorator may hide an async def
 
 
 def _is_interruption(error: BaseException) -> bool:
@@ -265,10 +276,12 @@ def _through(middleware: Middleware, call_next: Next, task: Task) -> Awaitable[o
 
 
 def _done(result: object) -> pb.Report:
+    report = pb.Report()
     try:
-        return pb.Report(done=pb.Done(result="" if result is None else short_text_of(result)))
+        report.done.result = "" if result is None else short_text_of(result)
     except (TypeError, ValueError, RecursionError) as error:
         raise unstorable(error) from None
+    return report
 
 
 def _failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:

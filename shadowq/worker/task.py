@@ -59,7 +59,8 @@ class Task:
 
     @classmethod
     def of(cls, given: pb.Task) -> Self:
-        metadata: dict[str, str | bytes] = {**given.metadata, **given.binary_metadata}
+        texts, binaries = given.metadata, given.binary_metadata
+        metadata: dict[str, str | bytes] = {**texts, **binaries} if texts or binaries else {}
         names = given.queue, given.id, given.name, given.group
         return cls(given.body, *names, metadata, given.attempt, given.progress, given.traceparent)
 
@@ -69,8 +70,8 @@ class Task:
     def save(self, progress: object) -> None:
         """Sends progress to the queue, without waiting. Watchers see it, and so does the next attempt."""
         self.progress = short_text_of(progress)
-        if self.on_save is not None:
-            self.on_save(self.progress)
+        if (on_save := self.on_save) is not None:  # another thread may clear it
+            on_save(self.progress)
 
 
 class Retry(Exception):

@@ -7,11 +7,15 @@ import sys
 from collections.abc import Iterator
 
 
+def is_traced() -> bool:
+    return "opentelemetry.trace" in sys.modules
+
+
 @contextlib.contextmanager
 def span(operation: str, queue: str, *, task_id: str = "", parent: str = "") -> Iterator[dict[str, str]]:
     """``operation``: "send" or "process". ``parent``: a traceparent. Yields the headers that name the span."""
     headers: dict[str, str] = {}
-    if "opentelemetry.trace" not in sys.modules:
+    if not is_traced():
         yield headers
         return
     from opentelemetry import trace  # noqa: PLC0415

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import re
 import subprocess
 import sys
 import threading
+import weakref
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -17,6 +19,7 @@ import pytest
 
 from shadowq import Backoff, Client, Fail, NewTask, Retry, Task, Worker
 from shadowq.worker.leases import Heartbeat
+from shadowq.worker.places import Held, Places
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until, wait_for
 from tests.workers.handlers import in_process
@@ -78,6 +81,34 @@ async def test_weights_middleware_and_concurrency(client: Client) -> None:
     assert await app.drain(client) == []
     assert len(order) == 240
     assert order[:120].count("q") == pytest.approx(90, abs=4)
+
+
+async def test_a_task_that_is_cancelled_while_it_waits_keeps_no_process() -> None:
+    places, first = Places(concurrency=1, processes=1), Held(Task("x"), "a", process=False)
+    await places.take_place(first)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await places.take_place(Held(Task("x"), "b", process=True))
+    places.leave_place(first)
+    async with asyncio.timeout(0):
+        await places.take_place(last := Held(Task("x"), "c", process=True))
+    assert last.began
+
+
+async def test_finished_tasks_are_freed_without_the_garbage_collector(client: Client) -> None:
+    app, seen = Worker(), []
+
+    @app.task("q")
+    async def remember(task: Task) -> None:
+        seen.append(weakref.ref(task))
+
+    await client.submit_many("q", [NewTask("x")] * 3)
+    gc.disable()
+    try:
+        await app.drain(client)
+        assert [task() for task in seen] == [None] * 3
+    finally:
+        gc.enable()
 
 
 async def test_a_fifo_group_keeps_its_order_through_retries(client: Client) -> None:
