@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from kombu import pools
 
@@ -43,7 +43,7 @@ HOME = "b"
 SENDERS = 48
 WARM_UP_TASKS = 200
 WAIT_S_MAX = 120
-SETTLE_S = 0.5
+SETTLE_S = 0.2
 """For the last acknowledgements."""
 
 
@@ -80,9 +80,9 @@ def distant(folder: Path) -> Iterator[dict[str, str]]:
 
 
 @contextlib.contextmanager
-def monitor(app: Any, tasks: int) -> Iterator[None]:
+def monitor(broker: str, tasks: int) -> Iterator[None]:
     """It reads only afterwards: a real monitor has cores of its own."""
-    with app.connection() as connection:
+    with celery_app(broker) as app, app.connection() as connection:
         succeeded: set[str] = set()
         handlers = {"task-succeeded": lambda event: succeeded.add(event["uuid"])}
         receiver = app.events.Receiver(connection, handlers, queue_ttl=600, queue_expires=600)
@@ -93,16 +93,26 @@ def monitor(app: Any, tasks: int) -> Iterator[None]:
                 connection.drain_events(timeout=WAIT_S_MAX)
 
 
-def measure(broker: str, events: bool, tasks: int, folder: Path) -> Result:
-    with contextlib.ExitStack() as stack:
-        app = stack.enter_context(celery_app(broker))
-        stack.callback(pools.reset)
-        app.conf.broker_pool_limit = SENDERS
+def fill(broker: str, tasks: int) -> None:
+    """Each in its fastest way: ShadowQ from many threads, RabbitMQ from one that waits for no confirmations."""
+    with celery_app(broker) as app, ThreadPoolExecutor(1 if broker.startswith("amqp") else SENDERS) as senders:
+        app.conf.update(broker_pool_limit=SENDERS, broker_transport_options={})
         app.send_task("work", [BODY])  # Celery sets itself up, which is not thread-safe
-        with ThreadPoolExecutor(SENDERS) as senders:
-            list(senders.map(lambda _: app.send_task("work", [BODY]), range(WARM_UP_TASKS + tasks - 1)))
+        list(senders.map(lambda _: app.send_task("work", [BODY]), range(tasks - 1)))
+        with app.connection() as connection:
+            deadline_s = time.monotonic() + WAIT_S_MAX
+            while (stored := connection.default_channel.queue_declare(CELERY_QUEUE, True).message_count) < tasks:
+                if time.monotonic() > deadline_s:
+                    raise RuntimeError(f"only {stored} of {tasks} tasks are in the queue")
+                time.sleep(SETTLE_S)
+        pools.reset()
+
+
+def measure(broker: str, events: bool, tasks: int, folder: Path) -> Result:
+    fill(broker, WARM_UP_TASKS + tasks)
+    with contextlib.ExitStack() as stack:
         if events:
-            stack.enter_context(monitor(app, WARM_UP_TASKS + tasks))
+            stack.enter_context(monitor(broker, WARM_UP_TASKS + tasks))
         server = stack.enter_context(socket.create_server((HOST, 0)))
         server.settimeout(WAIT_S_MAX)
         arguments = ["celery-events" if events else "celery", broker, str(server.getsockname()[1])]

@@ -20,6 +20,9 @@ from benchmarks.client import SqsClient
 QUEUE = "work"
 CELERY_QUEUE = "celery-work"
 HELD = 60
+WAKE_S = 0.05
+"""With RabbitMQ, kombu's event loop can go to sleep with acknowledgements unsent, until the next message or timer.
+A worker without heartbeats would stall for up to 10 s, and take as long to stop."""
 
 Work = Callable[[], object]
 
@@ -37,12 +40,14 @@ def celery_app(broker: str) -> Any:
 
 
 def run_celery(broker: str, work: Work, events: bool) -> None:
+    from celery.signals import worker_ready  # noqa: PLC0415 - a bench-only dependency
     from celery.worker.consumer.delayed_delivery import DelayedDelivery  # noqa: PLC0415 - a bench-only dependency
 
     # No task is delayed here, and RabbitMQ is slow to declare the 28 queues for that between distant regions.
     DelayedDelivery.include_if = lambda *_: False
     app = celery_app(broker)
     app.conf.worker_send_task_events = events
+    worker_ready.connect(lambda sender, **_: sender.timer.call_repeatedly(WAKE_S, lambda: None), weak=False)
 
     @app.task(name="work")
     def handle(body: str) -> None:

@@ -1,9 +1,10 @@
 """The Work stream beside SQS polling on the same queue, and beside Celery on RabbitMQ, Redis and ShadowQ.
 
-    python -m benchmarks.workers [--tasks 4000] [--rounds 5]
+    python -m benchmarks.workers [--tasks 4000] [--rounds 5] [--without-celery]
 
 In each round, each system's queue is filled, and a new worker empties it: that gives the throughput. Then tasks are
 submitted one at a time: the latency is from the call until the work is done. Results are medians over the rounds.
+A ratio compares throughputs within one round.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from benchmarks.worker_programs import QUEUE, celery_app
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import LOOPBACK, free_ports
 
+POLLING = "SQS polling"
 SINGLE_TASKS = 200
 PAUSE_S = 0.01
 SETTLE_S = 1.0
@@ -54,13 +56,19 @@ def on_celery(name: str, broker: str, pids: list[int]) -> System:
     return System(f"Celery on {name}", ("celery", broker), submit, pids)
 
 
-async def start_systems(stack: AsyncExitStack, folder: Path) -> list[System]:
+async def start_systems(stack: AsyncExitStack, folder: Path, celery: bool) -> list[System]:
     cluster = stack.enter_context(LocalCluster(folder / "shadowq", port=0, streams=True))
     region, pids = cluster.regions[0], [pid for pid in cluster.pids.values() if pid]
     endpoint, address = cluster.endpoints[region], cluster.addresses("grpc")[region]
     sqs = await stack.enter_async_context(SqsClient(endpoint))
     client = await stack.enter_async_context(shadowq.Client(address))
     url = await sqs.create_queue(QUEUE, PreferredPrimaryRegion=region)
+    own = [
+        System("Work stream", ("stream", address), lambda: client.submit(QUEUE, BODY), pids),
+        System(POLLING, ("polling", url), lambda: sqs.send(url, BODY), pids),
+    ]
+    if not celery:
+        return own
 
     rabbit = Rabbit()
     stack.push_async_callback(rabbit.stop)
@@ -71,8 +79,7 @@ async def start_systems(stack: AsyncExitStack, folder: Path) -> list[System]:
     stack.push_async_callback(end, redis)
     await wait_for_port(port, "Redis")
     return [
-        System("Work stream", ("stream", address), lambda: client.submit(QUEUE, BODY), pids),
-        System("SQS polling", ("polling", url), lambda: sqs.send(url, BODY), pids),
+        *own,
         on_celery("ShadowQ", endpoint.replace("http", "shadowq"), pids),
         on_celery("RabbitMQ (quorum of 3)", rabbit.url, rabbit.pids()),
         on_celery("Redis (1 copy, fsync)", f"redis://{LOOPBACK}:{port}", group(redis)),
@@ -108,25 +115,27 @@ async def measure(system: System, tasks: int, folder: Path) -> tuple[float, ...]
     return 1 / each_s, single.quantile_ms(0.5), single.quantile_ms(0.99), *(1e6 * one for one in processor_s)
 
 
-async def run(folder: Path, tasks: int, rounds: int) -> None:
+async def run(folder: Path, tasks: int, rounds: int, celery: bool) -> None:
     results: dict[str, list[tuple[float, ...]]] = {}
     async with AsyncExitStack() as stack:
-        for system in await start_systems(stack, folder) * rounds:
+        for system in await start_systems(stack, folder, celery) * rounds:
             async with asyncio.timeout(ROUND_S_MAX):
                 results.setdefault(system.name, []).append(await measure(system, tasks, folder))
-    rows = [
-        [name, *(f"{median(column):,.1f}" for column in zip(*found, strict=True))] for name, found in results.items()
-    ]
-    print(table(["", "tasks/s", "p50 ms", "p99 ms", "servers, us/task", "worker, us/task"], rows))
+    rows = []
+    for name, found in results.items():
+        ratio = median(one[0] / other[0] for one, other in zip(found, results[POLLING], strict=True))
+        rows.append([name, *(f"{median(column):,.1f}" for column in zip(*found, strict=True)), f"{ratio:.2f}"])
+    print(table(["", "tasks/s", "p50 ms", "p99 ms", "servers, us/task", "worker, us/task", "median ratio"], rows))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--tasks", type=int, default=4000)
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--without-celery", action="store_true", help="only the Work stream and SQS polling")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="shadowq-workers-") as folder:
-        uvloop.run(run(Path(folder), options.tasks, options.rounds))
+        uvloop.run(run(Path(folder), options.tasks, options.rounds, celery=not options.without_celery))
 
 
 if __name__ == "__main__":
