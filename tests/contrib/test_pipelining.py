@@ -165,6 +165,8 @@ def test_events_wait_for_nothing_and_share_their_calls(one: Connection, calls: C
         sender.flush()
     counts = {action: len(made) for action, made in calls.made.items()}
     assert counts == {"ListQueues": 1, "ListQueueTags": 1, "SendMessage": 2}
+    if "buffer_group" not in options:  # Celery's own list is passed on as it is
+        assert all(len(request["MessageBody"]) < 300 * 50 for request in calls.made["SendMessage"])
     assert (numbers(everything), numbers(late)) == (list(range(300)), list(range(1, 300)))
 
 

@@ -16,6 +16,7 @@ import sys
 import threading
 import time
 import uuid
+import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import cache, partial
@@ -36,6 +37,8 @@ OVERHEAD_BYTES: Final = 256
 """What an event takes in memory besides its body."""
 LIST_BYTES_MAX: Final = 512 * 1024
 """In Base64 it still fits into a message."""
+COMPRESS_BYTES_MIN: Final = 4 * 1024
+"""For a list. Between regions, a large message delays the receives behind it. kombu's consumers decompress it."""
 PAUSE_S: Final = 0.1
 RETRY_S: Final = 1.0
 RETRYING_S_MAX: Final = UNIQUE_S / 2
@@ -178,11 +181,14 @@ def _message(events: list[Event]) -> str:
     first = events[0]
     key, body = (first.routing_key, first.body) if len(events) == 1 else (f"{first.group}.multi", _joined(events))
     info = {"exchange": first.exchange, "routing_key": key}
+    headers = {"hostname": first.hostname}
+    if len(events) > 1 and len(body) >= COMPRESS_BYTES_MIN:
+        body, headers["compression"] = zlib.compress(body, zlib.Z_BEST_SPEED), "application/x-gzip"
     envelope = {
         "body": base64.b64encode(body).decode(),
         "content-type": first.content_type,
         "content-encoding": first.encoding,
-        "headers": {"hostname": first.hostname},
+        "headers": headers,
         "properties": {"body_encoding": "base64", "delivery_mode": TRANSIENT, "delivery_info": info, "priority": 0},
     }
     return str(json.dumps(envelope))
