@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 
 from msgspec.structs import replace
 
@@ -35,6 +35,7 @@ from distribution_manager.queues.message_rules import (
     check_receive,
     check_references,
     check_task_texts,
+    default_wait_ms,
     errors_of,
 )
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
@@ -66,7 +67,7 @@ from shadowq.protocol.commands import (
     Submit,
 )
 from shadowq.protocol.errors import RejectedError
-from shadowq.protocol.ids import encode_handle, message_id, message_ids
+from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, message_id, message_ids
 from shadowq.protocol.tasks import Status, WorkReport
 
 NO_CONDITIONS: Mapping[str, str] = {}
@@ -211,7 +212,7 @@ class MessageCalls(QueueFinder):
         The permission is checked again while it waits, and before it answers. Raises the errors of ``check_again``.
         """
         if wait_ms is None:
-            wait_ms = 1000 * int(queue.attributes.get("ReceiveMessageWaitTimeSeconds", 0))
+            wait_ms = default_wait_ms(queue)
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         call, attempt = invocation if self._core.env.version > 2 else NO_INVOCATION
@@ -466,6 +467,7 @@ def _unknown_places(result: Result | None) -> list[int]:
     return [place for place, refusal in enumerate(outcomes) if refusal is Refusal.UNKNOWN_MESSAGE]
 
 
+@lru_cache(SHARDS_CACHED_MAX)
 def _first_sequence_number(shard: ShardKey) -> int:
     return number_of(shard) * SEQUENCE_NUMBERS_PER_SHARD
 
