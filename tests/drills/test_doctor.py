@@ -31,9 +31,9 @@ from shadowq_tools.drills.history import Recorder
 from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
-from shadowq_tools.local_cluster.delayed_cluster import RelayedCluster
 from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd, find_etcd, free_ports
 from shadowq_tools.local_cluster.relay import RelayedLink, link_name
+from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.drills.databases import Databases
 from tests.fake_clocks import LIBRARIES, FakeClocks
@@ -135,12 +135,14 @@ def planted(cluster: LocalCluster, diagnose: Diagnose, *expected: tuple[str, str
     wait_for(lambda: not diagnose(cluster), WAIT_S, "a healthy cluster")
 
 
+@pytest.mark.slow
 def test_a_healthy_cluster_under_load(cluster: LocalCluster, busy: None, diagnose: Diagnose) -> None:
     for _ in range(5):
         assert diagnose(cluster) == set()
 
 
 @pytest.mark.skipif(not LIBRARIES, reason="without libfaketime: apt-get install libfaketime")
+@pytest.mark.slow
 def test_a_wrong_clock(cluster: LocalCluster, patient: Patient, diagnose: Diagnose) -> None:
     patient.set("node-b", -60)
     patient.set("manager-a", 5)
@@ -149,18 +151,21 @@ def test_a_wrong_clock(cluster: LocalCluster, patient: Patient, diagnose: Diagno
         patient.set("manager-a", 0)
 
 
+@pytest.mark.slow
 def test_a_certificate_that_ends_soon(cluster: LocalCluster, patient: Patient, diagnose: Diagnose) -> None:
     patient.certify(days=5)
     with planted(cluster, diagnose, ("certificate", "manager-c")):
         patient.certify(days=90)
 
 
+@pytest.mark.slow
 def test_a_broken_certificate(cluster: LocalCluster, patient: Patient, diagnose: Diagnose) -> None:
     patient.certificate.write_text("-----BEGIN CERTIFICATE-----\n")
     with planted(cluster, diagnose, ("file", "manager-c")):
         patient.certify(days=90)
 
 
+@pytest.mark.slow
 def test_a_full_disk(cluster: LocalCluster, diagnose: Diagnose, databases: Databases | None) -> None:
     if databases:
         pytest.skip("a node cannot see the disk of its database: test_postgresql.py fills the store instead")
@@ -172,6 +177,7 @@ def test_a_full_disk(cluster: LocalCluster, diagnose: Diagnose, databases: Datab
 
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="without strace")
+@pytest.mark.slow
 def test_a_slow_disk(cluster: LocalCluster, busy: None, diagnose: Diagnose, databases: Databases | None) -> None:
     """strace makes every sync of one node, or of its database, take long."""
     slow = "inject=fsync,fdatasync:delay_exit=400000"
@@ -199,6 +205,7 @@ def test_queues_without_a_quorum(cluster: LocalCluster, diagnose: Diagnose) -> N
         cluster.restart("node-c")
 
 
+@pytest.mark.slow
 def test_a_message_at_which_consumers_fail(cluster: LocalCluster, diagnose: Diagnose) -> None:
     client = make_client(cluster.endpoints["a"])
     url = client.create_queue(QueueName="poisoned")["QueueUrl"]

@@ -141,6 +141,7 @@ def test_the_log_names_callers_calls_takeovers_and_their_reasons(
     assert log(cluster, "orders", "--since", found[-1]["time"])[0]["seq"] == found[-1]["seq"]
 
 
+@pytest.mark.slow
 def test_following_the_log_survives_killed_nodes_and_managers(cluster: LocalCluster, keys: tuple[Pair, Pair]) -> None:
     sqs = client(cluster, keys[0], "away")
     url = sqs.create_queue(QueueName="followed")["QueueUrl"]
@@ -217,7 +218,7 @@ def test_replay_copies_every_message_of_a_standard_queue_once(cluster: LocalClus
     until(lambda: int(sqs.get_queue_attributes(QueueUrl=target, AttributeNames=names)["Attributes"][names[0]]) >= 10)
     slow.send_signal(signal.SIGINT)
     _, stderr = slow.communicate(timeout=WAIT_S)
-    match = re.search(r"go on with: shadowq (replay .*)", stderr)
+    match = re.search(r"continue with: shadowq (replay .*)", stderr)
     assert match, stderr
     for _ in range(2):
         shadowq(cluster, *match[1].split())
