@@ -2,7 +2,7 @@
 
     python -m benchmarks.distant_regions [--rounds 5] [--seconds 2]
 
-There is one cluster, and all links between its regions go through a relay (shadowq_tools/local_cluster/relay.py),
+There is one cluster, and all links between its regions go through a relay (latency_relay.py),
 with and without delay. The two cases alternate (A B A B). The results are the median of the rounds, the minimum and the
 maximum; ratios are taken in each round. The client, the owner and the primary are in the first region.
 The raw results and the table go to benchmarks/results/.
@@ -27,8 +27,8 @@ from benchmarks.measuring import python_build, table
 from benchmarks.systems import ShadowQ
 from benchmarks.traffic import Regions
 from benchmarks.workloads import LIFE, SEND, Bench, Workload, measured
+from shadowq_tools.local_cluster.latency_relay import RelayedLink, link_name
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
-from shadowq_tools.local_cluster.relay import RelayedLink, link_name
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 
 NEARER_MS, FARTHER_MS = 40.0, 80.0

@@ -1,6 +1,6 @@
 """A whole cluster on one machine: etcd, and in each region a node and a manager. Each member is a real process.
 
-With distances, or with a member of etcd in several regions, the members reach each other through one more: relay.py.
+With distances, or with a member of etcd in several regions, the members reach each other through latency_relay.py.
 
 Model: DIR/cluster.json (state.py) lists the members with their ports and last processes. Every LocalCluster reads this
 file. Only the holder of the lock on DIR starts and stops members, and writes the file.
@@ -35,6 +35,7 @@ from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.darkness import dark_regions, set_dark
 from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.etcd_members import admit, check_survivor, restore_alone
+from shadowq_tools.local_cluster.latency_relay import RelayedLink, plan_of, write_plan
 from shadowq_tools.local_cluster.plan import add_region, add_stream_ports, claim_ports, plan, remove_region
 from shadowq_tools.local_cluster.processes import (
     POLL_S,
@@ -46,7 +47,6 @@ from shadowq_tools.local_cluster.processes import (
     state_of,
     wait_stopped,
 )
-from shadowq_tools.local_cluster.relay import RelayedLink, plan_of, write_plan
 from shadowq_tools.local_cluster.requests import REQUESTS_FOLDER, ControlRequest, pending_requests
 from shadowq_tools.local_cluster.state import (
     ClusterState,

@@ -31,7 +31,7 @@ class Commands:
         """Raises ClusterError."""
         match member.kind:
             case "relay":
-                return [sys.executable, "-m", "shadowq_tools.local_cluster.relay", str(data_dir)]
+                return [sys.executable, "-m", "shadowq_tools.local_cluster.latency_relay", str(data_dir)]
             case "etcd":
                 return self.etcd(state, member, data_dir / member.name)
             case "node":

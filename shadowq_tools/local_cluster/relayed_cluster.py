@@ -1,6 +1,6 @@
 """A local cluster whose links have more than a round trip: jitter, loss, bandwidth. For tests and benchmarks.
 
-Model: a LocalCluster with a relay (relay.py). Its links are not stored, and may change while it runs.
+Model: a LocalCluster with a relay (latency_relay.py). Its links are not stored, and may change while it runs.
 Connections of clients are not delayed. So a client at its own region's manager measures only the time that the cluster
 itself takes.
 """
@@ -14,7 +14,7 @@ from pathlib import Path
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.distances import Distances
-from shadowq_tools.local_cluster.relay import REREAD_S, RelayedLink
+from shadowq_tools.local_cluster.latency_relay import REREAD_S, RelayedLink
 
 
 class RelayedCluster(LocalCluster):

@@ -13,7 +13,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from shadowq_tools.drills.workload import make_client
-from shadowq_tools.local_cluster.relay import RelayedLink, link_name, links_on_a_line
+from shadowq_tools.local_cluster.latency_relay import RelayedLink, link_name, links_on_a_line
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from tests.backups import Place, shadowq
 from tests.waiting import wait_for

@@ -32,7 +32,7 @@ from shadowq_tools.drills.workload import Workload, WorkloadConfig, make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.embedded_etcd import EmbeddedEtcd, find_etcd, free_ports
-from shadowq_tools.local_cluster.relay import RelayedLink, link_name
+from shadowq_tools.local_cluster.latency_relay import RelayedLink, link_name
 from shadowq_tools.local_cluster.relayed_cluster import RelayedCluster
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.drills.databases import Databases

@@ -11,8 +11,8 @@ from shadowq.client.admin import ClusterError
 from shadowq_tools.cli import main
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.distances import Distances, parse_distances
+from shadowq_tools.local_cluster.latency_relay import plan_of
 from shadowq_tools.local_cluster.plan import add_region, claim_ports, plan, remove_region
-from shadowq_tools.local_cluster.relay import plan_of
 from shadowq_tools.local_cluster.state import ClusterState, load_state
 
 

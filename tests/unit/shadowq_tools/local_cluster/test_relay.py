@@ -15,8 +15,7 @@ import pytest
 
 from shadowq_tools.local_cluster import ports, socket_owners
 from shadowq_tools.local_cluster.darkness import set_dark
-from shadowq_tools.local_cluster.processes import identify
-from shadowq_tools.local_cluster.relay import (
+from shadowq_tools.local_cluster.latency_relay import (
     REREAD_S,
     RETRANSMISSION_MS,
     Relay,
@@ -27,6 +26,7 @@ from shadowq_tools.local_cluster.relay import (
     links_on_a_line,
     write_plan,
 )
+from shadowq_tools.local_cluster.processes import identify
 from shadowq_tools.local_cluster.state import ClusterState, Member, save_state
 
 HOME, FAR = "home", "far"

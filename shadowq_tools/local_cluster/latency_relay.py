@@ -1,4 +1,4 @@
-"""Network delays between the regions of a local cluster: ``python -m shadowq_tools.local_cluster.relay DIR``.
+"""Network delays between the regions of a local cluster: ``python -m shadowq_tools.local_cluster.latency_relay DIR``.
 
 Model: nodes, managers and etcd's members advertise ports of this relay instead of their own. The relay forwards the
 bytes, delayed in each direction by half of the round trip between the two regions. It finds the region of a
