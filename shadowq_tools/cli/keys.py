@@ -105,6 +105,8 @@ def run_create(options: argparse.Namespace) -> int:
     # with --json in the names of AWS's credential_process, so that an SDK could read it
     value = {"Version": 1, "AccessKeyId": access_key_id, "SecretAccessKey": secret}
     print_result(options, value, f"aws_access_key_id = {access_key_id}\naws_secret_access_key = {secret}")
+    if options.allow is None:
+        notify("this key allows every SQS action on every queue of its account: --allow restricts a new key")
     notify("this is the only time that the secret is shown")
     return 0
 

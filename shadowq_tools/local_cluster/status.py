@@ -256,7 +256,7 @@ def _summary(report: Report) -> str:
         return "these replicas have caught up, but there may be other queues. Stop nothing until etcd is back"
     if not waiting:
         return UP_TO_DATE
-    return f"NOT up to date: {first_names(waiting)}. Stop no other node until all replicas are"
+    return f"NOT up to date: {first_names(waiting)}. Stop no other node until all replicas have caught up"
 
 
 def _is_complete(shard: ShardStatus) -> bool:

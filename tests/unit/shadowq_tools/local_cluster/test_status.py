@@ -87,7 +87,7 @@ def test_the_last_line_says_whether_another_node_may_be_stopped(
     queue = {"name": "q", "primary": "n", "shadows": [], "owner": "m", "epoch": 1, "shards": [shard]}
     report = {"managers": [], "nodes": [], "etcd": {"state": "up"}, "unreadable": [], "queues": [queue], "source": "m"}
     last = status.render(report).splitlines()[-1]
-    wait = "NOT up to date: q. Stop no other node until all replicas are"
+    wait = "NOT up to date: q. Stop no other node until all replicas have caught up"
     assert last == ("all replicas are up to date" if complete else wait)
 
 
