@@ -71,6 +71,7 @@ def create_key(cluster: LocalCluster, *arguments: str | Path) -> Pair:
     done = keys(cluster, "create", *arguments)
     assert done.returncode == 0, done.stderr
     assert "UNENCRYPTED" not in done.stderr
+    assert ("allows every SQS action" in done.stderr) == (not any(str(one).startswith("--allow") for one in arguments))
     match = re.fullmatch(r"aws_access_key_id = (\w+)\naws_secret_access_key = (\S+)\n", done.stdout)
     assert match
     return match[1], match[2]

@@ -265,6 +265,6 @@ def test_the_error_says_why_a_process_did_not_start(tmp_path: Path) -> None:
             return [sys.executable, "-c", "import sys; sys.exit('no disk')"]
 
     cluster = LocalCluster(tmp_path, regions=["r1"], port=0, commands=Broken())
-    with pytest.raises(ClusterError, match=r"etcd ended: no disk \(log: .*etcd.log\)"):
+    with pytest.raises(ClusterError, match=r"etcd exited: no disk \(log: .*etcd.log\)"):
         cluster.start()
     assert not any(LocalCluster.attach(tmp_path).pids.values())

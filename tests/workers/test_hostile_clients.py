@@ -142,7 +142,7 @@ def test_fields_are_counted_before_a_request_is_decoded() -> None:
         with pytest.raises(CallError, match=f"at most {FIELDS_MAX} fields"):
             decode_request(pb.SubmitRequest, pb.SubmitRequest(tasks=tasks).SerializeToString())
     for nonsense in (b"\xff" * 50_000, fullest.SerializeToString()[:-1]):
-        with pytest.raises(CallError, match="is no shadowq"):
+        with pytest.raises(CallError, match="is not a valid shadowq"):
             decode_request(pb.SubmitRequest, nonsense)
 
 
