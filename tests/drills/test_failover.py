@@ -101,6 +101,7 @@ def test_killed_owner(cluster: LocalCluster, tmp_path: Path) -> None:
     drill(cluster, "owner", fault, tmp_path)
 
 
+@pytest.mark.slow
 def test_frozen_owner(cluster: LocalCluster, tmp_path: Path) -> None:
     """Another manager takes over. When the old owner continues, it must do no harm."""
 

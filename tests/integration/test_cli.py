@@ -49,6 +49,7 @@ def status(data: Path) -> dict[str, Any]:
     return report
 
 
+@pytest.mark.slow
 def test_start_inspect_break_repair_and_stop(data: Path) -> None:
     printed = succeed("up", "--data", data, "--port", str(free_run(3)), "--detach")
     assert [line.split()[0] for line in printed.splitlines()[:3]] == REGIONS

@@ -22,7 +22,7 @@ from shadowq_tools.local_cluster.plan import claim_ports, plan
 from shadowq_tools.local_cluster.processes import ProcessId, ProcessState, identify, send_signal, state_of
 from shadowq_tools.local_cluster.state import ClusterState, Member, load_state, save_state
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 FAKE_UP = Path(__file__).with_name("fake_up.py")
 FakeCommands = runpy.run_path(str(FAKE_UP))["FakeCommands"]
@@ -151,7 +151,6 @@ def test_data_directory_in_use(foreground: Foreground) -> None:
     assert all(foreground.cluster.pids.values())
 
 
-@pytest.mark.slow
 def test_a_detached_cluster_from_up_to_down(detached: Path) -> None:
     cluster = LocalCluster.attach(detached)
     pids = cluster.pids

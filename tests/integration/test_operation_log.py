@@ -22,7 +22,7 @@ from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 REGIONS = ["near", "far", "away"]
 WAIT_S = 60.0
@@ -141,7 +141,6 @@ def test_the_log_names_callers_calls_takeovers_and_their_reasons(
     assert log(cluster, "orders", "--since", found[-1]["time"])[0]["seq"] == found[-1]["seq"]
 
 
-@pytest.mark.slow
 def test_following_the_log_survives_killed_nodes_and_managers(cluster: LocalCluster, keys: tuple[Pair, Pair]) -> None:
     sqs = client(cluster, keys[0], "away")
     url = sqs.create_queue(QueueName="followed")["QueueUrl"]

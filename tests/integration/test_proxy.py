@@ -137,6 +137,7 @@ def test_a_call_whose_answer_is_lost_happens_once(
         assert f"calls now go to {endpoints[1]}" in proxy.log.read_text()
 
 
+@pytest.mark.slow
 def test_clients_outlive_their_region(
     cluster: LocalCluster, endpoints: list[str], connect: Connect, tmp_path: Path
 ) -> None:

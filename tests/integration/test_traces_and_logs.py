@@ -29,7 +29,7 @@ from shadowq_tools.local_cluster.commands import Commands
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import wait_for
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 REGIONS = ("a", "b", "c")
 LINES_PER_SECOND = 10
@@ -187,7 +187,6 @@ def test_a_flood_of_garbage_is_counted_on_stderr_and_listed_in_full(cluster: Loc
     until(lambda: sum(line.get("left_out", 0) for line in stderr(cluster, "manager-c")) == count - written)
 
 
-@pytest.mark.slow
 def test_without_the_extra_everything_is_imported_and_the_setting_says_what_to_install() -> None:
     program = (
         "import sys; sys.modules['opentelemetry'] = None; import distribution_manager.manager_process;"

@@ -24,7 +24,7 @@ from tests.integration.test_releases import needs_history, older_ones_long
 from tests.releases import python_of, unpack
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, needs_history]
+pytestmark = [pytest.mark.slow, pytest.mark.cluster, needs_history]
 
 REGIONS = ["here", "there", "elsewhere"]
 LONG_S, SHORT_S = 600, 30

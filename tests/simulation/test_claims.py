@@ -7,10 +7,14 @@ from __future__ import annotations
 
 from itertools import product
 
+import pytest
+
 from distribution_manager.core.limits import WELL_AFTER_MS
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.outages.script import Script, fault
 from tests.simulation.plan import Fault
+
+pytestmark = pytest.mark.slow
 
 SLOW_US = 500 * MS
 """So long do clients think where their calls only have to keep the pulses quick."""

@@ -12,7 +12,7 @@ import pytest
 from shadowq import BlockingClient, Client, ClientError, Worker
 from shadowq_dev.testing import ShadowQ
 
-pytestmark = pytest.mark.usefixtures("shadowq")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("shadowq")]
 
 old, new = Worker(), Worker()
 former = old.queue("q", max_rate=500).task("former", cron="0 0 29 2 *")(lambda: 1)

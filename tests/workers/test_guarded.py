@@ -29,7 +29,7 @@ from tests.waiting import until, wait_for
 from tests.workers.guarded import ADMIN, LEAVER, RECEIVER, SINGLE, SLOW, guarded_cluster, write_keys
 from tests.workers.streams import OK, report, take
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 
 @pytest.fixture(scope="module")

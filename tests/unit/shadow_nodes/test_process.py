@@ -26,6 +26,8 @@ from shadowq.protocol.node_messages import Appended, Fence, Position, Stale, Tok
 from tests.unit.shadow_nodes.node_harness import SHARD, TOKEN, Manager, append, files_in, sends_entry
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 WITH_A_DISK_THAT_FAILS = """
 import sys
 import shadow_nodes.__main__ as program

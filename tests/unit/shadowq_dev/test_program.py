@@ -20,6 +20,8 @@ from shadowq.terminal import FAILED, MISUSED
 from shadowq_tools.local_cluster.ports import free_ports
 from tests.waiting import wait_for
 
+pytestmark = pytest.mark.slow
+
 COMMAND = (sys.executable, "-m", "distribution_manager", "dev")
 ANY_PORT = ("--listen", "127.0.0.1:0")
 AS_SCRIPTS_DO = ("sh", "-c", 'trap "" INT; exec "$@"', "sh")

@@ -14,6 +14,8 @@ from shadow_nodes.storage.data_directory import DirectoryInUseError
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.sqlite import SqliteStore
 
+pytestmark = pytest.mark.slow
+
 WRITER = """
 import sys
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
