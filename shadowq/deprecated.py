@@ -26,6 +26,11 @@ MODULES: Final = {
     "distribution_manager.coordination.embedded_etcd": "shadowq_tools.local_cluster.embedded_etcd",
     "distribution_manager.devcluster": "shadowq_tools.local_cluster",
     "distribution_manager.drills": "shadowq_tools.drills",
+    # under their packages' present names, where ``from distribution_manager.bridge import inbound`` looks for them
+    "shadowq_tools.bridge.inbound": "shadowq_tools.bridge.from_kafka",
+    "shadowq_tools.bridge.outbound": "shadowq_tools.bridge.to_kafka",
+    "shadowq_tools.local_cluster.delayed_cluster": "shadowq_tools.local_cluster.relayed_cluster",
+    "shadowq_tools.local_cluster.relay": "shadowq_tools.local_cluster.latency_relay",
 }
 """Each with all that is in it. The first that matches counts."""
 

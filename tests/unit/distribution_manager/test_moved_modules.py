@@ -12,6 +12,7 @@ from shadowq.deprecated import MODULES
     [*MODULES.items(), ("distribution_manager.drills.report.files", "shadowq_tools.drills.report.files")],
 )
 def test_a_former_path_gives_the_present_module(former, present):
+    import_module("distribution_manager")
     module = import_module(former)
     assert module is import_module(present)
     assert module.__name__ == module.__spec__.name == present
@@ -26,3 +27,11 @@ def test_what_never_existed_is_not_found():
 def test_what_has_left_a_module_is_still_found_there(name):
     former = import_module("distribution_manager.cli.arguments")
     assert getattr(former, name) is getattr(import_module("shadowq.terminal"), name)
+
+
+def test_a_renamed_module_of_a_moved_package_is_found_in_both_forms():
+    from distribution_manager.bridge import outbound
+    from distribution_manager.devcluster.relay import RelayedLink
+
+    assert outbound.__name__ == "shadowq_tools.bridge.to_kafka"
+    assert RelayedLink.__module__ == "shadowq_tools.local_cluster.latency_relay"
