@@ -158,10 +158,11 @@ class Machine:
 
     # --- entries
 
-    def apply(self, entry: Entry) -> list[Result | None]:
+    def apply(self, entry: Entry, *, results_wanted: bool = True) -> list[Result | None]:
         """Applies the entry and returns one result per operation, in order. None means plain success.
 
         If the results have more than RESULTS_BYTES_MAX together, their large contents are not read: see ``answer``.
+        Without ``results_wanted`` they never are, nor are the small ones of tasks.
         """
         state, now_ms = self._state, entry.now_ms
         assert entry.seq == self.applied.seq + 1, f"entry {entry.seq} after {self.applied.seq}"
@@ -175,6 +176,7 @@ class Machine:
         if entry.unix_offset_ms != state.unix_offset_ms:
             maintenance.set_unix_time(state, entry.unix_offset_ms)
         state.budget, state.looks, state.moved_bytes = EXPIRE_PER_ENTRY_MAX, 0, 0
+        state.results_wanted = results_wanted
         if self.applied == LOG_START:
             state.outbox.id = entry.attempt
         if self.extra_outcomes:
@@ -199,7 +201,8 @@ class Machine:
         self._applied_since_checkpoint = True
         if state.table.has_garbage:
             state.table.free_garbage()
-        if state.sessions.has_large_results and sum(map(kept_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
+        may_lack_contents = results_wanted and state.sessions.has_large_results
+        if may_lack_contents and sum(map(kept_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
             return list(map(kept_results.with_contents, results))
         return results
 

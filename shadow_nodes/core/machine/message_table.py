@@ -10,7 +10,7 @@ between two checkpoints is never written as a row. Until the store has a content
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import pairwise
 from operator import attrgetter
@@ -253,7 +253,7 @@ class MessageTable:
         content = (message and message.content) or self._new.get(key) or self._writing.get(key)
         return content or decode_content(self._rows.read(Kind.CONTENT, key))
 
-    def contents(self, messages: list[Message]) -> Iterator[Content]:
+    def contents(self, messages: Sequence[Message]) -> Iterator[Content]:
         """Reads several at a time, and keeps none."""
         for start in range(0, len(messages), READ_AHEAD_KEYS):
             some = messages[start : start + READ_AHEAD_KEYS]

@@ -158,7 +158,8 @@ def _make_dead_letter(state: State, command: Receive, message: Message) -> None:
 def _take_tasks(state: State, command: Receive, room: int, until_ms: int) -> list[Received]:
     renewed = _give_again(state, command, until_ms)
     wanted = min(command.max_messages, RECEIVE_MESSAGES_MAX, room) - len(renewed)
-    return renewed + [_for_result(state, task) for task in taking.take(state, command, wanted, until_ms)]
+    tasks = taking.take(state, command, wanted, until_ms)
+    return renewed + [received(state, *pair) for pair in zip(tasks, state.contents_for_result(tasks), strict=True)]
 
 
 def _give_again(state: State, command: Receive, until_ms: int) -> list[Received]:

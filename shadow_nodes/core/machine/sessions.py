@@ -59,8 +59,8 @@ class Sessions:
         """How many sessions changed since the last checkpoint."""
         self.deleted: list[int] = []
         self.has_large_results = False
-        """Whether a result has ever had a large content, or statuses. While it is False, nobody looks for contents that
-        stay in the store. Setting it needlessly costs only time."""
+        """Whether a result has ever had a large or unread content, or statuses. While it is False, nobody looks for
+        contents that stay in the store. Setting it needlessly costs only time."""
         self._due_ms = 0
         """No later than the time when the first session ends; 0: there is no session."""
 

@@ -91,6 +91,7 @@ class State:
         "queue",
         "receive_bars",
         "replica_set",
+        "results_wanted",
         "schedules",
         "scopes_mixed_until_ms",
         "sealed",
@@ -130,6 +131,8 @@ class State:
         self.budget = 0
         self.moved_bytes = 0
         """What the current entry has moved to the outbox."""
+        self.results_wanted = True
+        """Whether the results of the current entry leave this node. It changes only which contents are in memory."""
         self.looks = 0
         """At how many messages the current entry has looked, in order to evict some."""
         self.dead_lettered: dict[int, int] = {}
@@ -301,6 +304,18 @@ class State:
         if size_of(content) >= LARGE_BYTES:
             self.sessions.has_large_results = True
         return content
+
+    def contents_for_result(self, tasks: list[Task]) -> list[Content]:
+        """Small contents in the store are read with one query, and only if somebody waits for the result."""
+        table = self.table
+        if not all(0 < task.size_bytes < LARGE_BYTES and task.key < table.checkpoint_key for task in tasks):
+            return list(map(self.content_for_result, tasks))
+        if not self.results_wanted:
+            self.sessions.has_large_results = True
+            return [stored(task.group_id, task.size_bytes, partial(table.read, task.key)) for task in tasks]
+        contents = list(table.contents(tasks))
+        self.sessions.has_large_results |= any(size_of(one) >= LARGE_BYTES for one in contents)  # by a trace header
+        return contents
 
     def _small_or_stored(self, message: Message, *, read_ahead: bool) -> Content:
         """A newer content than the checkpoint is in memory anyway, and the log since then is short."""

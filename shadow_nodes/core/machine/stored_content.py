@@ -19,7 +19,8 @@ from shadowq.protocol.commands import Content, OutboxMessage, Received
 from shadowq.protocol.limits import KIB
 
 LARGE_BYTES = 4 * KIB
-"""Commands read smaller contents at once: they are read ahead in batches, which is quicker."""
+"""Commands read smaller contents at once: they are read ahead in batches, which is quicker.
+For tasks, see ``State.contents_for_result``."""
 
 Carrier = TypeVar("Carrier", OutboxMessage, Received)
 

@@ -47,7 +47,7 @@ import sys
 import shadow_nodes.__main__ as program
 from shadow_nodes.core.machine import Machine
 
-def fail(machine, entry):
+def fail(machine, entry, **options):
     raise MemoryError
 Machine.apply = fail
 sys.exit(program.main(sys.argv[1:]))

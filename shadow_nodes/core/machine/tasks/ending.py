@@ -22,7 +22,10 @@ NEVER_RELEASED = "its retention period ended while it waited for dependencies"
 def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
     index, key = state.index, task.key
     if task.id:
-        _tell_others(state, task, status_of(state, task, phase, reason, state.now_ms, result=result))
+        if task.reply_to or task.name or index.dependents.count or state.settings.rules.status_ms:
+            _tell_others(state, task, status_of(state, task, phase, reason, state.now_ms, result=result))
+        if index.keys.get(task.id) == key:  # a replay can bring a second message with the same id
+            index.keys.pop(task.id)
     lanes.remove(state, task)
     index.ages.pop((task.since_ms, key))
     index.progress.pop(key)
@@ -89,8 +92,6 @@ def _tell_others(state: State, task: Task, status: Status) -> None:
     if edge is not None and edge[0] == task.key:
         failure = "" if status.phase is Phase.DONE else f"dependency {task.name or task.id}: {status.phase.text}"
         index.releases.put((bool(failure), task.key), failure)
-    if index.keys.get(task.id) == task.key:  # a replay can bring a second message with the same id
-        index.keys.pop(task.id)
     if not state.settings.rules.status_ms:
         _forget_name(state, status)
         return
