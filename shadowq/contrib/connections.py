@@ -139,7 +139,8 @@ class Connections:
         try:
             connection = self._idle_connection(index) or self._connect(index, request, min(timeout_s, CONNECT_S_MAX))
             request.uses(connection)
-            connection.settimeout(timeout_s)
+            if connection.gettimeout() != timeout_s:  # setting it is a system call
+                connection.settimeout(timeout_s)
             connection.sendall(request.data)
             hang_up.watch(connection)
             status, body, reusable = read_response(connection)

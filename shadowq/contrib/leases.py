@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from shadowq.contrib.managers import Managers, NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.queues import BATCH_MAX, Delivery
-from shadowq.contrib.threads import in_parallel
+from shadowq.contrib.threads import Pool
 
 LEASE_S: Final = 10
 LEASE_S_RANGE: Final = range(2, 3601)
@@ -109,6 +109,10 @@ class Leases:
                     self._changed.notify_all()
 
     def _run(self, queue: str) -> None:
+        with Pool(CALLS_MAX) as pool:
+            self._make_rounds(queue, pool)
+
+    def _make_rounds(self, queue: str, pool: Pool) -> None:
         """Ends when nothing is held at a heartbeat. One round at a time, so no renewal overtakes a giving back."""
         heartbeat_s, began_s, failing = time.monotonic() + self._interval_s, 0.0, False
         while True:
@@ -128,7 +132,7 @@ class Leases:
                 due = held if began_s >= heartbeat_s else ()
                 steps = {one: _Step(one, self.lease_s) for one in due if one not in self._lost} | ending
             try:
-                in_parallel(self._carry_out, _batches(steps.values()), CALLS_MAX)
+                pool.run(self._carry_out, _batches(steps.values()))
             except UnavailableError as error:
                 if not failing:
                     log.warning("cannot renew or acknowledge messages, and will keep trying: %s", error)

@@ -21,6 +21,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from shadowq.client.attempts import invocation_headers
 from shadowq.client.redirect import SQS_REDIRECT
+from shadowq.contrib import quick_json
 from shadowq.contrib.connections import Connections, HangUp, authority_of
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.text_files import wrong_encoding
@@ -150,7 +151,7 @@ _of_test = functools.lru_cache(maxsize=1)(Managers)
 
 def _decode(status: int, body: bytes) -> dict[str, Any]:
     try:
-        answer = json.loads(body or b"{}")
+        answer = quick_json.loads(body or b"{}")
     except ValueError:
         answer = None
     if not isinstance(answer, dict):

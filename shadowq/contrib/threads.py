@@ -5,32 +5,61 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from queue import Queue
+from typing import Final, Self, TypeVar
 
 PARALLEL_CALLS_MAX: Final = 16
 
 T = TypeVar("T")
 
 
+class Pool:
+    """Threads that one caller keeps for many rounds. Unlike an executor, it also works while Python exits."""
+
+    def __init__(self, calls_max: int) -> None:
+        self._calls_max = calls_max
+        self._threads = 0
+        self._work: Queue[Callable[[], None] | None] = Queue()
+        """None ends a thread."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for _thread in range(self._threads):
+            self._work.put(None)
+
+    def run(self, call: Callable[[T], object], items: Sequence[T]) -> None:
+        """Raises the first error, once all calls have ended."""
+        waiting, errors = iter(items), []
+
+        def work() -> None:
+            try:
+                for item in waiting:
+                    call(item)
+            except Exception as error:
+                errors.append(error)
+
+        with contextlib.suppress(RuntimeError):  # no more threads can be started
+            for number in range(min(len(items), self._calls_max) - 1):
+                if number == self._threads:
+                    threading.Thread(target=self._serve, name="shadowq-call", daemon=True).start()
+                    self._threads += 1
+                self._work.put(work)
+        work()
+        self._work.join()
+        if errors:
+            raise errors[0]
+
+    def _serve(self) -> None:
+        while work := self._work.get():
+            try:
+                work()
+            finally:
+                self._work.task_done()
+
+
 def in_parallel(call: Callable[[T], object], items: Sequence[T], calls_max: int = PARALLEL_CALLS_MAX) -> None:
-    """Raises the first error, once all calls have ended. Unlike an executor, it also works while Python exits."""
-    waiting, errors = iter(items), []
-
-    def work() -> None:
-        try:
-            for item in waiting:
-                call(item)
-        except Exception as error:
-            errors.append(error)
-
-    helpers = []
-    with contextlib.suppress(RuntimeError):  # no more threads can be started
-        for _ in range(min(len(items), calls_max) - 1):
-            helper = threading.Thread(target=work, name="shadowq-call", daemon=True)
-            helper.start()
-            helpers.append(helper)
-    work()
-    for helper in helpers:
-        helper.join()
-    if errors:
-        raise errors[0]
+    """Raises the first error, once all calls have ended."""
+    with Pool(calls_max) as pool:
+        pool.run(call, items)

@@ -170,6 +170,15 @@ def test_events_wait_for_nothing_and_share_their_calls(one: Connection, calls: C
     assert (numbers(everything), numbers(late)) == (list(range(300)), list(range(1, 300)))
 
 
+def test_a_flush_ends_the_pause_between_rounds_of_events(one: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(events, "PAUSE_S", 10 * WAIT_S)
+    queue, sender = monitor(one), dispatcher(one)
+    for number in range(2):
+        sender.send("task-started", n=number)
+        one.transport.session.events.flush()
+    assert numbers(queue) == [0, 1]
+
+
 @pytest.mark.parametrize("action", ["ListQueueTags", "SendMessage"])
 def test_an_event_arrives_once_after_an_outage(
     one: Connection, calls: Calls, action: str, monkeypatch: pytest.MonkeyPatch

@@ -39,7 +39,8 @@ LIST_BYTES_MAX: Final = 512 * 1024
 """In Base64 it still fits into a message."""
 COMPRESS_BYTES_MIN: Final = 4 * 1024
 """For a list. Between regions, a large message delays the receives behind it. kombu's consumers decompress it."""
-PAUSE_S: Final = 0.1
+PAUSE_S: Final = 0.25
+"""Between two rounds, unless somebody waits in ``flush``."""
 RETRY_S: Final = 1.0
 RETRYING_S_MAX: Final = UNIQUE_S / 2
 FLUSH_S_MAX: Final = 5.0
@@ -87,7 +88,7 @@ class Events:
         self._waiting: list[Event] = []
         self._held_bytes = 0
         """Includes the round that is under way."""
-        self._sending = self._overflowing = self._given_up = self._used = False
+        self._sending = self._overflowing = self._given_up = self._used = self._in_a_hurry = False
 
     def publish(self, event: Event) -> None:
         with self._changed:
@@ -112,6 +113,8 @@ class Events:
         """In an outage only the first call waits: a shutdown makes several."""
         if self._pid == os.getpid():
             with self._changed:
+                self._in_a_hurry = bool(self._waiting)
+                self._changed.notify_all()
                 if not self._changed.wait_for(lambda: self._given_up or not self._held_bytes, FLUSH_S_MAX):
                     self._given_up = True
                     log.warning("ShadowQ is unreachable: the last events may be dropped")
@@ -119,7 +122,7 @@ class Events:
     def _run(self) -> None:
         while True:
             with self._changed:
-                events, self._waiting = self._waiting, []
+                events, self._waiting, self._in_a_hurry = self._waiting, [], False
                 if not events:
                     self._sending = False
                     return
@@ -131,7 +134,7 @@ class Events:
                 self._held_bytes -= sum(event.size_bytes for event in events)
                 self._overflowing = self._given_up = False
                 self._changed.notify_all()
-            time.sleep(PAUSE_S)
+                self._changed.wait_for(lambda: self._in_a_hurry, PAUSE_S)
 
     def _send(self, events: list[Event]) -> None:
         bindings = cache(lambda exchange: _retrying(partial(self._topology.bindings, exchange)))

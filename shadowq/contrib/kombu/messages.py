@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from kombu.utils import json
 
+from shadowq.contrib import quick_json
 from shadowq.contrib.queues import Delivery
 
 LEVELS: Final = (1, 2, 2, 3, 3, 4, 4, 5, 5, 5)
@@ -43,8 +44,8 @@ def due_unix_s(envelope: Envelope) -> float:
 
 def envelope_of(delivery: Delivery) -> Envelope:
     """Raises ValueError, KeyError or TypeError if the message is not from kombu."""
-    hook = json.object_hook if "__type__" in delivery.body else None  # it doubles the time, and few need it
-    envelope: Envelope = json.loads(delivery.body, object_hook=hook)
+    loads = json.loads if "__type__" in delivery.body else quick_json.loads  # few have kombu's own types
+    envelope: Envelope = loads(delivery.body)
     envelope["properties"]["delivery_tag"] = _tag(delivery)
     envelope["properties"]["delivery_info"]["redelivered"] = delivery.receive_count > 1
     return envelope

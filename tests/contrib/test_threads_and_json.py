@@ -1,0 +1,47 @@
+"""The transport's thread pool, and its JSON decoder."""
+
+from __future__ import annotations
+
+import json
+import threading
+
+import pytest
+
+from shadowq.contrib import quick_json
+from shadowq.contrib.threads import Pool
+from tests.contrib.conftest import WAIT_S
+from tests.waiting import wait_for
+
+
+def test_a_pool_keeps_its_threads_through_errors_and_ends_them() -> None:
+    together, threads = threading.Barrier(3, timeout=WAIT_S), set()
+
+    def invert(number: int) -> float:
+        threads.add(threading.current_thread())
+        together.wait()
+        return 1 / number
+
+    with Pool(3) as pool:
+        with pytest.raises(ZeroDivisionError):
+            pool.run(invert, range(3))
+        pool.run(invert, range(1, 7))
+    assert len(threads) == 3
+    wait_for(lambda: sum(one.is_alive() for one in threads) == 1, WAIT_S)
+
+
+def test_a_pool_works_when_no_thread_can_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(_: threading.Thread) -> None:
+        raise RuntimeError("can't create new thread at interpreter shutdown")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+    done: list[int] = []
+    with Pool(3) as pool:
+        pool.run(done.append, range(5))
+    assert done == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    "text", ["NaN", "-Infinity", "1e999", "0.1", r'"\ud800"', '"\ud800"', str(2**64), str(-(10**40)), '{"a":1,"a":2}']
+)
+def test_json_is_decoded_as_python_does(text: str) -> None:
+    assert repr(quick_json.loads(text)) == repr(json.loads(text))
