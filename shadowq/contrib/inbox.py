@@ -2,9 +2,10 @@
 
 Model: an idle subscription has one long poll. While receives come back full, it has more and more at once, as far as
 its consumer has room: so the prefetch stays full at a distance. These do not wait, and need no hang-up.
+A quick consumer's subscription also asks for what will have room on arrival (read_ahead.py).
 Subscriptions take turns. An outage is logged and waited out: the consumer keeps what it is working on.
-Invariants: every message in the inbox has a lease. It is either taken or given back. A consumer of one queue holds no
-more than it has room for. With several, each queue adds one batch at most.
+Invariants: every message in the inbox has a lease. It is either taken or given back. A consumer gets no more than it
+has room for. Beyond that room, the inbox holds one read-ahead at most. With several queues, each adds one batch.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from shadowq.contrib.connections import HangUp
 from shadowq.contrib.leases import Leases
 from shadowq.contrib.managers import NoSuchQueueError, UnavailableError
 from shadowq.contrib.queues import BATCH_MAX, Delivery, Queues
+from shadowq.contrib.read_ahead import ReadAhead
 from shadowq.contrib.threads import in_parallel
 
 POLL_S: Final = 10
@@ -31,6 +33,8 @@ RECEIVES_MAX: Final = 16
 RETRY_S: Final = 1.0
 HANG_UP_S: Final = 2.0
 """How long a consumer waits for its receives to end."""
+SURPLUS_S: Final = 1.0
+"""What was read ahead, and has no room so long after the last receive, goes back."""
 
 log = logging.getLogger(__name__)
 
@@ -50,6 +54,10 @@ class Subscription:
     deliver: Callable[[Delivery], object]
     lingers: bool = False
     in_order: Callable[[], bool] = lambda: False
+    read_ahead: ReadAhead | None = None
+    ahead: int = 0
+    """How many messages it may ask for beyond ``room``."""
+    has_read_ahead: bool = False
     cancelled: bool = False
     failing: bool = False
     width: int = 1
@@ -71,6 +79,18 @@ class Subscription:
         """What will need room soon. A long poll may bring nothing for hours."""
         return len(self.waiting) + (sum(self.asked) if self.width > 1 or len(self.asked) > 1 else 0)
 
+    def adapt(self, count: int, deliveries: list[Delivery], ahead_s: float) -> None:
+        """After a receive of up to ``count`` messages. ``ahead_s``: for how long a time to read ahead."""
+        if not deliveries or self.in_order():
+            self.width = 1
+        elif len(deliveries) == count:
+            self.width = min(2 * self.width, RECEIVES_MAX)
+        self.ahead = 0
+        if self.read_ahead and deliveries and ahead_s:
+            self.read_ahead.received(deliveries)
+            self.ahead = self.read_ahead.count(ahead_s, self.received_s)
+            self.has_read_ahead |= self.ahead > 0
+
 
 class Inbox:
     """For one process, and one thread that calls ``deliver_one``."""
@@ -82,6 +102,11 @@ class Inbox:
         self._leases = leases
         self._changed = threading.Condition()
         self._subscriptions: list[Subscription] = []
+
+    @property
+    def reads_ahead(self) -> bool:
+        with self._changed:
+            return any(one.ahead for one in self._subscriptions)
 
     def subscribe(self, subscription: Subscription) -> None:
         with self._changed:
@@ -118,6 +143,12 @@ class Inbox:
             if self._next() is not None:
                 self.on_ready()
 
+    def acknowledged(self, read_ahead: ReadAhead) -> None:
+        """As ``look_again``, when the room comes from a message that is finished."""
+        with self._changed:
+            read_ahead.acknowledged(time.monotonic())
+            self.look_again()
+
     def deliver_one(self, timeout_s: float | None) -> bool:
         """False: nothing came in time. Raises RefusedError if a queue cannot be polled."""
         with self._changed:
@@ -140,8 +171,10 @@ class Inbox:
         return True
 
     def _next(self) -> Subscription | None:
-        active = (one for one in self._subscriptions if not one.cancelled)
-        return next((one for one in active if one.error or (one.waiting and one.room() > 0)), None)
+        for one in self._subscriptions:
+            if not one.cancelled and (one.error or (one.waiting and one.room() > 0)):
+                return one
+        return None
 
     def _give_back(self, subscription: Subscription) -> None:
         while subscription.waiting:
@@ -155,7 +188,7 @@ class Inbox:
             return min(max(subscription.room() - subscription.delivering, 0), BATCH_MAX)
         if subscription.width == 1:
             return 0
-        free, worthwhile = subscription.room(), min(subscription.coming, BATCH_MAX)
+        free, worthwhile = subscription.room() + subscription.ahead, min(subscription.coming, BATCH_MAX)
         for one in self._subscriptions:
             if one.room == subscription.room:
                 free -= one.coming + one.delivering
@@ -183,24 +216,38 @@ class Inbox:
                 self._subscriptions.remove(subscription)
 
     def _next_order(self, subscription: Subscription) -> int:
-        """0: the subscription is cancelled.
-
-        The polls of several queues can together bring more than there is room for. Such messages go back after one
-        lease, or they would wait behind a long task while other workers are idle.
-        """
+        """0: the subscription is cancelled."""
         while True:
             with contextlib.suppress(Empty):
-                return subscription.orders.get(timeout=self._leases.lease_s)
+                return subscription.orders.get(timeout=SURPLUS_S if subscription.waiting else self._leases.lease_s)
             with self._changed:
-                if subscription.room() <= 0 and time.monotonic() >= subscription.received_s + self._leases.lease_s:
-                    self._give_back(subscription)
+                self._give_back_surplus(subscription)
                 self.look_again()
+
+    def _give_back_surplus(self, subscription: Subscription) -> None:
+        """Or it would wait behind a long task while other workers are idle.
+
+        The polls of several queues can also bring more than there is room for. Such messages get one lease of time:
+        their queues may count receives.
+        """
+        waited_s, room = time.monotonic() - subscription.received_s, subscription.room()
+        if subscription.has_read_ahead and waited_s >= SURPLUS_S:
+            sharing = [one for one in self._subscriptions if one.room == subscription.room]
+            for _ in range(min(sum(len(one.waiting) for one in sharing) - room, len(subscription.waiting))):
+                self._leases.give_back(subscription.waiting.pop())
+            for one in sharing:
+                one.ahead = 0
+            subscription.has_read_ahead = bool(subscription.asked)
+        elif room <= 0 and waited_s >= self._leases.lease_s:
+            self._give_back(subscription)
 
     def _poll(self, subscription: Subscription, count: int) -> None:
         if subscription.failing:
             subscription.hang_up.wanted.wait(RETRY_S)
-        deliveries, failing = [], True
+        deliveries, failing, may_read_ahead, began_s = [], True, False, time.monotonic()
         try:
+            if subscription.read_ahead and subscription.width > 1:
+                may_read_ahead = self._queues.takes_back_freely(subscription.queue)
             deliveries, failing = self._leases.hold(self._receive(subscription, count)), False
         except UnavailableError as error:
             if not subscription.failing:
@@ -213,10 +260,7 @@ class Inbox:
             subscription.failing, subscription.received_s = failing, time.monotonic()
             subscription.asked.remove(count)
             subscription.waiting.extend(deliveries)
-            if not deliveries or subscription.in_order():
-                subscription.width = 1
-            elif len(deliveries) == count:
-                subscription.width = min(2 * subscription.width, RECEIVES_MAX)
+            subscription.adapt(count, deliveries, subscription.received_s - began_s if may_read_ahead else 0)
             if subscription.cancelled:
                 self._give_back(subscription)
             self.look_again()

@@ -31,6 +31,16 @@ UNIQUE_S: Final = 120
 """Longer than all attempts of one send."""
 DUE: Final = "shadowq-due"
 """A message attribute: Unix time in seconds. Only a message whose delay is too long for its queue has it."""
+RULES_ON_RECEIVES: Final = (
+    "RedrivePolicy",
+    "BackoffSeconds",
+    "MaxInFlight",
+    "MaxInFlightPerGroup",
+    "MaxRate",
+    "MaxRatePerGroup",
+)
+"""With these queue attributes, a receive has a price even if its message is given back untouched."""
+RULES_CACHED_S: Final = 10.0
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +64,7 @@ class Queues:
         """``attributes``: for the queues that it creates."""
         self.managers = managers
         self._attributes = {RETENTION: RETENTION_S_MAX, "UniqueSeconds": UNIQUE_S, **attributes}
+        self._free_until: dict[str, tuple[bool, float]] = {}
 
     def name_for(self, name: str) -> str:
         """The queue for a framework's name. If SQS does not allow the name, a digest keeps it apart from others."""
@@ -86,6 +97,17 @@ class Queues:
         """The messages that wait for a consumer."""
         names = ["ApproximateNumberOfMessages", *(["ApproximateNumberOfMessagesDelayed"] if delayed_too else [])]
         return sum(map(int, self.attributes(queue, *names).values()))
+
+    def takes_back_freely(self, queue: str) -> bool:
+        """Whether the queue is known to have none of RULES_ON_RECEIVES."""
+        free, until_s = self._free_until.get(queue, (False, 0))
+        if time.monotonic() >= until_s:
+            try:
+                free = not self.attributes(queue, *RULES_ON_RECEIVES)
+            except RefusedError:
+                free = False
+            self._free_until[queue] = free, time.monotonic() + RULES_CACHED_S
+        return free
 
     def status(self, queue: str, name: str) -> dict[str, Any]:
         (text,) = self.attributes(queue, f"Status.{name}").values()

@@ -24,6 +24,7 @@ from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.kombu.topology import Binding, Declaration
 from shadowq.contrib.managers import NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.queues import BATCH_MAX, Delivery
+from shadowq.contrib.read_ahead import ReadAhead
 from shadowq.contrib.threads import in_parallel
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX
 
@@ -54,6 +55,7 @@ class QoS(virtual.QoS):
     def __init__(self, channel: Channel, prefetch_count: int = 0) -> None:
         super().__init__(channel, prefetch_count)
         self.unacknowledged: dict[str, Delivery] = {}
+        self.read_ahead = ReadAhead(lambda: self.prefetch_count)
 
     def room(self) -> int:
         return int(self.prefetch_count - len(self.unacknowledged) if self.prefetch_count else BATCH_MAX)
@@ -67,8 +69,12 @@ class QoS(virtual.QoS):
     def reject(self, delivery_tag: str, requeue: bool = False) -> None:
         if (delivery := self.unacknowledged.pop(delivery_tag, None)) is not None:
             session = self.channel.session
-            (session.leases.give_back if requeue else session.leases.finish)(delivery)
-            session.inbox.look_again()
+            if requeue:
+                session.leases.give_back(delivery)
+                session.inbox.look_again()
+            else:
+                session.leases.finish(delivery)
+                session.inbox.acknowledged(self.read_ahead)
 
     def restore_unacked(self) -> None:
         for delivery_tag in list(self.unacknowledged):
@@ -217,6 +223,7 @@ class Channel(virtual.Channel):
             deliver=lambda delivery: callback(self._hand_out(delivery, no_ack)),
             lingers=bool(no_ack),
             in_order=lambda: no_ack or not self._qos.prefetch_count,
+            read_ahead=self._qos.read_ahead if session.options.read_ahead else None,
         )
         session.inbox.subscribe(subscription)
         return consumer_tag

@@ -27,11 +27,14 @@ class Options:
     priority_zero_first: bool = False
     queue_attributes: Mapping[str, object] = field(default_factory=dict)
     region: str = DEFAULT_REGION
+    read_ahead: bool = True
 
     @classmethod
     def of(cls, given: Mapping[str, Any]) -> Options:
         options = cls(**{one.name: given[one.name] for one in fields(cls) if one.name in given})
         checked_lease_s(options.lease_seconds, "the transport option lease_seconds")
+        if type(options.read_ahead) is not bool:
+            raise ValueError("the transport option read_ahead must be True or False")
         return options
 
 

@@ -10,15 +10,21 @@ import contextlib
 import os
 import socket
 import sys
-from typing import Any
+import time
+from typing import Any, Final
 
 from amqp.exceptions import RecoverableConnectionError
 from kombu.transport import virtual
 
+from shadowq.contrib.inbox import Inbox
 from shadowq.contrib.kombu.channel import EXCHANGE_TYPES, Channel, amqp_errors
 from shadowq.contrib.kombu.session import Options, Session, address_of
 from shadowq.contrib.managers import DEFAULT_PORT, RefusedError
 from shadowq.version import VERSION
+
+TURN_S: Final = 0.01
+"""While tasks are quick, an iteration of kombu's event loop begins deliveries for this long. Celery acknowledges tasks,
+and publishes their events, once per iteration."""
 
 
 class Transport(virtual.Transport):
@@ -70,7 +76,7 @@ class Transport(virtual.Transport):
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
         inbox = self.session.inbox
         self.unregister_from_event_loop(connection, loop)
-        self._bell = _Bell(loop, amqp_errors()(lambda: inbox.deliver_one(0)))
+        self._bell = _Bell(loop, lambda: _deliver_some(inbox))
         inbox.on_ready = self._bell.ring
         inbox.look_again()
 
@@ -82,6 +88,18 @@ class Transport(virtual.Transport):
 
 class TlsTransport(Transport):
     tls = True
+
+
+@amqp_errors()
+def _deliver_some(inbox: Inbox) -> bool:
+    """False: nothing was ready. After a delivery the loop must not sleep: it may have acknowledgements to make."""
+    until_s = time.monotonic() + TURN_S
+    if not inbox.deliver_one(0):
+        return False
+    if inbox.reads_ahead:
+        while time.monotonic() < until_s and inbox.deliver_one(0):
+            pass
+    return True
 
 
 class _Bell:
