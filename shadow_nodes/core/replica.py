@@ -310,26 +310,31 @@ class Replica:
             return refusal
         end = message.previous.seq
         if message.entries:
-            entries = [(_decode(data), data) for data in message.entries]
-            newest = entries[-1][0]
-            if newest.epoch == message.token.epoch and self._too_late(newest.now_ms, now):
-                # if a quorum has accepted such a time, it is right, and this node's clocks are behind
-                confirmed = [entry for entry, _ in entries if entry.seq <= message.commit_seq]
-                if self.machine.version > 1 and confirmed:
-                    self._clock.confirm(max(confirmed[-1].now_ms, self.shard_ms(now)), now)
-                if self._too_late(newest.now_ms, now):
-                    return ClockRefused(self.shard, message.token, now.clock_ms)
-            end = self._place(end, entries)
+            entries = list(map(_decode, message.entries))
+            if entries[-1].now_ms > self._clock.allowed_ms and self._refuses_time(message, entries, now):
+                return ClockRefused(self.shard, message.token, now.clock_ms)
+            end = self._place(end, entries, message.entries)
             if self.quarantined:
                 return Quarantined(self.shard, message.token, self.quarantined)
         # the next owner goes on from this time, so one that is too far ahead is not heard
         if message.shard_ms and not self._too_late(message.shard_ms, now):
             self._clock.hear(message.shard_ms, now)
-        self.matched = max(self.matched, end)
+        if end > self.matched:
+            self.matched = end
         self._advance(min(message.commit_seq, self.matched), results)
         if self._may_be_relearning and self.committed.epoch == message.token.epoch:
             self._may_be_relearning = self.committed.seq < message.commit_seq
         return self.matched
+
+    def _refuses_time(self, message: Append, entries: list[Entry], now: Now) -> bool:
+        newest = entries[-1]
+        if newest.epoch != message.token.epoch or not self._too_late(newest.now_ms, now):
+            return False
+        # if a quorum has accepted such a time, it is right, and this node's clocks are behind
+        confirmed = [entry for entry in entries if entry.seq <= message.commit_seq]
+        if self.machine.version > 1 and confirmed:
+            self._clock.confirm(max(confirmed[-1].now_ms, self.shard_ms(now)), now)
+        return self._too_late(newest.now_ms, now)
 
     def _refusal(self, message: Append) -> AppendRefusal | None:
         """The reason to refuse this owner, or entries after this position; None if there is none."""
@@ -346,10 +351,10 @@ class Replica:
             return Quarantined(self.shard, token, self.quarantined)
         return None if holds else Gap(self.shard, token, self.committed)
 
-    def _place(self, after_seq: int, entries: list[tuple[Entry, bytes]]) -> int:
+    def _place(self, after_seq: int, entries: list[Entry], encoded: list[bytes]) -> int:
         """Puts entries after ``after_seq``, and cuts a conflicting tail. Returns the seq of the last entry."""
         seq = after_seq
-        for entry, data in entries:
+        for entry in entries:
             seq += 1
             if entry.seq != seq:
                 raise ProtocolError(f"shard {self.shard}: got entry {entry.seq} instead of {seq}")
@@ -361,7 +366,7 @@ class Replica:
                     self._diverge(position)
                     return after_seq
                 self._cut_after(seq - 1)
-            self._add(entry, data)
+            self._add(entry, encoded[seq - after_seq - 1])
         return seq
 
     def _diverge(self, theirs: Position) -> None:
@@ -522,7 +527,8 @@ class Replica:
     def adopt(self, entries: list[LogEntry]) -> int:
         """Takes over entries that another node has committed. Returns ``matched``, to be sent once they are written."""
         if entries and not self.quarantined and not self.installing and entries[0].seq <= self.committed.seq + 1:
-            end = self._place(entries[0].seq - 1, [(_decode(item.data), item.data) for item in entries])
+            encoded = [item.data for item in entries]
+            end = self._place(entries[0].seq - 1, list(map(_decode, encoded)), encoded)
             if not self.quarantined:
                 self.matched = max(self.matched, end)
                 self._advance(end, None)

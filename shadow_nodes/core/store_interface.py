@@ -27,7 +27,7 @@ RowKey = tuple[int, int]
 """(kind, key). Only the state machine knows what a row contains."""
 
 
-class ReplicaRecord(msgspec.Struct, frozen=True):
+class ReplicaRecord(msgspec.Struct, frozen=True, gc=False):
     """All durable data of a shard except its log and rows.
 
     ``checkpoint``: the rows are the state after this entry. ``log_start``: the log holds the entries after this one.

@@ -33,6 +33,7 @@ from shadow_nodes.core.machine.digest import digest
 from shadow_nodes.core.machine.head import head_ms
 from shadow_nodes.core.machine.restore import restore
 from shadow_nodes.core.machine.row_reader import NoRows, RowReader
+from shadow_nodes.core.machine.send_run import SendRun, plain_send
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import whole
@@ -98,7 +99,7 @@ class Machine:
     ``reader`` reads the rows of its checkpoints. A machine that makes none needs no reader.
     """
 
-    __slots__ = ("_applied_since_checkpoint", "_state", "applied", "dead_letters", "extra_outcomes", "upgraded")
+    __slots__ = ("_applied_since_checkpoint", "_base", "_run", "applied", "dead_letters", "extra_outcomes", "upgraded")
 
     def __init__(self, reader: RowReader | None = None) -> None:
         self.applied: Position = LOG_START
@@ -110,7 +111,16 @@ class Machine:
         self._applied_since_checkpoint = False
         self.upgraded = False
         """It went over to newer rules after the last checkpoint. So a restart would need the older ones."""
-        self._state = State(reader or NoRows())
+        self._run: SendRun | None = None
+        self._base = State(reader or NoRows())
+        """The state without the sends of ``_run``. Use it only for what they cannot change."""
+
+    @property
+    def _state(self) -> State:
+        if self._run is not None:
+            run, self._run = self._run, None
+            run.end(self._base)
+        return self._base
 
     @property
     def now_ms(self) -> int:
@@ -120,16 +130,16 @@ class Machine:
     @property
     def unix_offset_ms(self) -> int:
         """Unix time is the shard's time plus this."""
-        return self._state.unix_offset_ms
+        return self._base.unix_offset_ms
 
     @property
     def settings(self) -> Settings:
-        return self._state.settings
+        return self._base.settings
 
     @property
     def version(self) -> int:
         """The version at which the shard works (see versions.py)."""
-        return self._state.version
+        return self._base.version
 
     @property
     def replica_set(self) -> ReplicaSet:
@@ -163,9 +173,18 @@ class Machine:
 
         If the results have more than RESULTS_BYTES_MAX together, their large contents are not read: see ``answer``.
         """
-        state, now_ms = self._state, entry.now_ms
         assert entry.seq == self.applied.seq + 1, f"entry {entry.seq} after {self.applied.seq}"
         assert entry.epoch >= self.applied.epoch, f"epoch {entry.epoch} after {self.applied.epoch}"
+        if self._run is not None and self._run.take(self._base, entry):
+            self.applied = Position(entry.epoch, entry.seq, entry.attempt)
+            return [None]
+        results = self._apply_alone(entry)
+        if (send := plain_send(entry)) is not None and results[0] is None and not self.extra_outcomes:
+            self._run = SendRun(entry, send)
+        return results
+
+    def _apply_alone(self, entry: Entry) -> list[Result | None]:
+        state, now_ms = self._state, entry.now_ms
         assert now_ms >= state.now_ms, f"time goes back from {state.now_ms} to {now_ms}"
         tail_before = state.tail.count
         if now_ms > state.now_ms:
@@ -212,9 +231,9 @@ class Machine:
         if counter in session.results:
             self.extra_outcomes.append((operation.command, _REPEATED))
             return session.results[counter]
-        command = operation.command
-        if type(command) is not Tick and (session.last_ms != self._state.now_ms or not session.changed):
-            self._state.sessions.use(session, self._state.now_ms)
+        command, state = operation.command, self._state
+        if type(command) is not Tick and (session.last_ms != state.now_ms or not session.changed):
+            state.sessions.use(session, state.now_ms)
         result = execute(session.id, counter, command)
         if session.known:
             session.results[counter] = result
@@ -418,11 +437,12 @@ class Machine:
 
     def changed_rows(self) -> int:
         """About how many rows ``take_changes`` would change."""
-        return checkpoint.changed_rows(self._state) + self._applied_since_checkpoint
+        of_run = 0 if self._run is None else 2 * len(self._run.sends)
+        return checkpoint.changed_rows(self._base) + of_run + self._applied_since_checkpoint
 
     def unwritten_outbox_bytes(self) -> tuple[int, int]:
         """The contents that ``take_changes`` would copy into the outbox's rows: (from memory, from other rows)."""
-        return self._state.outbox.unwritten_bytes, self._state.outbox.unwritten_stored_bytes
+        return self._base.outbox.unwritten_bytes, self._base.outbox.unwritten_stored_bytes
 
     def kept_results_bytes(self) -> int:
         """The large contents that it would copy into the rows of sessions."""
@@ -454,9 +474,10 @@ class Machine:
     @property
     def contents_bytes(self) -> int:
         """What the contents, the index's pages and the call log in memory take."""
-        state = self._state
+        state = self._base
+        messages_bytes = state.table.contents_bytes + (0 if self._run is None else self._run.contents_bytes)
         pages_bytes = PAGE_MEMORY_BYTES * state.index.pages.kept if state.task_mode else 0
-        return state.table.contents_bytes + state.outbox.unwritten_bytes + pages_bytes + state.call_log.memory_bytes()
+        return messages_bytes + state.outbox.unwritten_bytes + pages_bytes + state.call_log.memory_bytes()
 
     def release_contents(self, bytes_max: int) -> int:
         """Releases contents that are in a checkpoint from memory, until at most ``bytes_max`` remain.
@@ -478,6 +499,6 @@ class Machine:
         Raises UnreadableError on rows that this release would not have written.
         """
         machine = cls(reader)
-        machine._state = checkpoint.load(rows, reader)
+        machine._base = checkpoint.load(rows, reader)
         machine.applied = checkpoint_position
         return machine

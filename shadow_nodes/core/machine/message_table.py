@@ -10,7 +10,7 @@ between two checkpoints is never written as a row. Until the store has a content
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import pairwise
 from operator import attrgetter
@@ -173,6 +173,21 @@ class MessageTable:
         self.next_key += len(contents)
         self.contents_bytes += contents_bytes
         self.held_bytes += held_bytes
+        return messages
+
+    def make_singles(
+        self,
+        seqs: Sequence[int],
+        contents: list[Content],
+        session: int,
+        counters: Sequence[int],
+        times_ms: Sequence[int],
+    ) -> list[Message]:
+        """As ``make_visible``, but each message has a send and an entry of its own."""
+        messages = self.make_visible(contents, session, 0, 0)
+        for message, counter, sent_ms in zip(messages, counters, times_ms, strict=True):
+            message.counter, message.index, message.sent_ms = counter, 0, sent_ms
+        self._entries += zip(map(_KEY, messages), seqs, strict=True)
         return messages
 
     def enter_newest(self, messages: list[Message]) -> None:

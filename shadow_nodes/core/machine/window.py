@@ -42,16 +42,19 @@ def add(state: State, message: Message) -> None:
         state.order.add(message, now_ms)
 
 
+def free_places(state: State) -> int:
+    """How many more visible messages the window of a standard queue takes."""
+    return 0 if state.tail.count else max(0, STANDARD_WINDOW_MESSAGES - state.order.ready())
+
+
 def add_visible(state: State, messages: list[Message]) -> None:
     """As ``add``, for the newest messages of a standard queue, which clients have sent without a delay."""
-    room = len(messages)
-    if state.version > 1:
-        room = 0 if state.tail.count else min(room, max(0, STANDARD_WINDOW_MESSAGES - state.order.ready()))
-    if room:
-        state.table.enter_newest(messages[:room])
-        state.order.add_newest(messages[:room], state.now_ms)
-    if room < len(messages):
-        state.tail.extend(messages[room:])
+    count = free_places(state) if state.version > 1 else len(messages)
+    if count:
+        state.table.enter_newest(messages[:count])
+        state.order.add_newest(messages[:count], state.now_ms)
+    if count < len(messages):
+        state.tail.extend(messages[count:])
 
 
 def end_delays(state: State, messages: list[Message]) -> None:
