@@ -114,6 +114,8 @@ class ManagerDriver:
         self._last_steps: deque[Callable[[], None]] = deque()
         self._answers: list[tuple[Later[Answer], Answer, Request]] = []
         """They are given out while the core does not run: whoever gets one may call the core."""
+        self._after_answers: list[Callable[[], None]] | None = None
+        """None unless answers are being given out."""
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_s = 0.0
         """As it was asked for: the loop rounds a timer's own time."""
@@ -221,6 +223,13 @@ class ManagerDriver:
         if self._pause is not None and len(self._last_steps) >= TURN_STEPS_MAX:
             self._end_pause()
 
+    def after_answers(self, step: Callable[[], None]) -> None:
+        """Runs the step when all of this round's answers are given out; at any other time, at once."""
+        if self._after_answers is None:
+            step()
+        else:
+            self._after_answers.append(step)
+
     def count_call(self) -> None:
         """A client's call belongs to this turn, even if it is submitted only at its end."""
         self._calls += 1
@@ -250,9 +259,13 @@ class ManagerDriver:
 
     def _give_answers(self) -> None:
         answers, self._answers, calls = self._answers, [], self._calls
+        steps = self._after_answers = []
         for later, answer, request in answers:
             calls += 1 + len(request.origin.bundled)
             later.settle(answer)
+        self._after_answers = None
+        for step in steps:
+            step()
         self._expected_calls = min(RETURN_SHARE * calls, TURN_CALLS_MAX)
         if calls > 1:
             now_ms = self.now().monotonic_ms
@@ -381,6 +394,8 @@ class ManagerDriver:
     def _node_messages(self, node: str, messages: list[ToManager]) -> None:
         self.enter()
         self.core.node_messages(node, messages)
+        if {Inspected, Welcome}.isdisjoint(map(type, messages)):
+            return
         for message in messages:
             if type(message) is Inspected:
                 self.on_inspected(node, message)

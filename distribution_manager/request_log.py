@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from http import HTTPStatus
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -73,6 +74,13 @@ class RequestLog:
         self.failures: deque[RequestRecord] = deque(maxlen=ERRORS_KEPT)
         self._writes_successes = written == "all"
         self._writes_errors = written != "none"
+
+    def add_all(self, records: list[RequestRecord]) -> None:
+        if any(map(attrgetter("code"), records)):
+            for record in records:
+                self.add(record)
+        else:
+            self.add_successes(records)
 
     def add_successes(self, records: list[RequestRecord]) -> None:
         self.successes += records

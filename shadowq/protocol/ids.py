@@ -41,6 +41,8 @@ def message_id(session: int, counter: int, index: int) -> str:
 def message_ids(session: int, counter: int, count: int) -> list[str]:
     """Of the first messages of a send. They differ only in their last byte."""
     first = message_id(session, counter, 0)
+    if count == 1:
+        return [first]
     start, last = first[:-2], int(first[-2:], 16)
     return [start + end for end in _BYTES[last : last + count]]
 

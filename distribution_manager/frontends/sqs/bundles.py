@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial
 from operator import attrgetter
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from distribution_manager.core.cluster.manager_messages import Origin
 from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
@@ -58,17 +58,17 @@ class Bundling(NamedTuple):
     suits: Callable[[Any], bool] = lambda request: True
 
 
-class Endpoint(Protocol):
-    def run_alone(self, call: Call) -> Later[None]: ...
-
-    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome]) -> None:
-        """Responds to each call whose client waits."""
-
-
 class Bundles:
-    def __init__(self, driver: ManagerDriver, endpoint: Endpoint, request_prefix: str) -> None:
+    def __init__(
+        self,
+        driver: ManagerDriver,
+        request_prefix: str,
+        begin_alone: Callable[[Call], Later[None]],
+        answer_bundle: Callable[[list[Call], list[Outcome]], None],
+    ) -> None:
         self._driver = driver
-        self._endpoint = endpoint
+        self._begin_alone = begin_alone
+        self._answer_bundle = answer_bundle
         self._request_prefix = request_prefix
         self._waiting: dict[Hashable, tuple[Bundling, list[Call]]] = {}
         """By all that decides whether the calls are allowed, and what the operation log says of their caller."""
@@ -138,9 +138,9 @@ class Bundles:
                 drop_tracebacks(outcomes)
                 self._run_alone(calls)
             elif isinstance(outcomes, BaseException):
-                self._endpoint.answer_bundle(calls, [outcomes] * len(calls))
+                self._answer_bundle(calls, [outcomes] * len(calls))
             else:
-                self._endpoint.answer_bundle(calls[: len(outcomes)], outcomes)
+                self._answer_bundle(calls[: len(outcomes)], outcomes)
                 self._run_alone(calls[len(outcomes) :])
         except (Exception, asyncio.CancelledError) as error:
             _give_up(calls, error)
@@ -148,7 +148,7 @@ class Bundles:
     def _run_alone(self, calls: list[Call]) -> None:
         for call in calls:
             if not call.has_hung_up:
-                call.work_alone = self._endpoint.run_alone(call)
+                call.work_alone = self._begin_alone(call)
 
 
 def _split(calls: list[Call], calls_max: int) -> list[list[Call]]:

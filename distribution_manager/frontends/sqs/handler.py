@@ -9,30 +9,28 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import logging
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
-from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.http.server import Cancellable, respond_after
-from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
+from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.bundles import Bundles, Outcome
-from distribution_manager.frontends.sqs.call import Call, Shared, sqs_error
+from distribution_manager.frontends.sqs.call import Call, Shared
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import Inflater
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
+from distribution_manager.frontends.sqs.responses import Observe, Responses, error_response
 from distribution_manager.later import Later
-from distribution_manager.queues.errors import drop_tracebacks
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord
 from distribution_manager.usage.counts import Counts
@@ -44,9 +42,6 @@ if TYPE_CHECKING:
     from distribution_manager.frontends.sqs.traced_calls import Sampled, TracedCalls
     from distribution_manager.frontends.sqs.web_identity import WebIdentity
 
-Observe = Callable[[str, str, Sequence[float], str], None]
-"""Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
-
 RECEIVE_BYTES_MAX = 64 * KIB
 """Of the body of a receive. Each of thousands of long polls holds its request for 20 seconds."""
 _PROBLEMS = {
@@ -57,20 +52,7 @@ _PROBLEMS = {
     501: errors.NOT_IMPLEMENTED,
     503: errors.SERVICE_UNAVAILABLE,
 }
-_PLAIN_TEXT = "text/plain; charset=utf-8"
 _NO_CONDITIONS: Mapping[str, str] = {}
-
-_log = logging.getLogger(__name__)
-
-
-class _QueryAnswers(Protocol):
-    """What a module has that encodes the answers of the Query protocol."""
-
-    CONTENT_TYPE: str
-
-    def encode_result(self, operation: ApiOperation, result: models.ApiResult | None, request_id: str, /) -> bytes: ...
-
-    def encode_error(self, error: SqsError, request_id: str, /) -> bytes: ...
 
 
 class SqsEndpoint:
@@ -99,12 +81,12 @@ class SqsEndpoint:
         self._observe = observe
         self._request_log = request_log
         self._traced = traced
-        self._meter = meter
         self._sts = sts
         self._request_prefix = str(uuid.uuid4())[:24]
         self._inflater = Inflater(config.body_bytes_max)
         self._requests = itertools.count(1)
-        self._bundles = Bundles(queues.driver, self, self._request_prefix)
+        self._responses = Responses(queues.driver, observe, request_log, traced, meter)
+        self._bundles = Bundles(queues.driver, self._request_prefix, self.run_alone, self._responses.answer_bundle)
 
     def handle(self, request: HttpRequest) -> Later[HttpResponse]:
         """As ``begin``, for callers that await the response."""
@@ -142,7 +124,7 @@ class SqsEndpoint:
             )
             trace = None if self._traced is None else self._traced.sample(call)
         except Exception as error:
-            response = _failure(request, error, record)
+            response = error_response(request, error, record)
             self._end_without_call(record, began_s)
             respond(request, response)
             return None
@@ -159,7 +141,7 @@ class SqsEndpoint:
             record.status = HUNG_UP
             raise
         except Exception as error:
-            return _failure(request, error, record)
+            return error_response(request, error, record)
         finally:
             self._end_without_call(record, began_s)
 
@@ -173,59 +155,12 @@ class SqsEndpoint:
         before = ORIGIN.set(Origin(call.request.remote, self._request_prefix, call.number))
         try:
             work = operation.run(call, call.asked) if self._traced is None else self._traced.run(operation, call, trace)
-            response = Later.of(work).always(partial(self._answer, call))
+            outcome: Later[Outcome] = Later.of(work)
         except Exception as error:
-            response = Later.done(self._answer(call, error))
+            outcome = Later.done(error)
         finally:
             ORIGIN.reset(before)
-        return respond_after(response, call.request, call.respond)
-
-    def _answer(self, call: Call, outcome: models.ApiResult | BaseException | None) -> HttpResponse:
-        record, code = call.record, ""
-        if isinstance(outcome, asyncio.CancelledError):
-            call.log_hang_up()
-            raise asyncio.CancelledError
-        try:
-            if isinstance(outcome, BaseException):
-                raise outcome
-            response = _success(call, outcome)
-            if failed := models.worst_failure(outcome):
-                record.fail(failed.code, f"entry {failed.id}: {failed.message}", sender=failed.sender_fault)
-        except Exception as error:
-            response = _failure(call.request, error, record)
-            code, call.used.failed = record.code, 1
-            drop_tracebacks(error)
-        call.log()
-        self._count(call, call.used, code, [record.seconds])
-        return response
-
-    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome]) -> None:
-        """The calls that have succeeded are logged and counted together."""
-        now_s, unix_s, succeeded = time.perf_counter(), time.time(), []
-        for call, outcome in zip(calls, outcomes, strict=True):
-            record = call.record
-            if record.status == HUNG_UP:
-                continue
-            if isinstance(outcome, BaseException):
-                call.respond(call.request, self._answer(call, outcome))
-            else:
-                record.queue, record.unix_s, record.seconds = call.queue_name, unix_s, now_s - call.began_s
-                call.respond(call.request, _success(call, outcome))
-                succeeded.append(call)
-                if self._traced is not None:
-                    self._traced.deliver(call, None)
-        if succeeded:
-            records = [call.record for call in succeeded]
-            if self._request_log is not None:
-                self._request_log.add_successes(records)
-            used = Counts.total([call.used for call in succeeded])
-            self._count(succeeded[0], used, "", [record.seconds for record in records])
-
-    def _count(self, call: Call, used: Counts, code: str, seconds: list[float]) -> None:
-        """In the metrics and the usage: requests like this one. ``code``: of the error; "" for success."""
-        self._observe(call.record.operation, code, seconds, call.queue_name)
-        if self._meter is not None:
-            self._meter.count(call.queue_name, call.principal, used, sum(seconds))
+        return outcome.always(partial(self._responses.answer_alone, call))
 
     def refuse(self, request: HttpRequest) -> HttpResponse | None:
         """Strangers get an error before their body is read."""
@@ -244,7 +179,7 @@ class SqsEndpoint:
 
     def _refused(self, request: HttpRequest | None, error: Exception, client: str) -> HttpResponse:
         record = self._new_record(next(self._requests), request, client)
-        response = _failure(request, error, record)
+        response = error_response(request, error, record)
         self._log(record)
         self._observe("", record.code, [0.0], "")
         return response
@@ -291,47 +226,3 @@ class SqsEndpoint:
 def _check_size(operation: ApiOperation, body: bytes) -> None:
     if len(body) > RECEIVE_BYTES_MAX and operation.request is models.ReceiveMessageRequest:
         raise errors.invalid_parameter(f"A ReceiveMessage request has at most {RECEIVE_BYTES_MAX} bytes.")
-
-
-def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
-    request_id = call.record.request_id
-    if call.query:
-        answers, operation = _query_answers(call.request), OPERATIONS[call.record.operation]
-        payload, content_type = answers.encode_result(operation, result, request_id), answers.CONTENT_TYPE
-    else:
-        payload, content_type = b"{}" if result is None else json_codec.encode(result), json_codec.CONTENT_TYPE
-    return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id})
-
-
-def _failure(request: HttpRequest | None, error: Exception, record: RequestRecord) -> HttpResponse:
-    """Writes the error into the record. The answer is plain text if the client's protocol is not known."""
-    query, request_id = request is not None and not json_codec.is_json(request), record.request_id
-    refusal = sqs_error(error, query=query)
-    record.status = refusal.kind.http_status
-    record.fail(refusal.kind.query_code, str(refusal), sender=refusal.kind.sender)
-    if isinstance(error, ThrottledError):
-        record.key = error.access_key_id
-    if refusal.kind is errors.INTERNAL_FAILURE:
-        extra = {"request_id": request_id, "client": record.client}
-        _log.error("request %s failed", request_id, exc_info=error, extra=extra)
-    if request is None:
-        headers = {"Content-Type": _PLAIN_TEXT, "x-amzn-RequestId": request_id}
-        return HttpResponse(f"{refusal}\n".encode(), headers, record.status)
-    return _query_error(request, refusal, request_id) if query else _json_error(refusal, request_id)
-
-
-def _json_error(refusal: SqsError, request_id: str) -> HttpResponse:
-    payload, more = json_codec.encode_error(refusal)
-    headers = {"Content-Type": json_codec.CONTENT_TYPE, "x-amzn-RequestId": request_id, **more}
-    return HttpResponse(payload, headers, refusal.kind.http_status)
-
-
-def _query_answers(request: HttpRequest) -> _QueryAnswers:
-    return query_json if query_json.is_wanted(request.headers.get("accept", "")) else query_codec
-
-
-def _query_error(request: HttpRequest, refusal: SqsError, request_id: str) -> HttpResponse:
-    """SQS gives an UNKNOWN_OPERATION in XML, whatever the client accepts."""
-    answers = query_codec if refusal.kind is errors.UNKNOWN_OPERATION else _query_answers(request)
-    headers = {"Content-Type": answers.CONTENT_TYPE, "x-amzn-RequestId": request_id}
-    return HttpResponse(answers.encode_error(refusal, request_id), headers, refusal.kind.http_status)

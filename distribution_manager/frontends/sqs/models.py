@@ -294,7 +294,7 @@ class ListMessageMoveTasksResult(ApiResult):
 _BATCH_RESULTS = (BatchResult, SendMessageBatchResult)
 
 
-def worst_failure(result: ApiResult | None) -> FailedEntry | None:
+def worst_failure(result: object) -> FailedEntry | None:
     """The first failed entry of a batch. Those that are not the sender's fault come first."""
     if isinstance(result, _BATCH_RESULTS) and result.failed:
         return min(result.failed, key=lambda entry: entry.sender_fault)

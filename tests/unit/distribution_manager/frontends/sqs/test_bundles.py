@@ -13,12 +13,12 @@ import pytest
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
-from distribution_manager.core.cluster.manager_messages import Origin
+from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import Grant
-from distribution_manager.driver import ORIGIN
+from distribution_manager.driver import ORIGIN, ManagerDriver
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse
-from distribution_manager.frontends.sqs import handler
+from distribution_manager.frontends.sqs import responses
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
@@ -274,19 +274,38 @@ async def test_a_failure_reaches_every_call(sqs: Endpoint, monkeypatch: pytest.M
     assert await statuses(sqs.send(), sqs.send()) == [500] * 2
 
 
-@pytest.mark.parametrize(("broken", "text"), [("_success", "x"), ("_failure", "")])
+@pytest.mark.parametrize(("broken", "text"), [("_success", "x"), ("error_response", "")])
 async def test_a_bug_in_an_answer_leaves_no_call_waiting_and_the_manager_alive(
     sqs: Endpoint, monkeypatch: pytest.MonkeyPatch, caplog: Any, broken: str, text: str
 ) -> None:
     await sqs.queues.create_queue("q", {}, {})
     fatal = sqs.manager.on_fatal = Mock()
-    monkeypatch.setattr(handler, broken, lambda *_: 1 // 0)
+    monkeypatch.setattr(responses, broken, lambda *_: 1 // 0)
     calls = sqs.send(text), sqs.send(text)
     for _ in range(20):
         await asyncio.sleep(0)
     assert not fatal.called
     assert not any(call.waits for call in calls)
     assert "ZeroDivisionError" in caplog.text
+
+
+async def test_calls_of_several_queues_that_end_together_have_their_own_answers_and_counts(sqs, monkeypatch):
+    held, names = [], ["first", "fails", "hangs-up", "last"]
+    for name in names:
+        await sqs.queues.create_queue(name, {}, {})
+    monkeypatch.setattr(sqs.manager, "submit", lambda *asked: ManagerDriver.submit(sqs.manager, *asked))
+    monkeypatch.setattr(sqs.manager.core.router, "_route", held.append)
+    first, fails, hangs_up, last = (sqs.send(name, QueueUrl=name) for name in names)
+    for _ in range(20):
+        await asyncio.sleep(0)
+    hangs_up.cancel()
+    sqs.manager.enter()
+    for request, name in zip(held, names, strict=True):
+        request.finish(Verdict.EXPIRED if name == "fails" else Verdict.DONE)
+    assert await statuses(first, fails, last) == [200, 503, 200]
+    sent_bytes = {queue: used.sent_bytes for (queue, *_), used in sqs.meter.table.items()}
+    assert sent_bytes == {"first": 5, "fails": 0, "last": 4}
+    assert sorted(record.queue for record in [*sqs.log.successes, *sqs.log.failures]) == sorted(names)
 
 
 async def test_a_bundle_follows_a_queue_that_was_made_anew(sqs: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,175 @@
+"""Turns the outcomes of SQS calls into HTTP responses, and logs and counts the calls.
+
+Model: calls that end in one round of the event loop are answered back to back, whatever their queues, and counted
+afterwards. With work between them, each response would have to wake a client or proxy on this machine anew.
+Invariant: a call whose answer fails does not keep the others from theirs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+from distribution_manager.access.rate_limits import ThrottledError
+from distribution_manager.driver import ManagerDriver
+from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
+from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
+from distribution_manager.frontends.sqs.bundles import Outcome
+from distribution_manager.frontends.sqs.call import Call, sqs_error
+from distribution_manager.frontends.sqs.errors import SqsError
+from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
+from distribution_manager.queues.errors import drop_tracebacks
+from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
+from distribution_manager.usage.counts import Counts
+from distribution_manager.usage.meter import Meter
+
+if TYPE_CHECKING:
+    from distribution_manager.frontends.sqs.traced_calls import TracedCalls
+
+Observe = Callable[[str, str, Sequence[float], str], None]
+"""Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
+
+_PLAIN_TEXT = "text/plain; charset=utf-8"
+
+_log = logging.getLogger(__name__)
+
+
+class _QueryAnswers(Protocol):
+    """What a module has that encodes the answers of the Query protocol."""
+
+    CONTENT_TYPE: str
+
+    def encode_result(self, operation: ApiOperation, result: models.ApiResult | None, request_id: str, /) -> bytes: ...
+
+    def encode_error(self, error: SqsError, request_id: str, /) -> bytes: ...
+
+
+class Responses:
+    def __init__(
+        self,
+        driver: ManagerDriver,
+        observe: Observe,
+        request_log: RequestLog | None,
+        traced: TracedCalls | None,
+        meter: Meter | None,
+    ) -> None:
+        self._driver = driver
+        self._observe = observe
+        self._request_log = request_log
+        self._traced = traced
+        self._meter = meter
+        self._ended: list[tuple[Call, Outcome]] = []
+        """Calls without a bundle that wait for the end of the round."""
+
+    def answer_alone(self, call: Call, outcome: Outcome) -> None:
+        if failed := models.worst_failure(outcome):
+            call.record.fail(failed.code, f"entry {failed.id}: {failed.message}", sender=failed.sender_fault)
+        self._ended.append((call, outcome))
+        if len(self._ended) == 1:
+            self._driver.after_answers(self._answer_ended)
+
+    def _answer_ended(self) -> None:
+        ended, self._ended = self._ended, []
+        for call in self._respond(ended):
+            self._count(call, call.used, "", [call.record.seconds])
+
+    def answer_bundle(self, calls: list[Call], outcomes: list[Outcome]) -> None:
+        """The calls that have succeeded are counted together."""
+        if succeeded := self._respond(zip(calls, outcomes, strict=True)):
+            used = Counts.total([call.used for call in succeeded])
+            self._count(succeeded[0], used, "", [call.record.seconds for call in succeeded])
+            if self._traced is not None:
+                for call in succeeded:
+                    self._traced.deliver(call, None)
+
+    def _respond(self, ended: Iterable[tuple[Call, Outcome]]) -> list[Call]:
+        """Answers and logs the calls whose clients wait. Returns those that have succeeded, to be counted."""
+        now_s, unix_s, succeeded = time.perf_counter(), time.time(), []
+        for call, outcome in ended:
+            record = call.record
+            if record.status == HUNG_UP:
+                continue
+            try:
+                if isinstance(outcome, BaseException):
+                    raise outcome
+                response = _success(call, outcome)
+            except (Exception, asyncio.CancelledError) as error:
+                self._fail(call, error)
+                continue
+            record.queue = call.queue_name or shortened(call.named_queue)
+            record.unix_s, record.seconds = unix_s, now_s - call.began_s
+            call.respond(call.request, response)
+            succeeded.append(call)
+        if self._request_log is not None:
+            self._request_log.add_all([call.record for call in succeeded])
+        return succeeded
+
+    def _fail(self, call: Call, error: Exception | asyncio.CancelledError) -> None:
+        """After a hang-up or a bug, the connection gets an exception, and closes."""
+        response: HttpResponse | BaseException
+        try:
+            if isinstance(error, asyncio.CancelledError):
+                call.log_hang_up()
+                response = asyncio.CancelledError()
+            else:
+                response, call.used.failed = error_response(call.request, error, call.record), 1
+                call.log()
+                self._count(call, call.used, call.record.code, [call.record.seconds])
+        except Exception as bug:
+            _log.exception("request %s could not be answered", call.record.request_id)
+            response = bug
+        drop_tracebacks(error)
+        call.respond(call.request, response)
+
+    def _count(self, call: Call, used: Counts, code: str, seconds: list[float]) -> None:
+        """In the metrics and the usage: requests like this one. ``code``: of the error; "" for success."""
+        self._observe(call.record.operation, code, seconds, call.queue_name)
+        if self._meter is not None:
+            self._meter.count(call.queue_name, call.principal, used, sum(seconds))
+
+
+def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:
+    request_id = call.record.request_id
+    if call.query:
+        answers, operation = _query_answers(call.request), OPERATIONS[call.record.operation]
+        payload, content_type = answers.encode_result(operation, result, request_id), answers.CONTENT_TYPE
+    else:
+        payload, content_type = b"{}" if result is None else json_codec.encode(result), json_codec.CONTENT_TYPE
+    return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id})
+
+
+def error_response(request: HttpRequest | None, error: Exception, record: RequestRecord) -> HttpResponse:
+    """Writes the error into the record. The answer is plain text if the client's protocol is not known."""
+    query, request_id = request is not None and not json_codec.is_json(request), record.request_id
+    refusal = sqs_error(error, query=query)
+    record.status = refusal.kind.http_status
+    record.fail(refusal.kind.query_code, str(refusal), sender=refusal.kind.sender)
+    if isinstance(error, ThrottledError):
+        record.key = error.access_key_id
+    if refusal.kind is errors.INTERNAL_FAILURE:
+        extra = {"request_id": request_id, "client": record.client}
+        _log.error("request %s failed", request_id, exc_info=error, extra=extra)
+    if request is None:
+        headers = {"Content-Type": _PLAIN_TEXT, "x-amzn-RequestId": request_id}
+        return HttpResponse(f"{refusal}\n".encode(), headers, record.status)
+    return _query_error(request, refusal, request_id) if query else _json_error(refusal, request_id)
+
+
+def _json_error(refusal: SqsError, request_id: str) -> HttpResponse:
+    payload, more = json_codec.encode_error(refusal)
+    headers = {"Content-Type": json_codec.CONTENT_TYPE, "x-amzn-RequestId": request_id, **more}
+    return HttpResponse(payload, headers, refusal.kind.http_status)
+
+
+def _query_answers(request: HttpRequest) -> _QueryAnswers:
+    return query_json if query_json.is_wanted(request.headers.get("accept", "")) else query_codec
+
+
+def _query_error(request: HttpRequest, refusal: SqsError, request_id: str) -> HttpResponse:
+    """SQS gives an UNKNOWN_OPERATION in XML, whatever the client accepts."""
+    answers = query_codec if refusal.kind is errors.UNKNOWN_OPERATION else _query_answers(request)
+    headers = {"Content-Type": answers.CONTENT_TYPE, "x-amzn-RequestId": request_id}
+    return HttpResponse(answers.encode_error(refusal, request_id), headers, refusal.kind.http_status)
