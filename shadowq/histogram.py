@@ -21,6 +21,10 @@ class Histogram:
         self._exemplars: dict[int, Exemplar] = {}
         self.sum = 0.0
 
+    def observe_one(self, value: float) -> None:
+        self._counts[bisect_left(self._bounds, value)] += 1
+        self.sum += value
+
     def observe(self, *values: float) -> None:
         for value in values:
             self._counts[bisect_left(self._bounds, value)] += 1

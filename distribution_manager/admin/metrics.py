@@ -79,8 +79,8 @@ class Metrics(Collector):
         return sum(self._requests.values()), sum(count for (_, code), count in self._requests.items() if code)
 
     def observe_commit(self, operations: int, wait_ms: int) -> None:
-        self._batch.observe(operations)
-        self._quorum.observe(wait_ms / 1000)
+        self._batch.observe_one(operations)
+        self._quorum.observe_one(wait_ms / 1000)
 
     def collect(self) -> Iterator[Metric]:
         """The metrics of requests and entries. They are counted here: counters of prometheus_client are slow."""

@@ -16,11 +16,14 @@ from shadowq.protocol.commands import ShardKey
 
 ROUNDS_PER_NOTICE_MAX = 20
 """How often the timer rings in COMMIT_NOTICE_MS, unless more shards are due than one turn takes."""
+MANY_SHARDS_MIN = 100
 
 
 class CommitNotices:
     def __init__(self, timers: Timers, now_ms: Callable[[], int]) -> None:
         self.send: Callable[[ShardKey], None] = lambda shard: None
+        self.are_many = False
+        """Whether MANY_SHARDS_MIN were waiting when the timer rang."""
         self._timers = timers
         self._now_ms = now_ms
         self._due_ms: OrderedDict[ShardKey, int] = OrderedDict()
@@ -37,6 +40,7 @@ class CommitNotices:
 
     def _ring(self) -> None:
         now_ms, due = self._now_ms(), list[ShardKey]()
+        self.are_many = len(self._due_ms) >= MANY_SHARDS_MIN
         for shard, due_ms in self._due_ms.items():
             if due_ms > now_ms:
                 self._timers.at(max(due_ms, now_ms + COMMIT_NOTICE_MS // ROUNDS_PER_NOTICE_MAX), self._ring)
@@ -47,4 +51,5 @@ class CommitNotices:
             due.append(shard)
         for shard in due:
             del self._due_ms[shard]
+        for shard in due:  # each may ask for another notice
             self.send(shard)

@@ -7,6 +7,7 @@ Invariant: nothing here knows a shard's owner or decides anything.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 from math import inf
 
@@ -42,7 +43,7 @@ class Work:
     __slots__ = ("events", "replies", "silent_nodes", "to_managers", "to_nodes", "transactions")
 
     def __init__(self) -> None:
-        self.to_nodes: dict[str, list[ToNode]] = {}
+        self.to_nodes: dict[str, list[ToNode]] = defaultdict(list)
         self.to_managers: dict[str, list[ManagerMessage]] = {}
         self.replies: dict[ConnectionId, list[ManagerMessage]] = {}
         """Replies to managers that have dialled this one."""
@@ -117,11 +118,7 @@ class Environment:
     def send(self, node: str, message: ToNode) -> None:
         """Does nothing if the node is not linked."""
         if node in self.links.nodes:
-            messages = self.work.to_nodes.get(node)
-            if messages is None:
-                self.work.to_nodes[node] = [message]
-            else:
-                messages.append(message)
+            self.work.to_nodes[node].append(message)
 
     def linked(self, node: str) -> bool:
         return node in self.links.nodes

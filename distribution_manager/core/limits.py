@@ -116,7 +116,10 @@ COMMIT_NOTICE_MS = 500
 """Replicas learn of a commit with the next append, or after this long if there is none. Only the replica that computes
 a result learns of it at once. A message to each replica would double the work for a queue that is used now and then."""
 SUMMARY_AGE_MS = 1_000
-"""While a shard gets only sends, its owner wants a summary when the last one is this old. Metrics lag by that much."""
+SUMMARY_MESSAGES_MIN = 30
+SUMMARY_AGE_MS_MAX = 5_000
+"""While a shard gets only sends, its owner wants a summary when the last one is SUMMARY_AGE_MS old and lacks so many
+messages, or else is SUMMARY_AGE_MS_MAX old. Metrics lag by that much."""
 CONFIRMED_RESULT_BYTES_MIN = 64 * KIB
 CONFIRM_RESULTS_MS = 500
 """Replicas keep a result until a later operation confirms it. For one of this size, a Tick does so after this long."""

@@ -362,7 +362,8 @@ class ManagerCore:
             elif isinstance(message, Pong):
                 link.round_trip.add(env.now.monotonic_ms - message.sent_at)
                 env.hear_clock(node, message.clock_ms, message.sent_at)
-                link.load, link.faults = message.load, message.faults
+                env.links.hear_load(node, message.load)
+                link.faults = message.faults
                 if not self.store_ages.hear(node, link.welcome.incarnation, message):
                     self.node_down(node)
                     return

@@ -46,6 +46,7 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
         (ownership, "IDLE_OWNERS_TOLD_MAX"),
         (timers, "TIMERS_PER_TURN_MAX"),
         (commit_notices, "TIMERS_PER_TURN_MAX"),
+        (commit_notices, "MANY_SHARDS_MIN"),
         (node, "SHARDS_LISTED_PER_TICK"),
     ],
     "layout_step_ms": [(keeper, "LAYOUT_STEP_MS")],

@@ -143,8 +143,8 @@ MUTATIONS = (
     Mutation(
         "a lost store counts for commits",
         f"{MANAGER}/shard/replication.py",
-        "follower is not None and follower.incarnation == replica.incarnation else 0",
-        "follower is not None else 0",
+        "if stores.get(one.node) == one.incarnation]",
+        "if one.node in stores]",
         "deserters",
     ),
     Mutation(

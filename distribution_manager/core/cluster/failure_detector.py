@@ -128,6 +128,8 @@ class FailureDetector:
     def __init__(self) -> None:
         self.nodes: dict[str, NodeLink] = {}
         self.managers: dict[str, ManagerLink] = {}
+        self._short_of_room: set[str] = set()
+        """The nodes whose last report has said so. Mostly there is none."""
         self._round_trips: dict[str, RoundTrip] = {}
         self._first_up_ms: int | None = None
         """When this process had its first link to a node."""
@@ -143,10 +145,18 @@ class FailureDetector:
 
     def node_down(self, node: str) -> bool:
         """Returns whether the link was up."""
+        self._short_of_room.discard(node)
         link = self.nodes.pop(node, None)
         if link is not None:
             link.round_trip.broken()
         return link is not None
+
+    def hear_load(self, node: str, load: Load) -> None:
+        self.nodes[node].load = load
+        if load.has_room:
+            self._short_of_room.discard(node)
+        else:
+            self._short_of_room.add(node)
 
     def expects(self, node: str, now_ms: int) -> bool:
         """Whether this process has just started, and may still get its first link to the node."""
@@ -188,6 +198,8 @@ class FailureDetector:
         A node that is out of reach stores nothing, so the others must have the room. If they are no quorum, operations
         wait in any case.
         """
+        if not self._short_of_room:
+            return True
         linked = with_room = 0
         for replica in record.replicas:
             link = self.nodes.get(replica.node)

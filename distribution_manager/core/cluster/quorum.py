@@ -33,15 +33,3 @@ class JointQuorum(msgspec.Struct, frozen=True):
 
     def agrees(self, votes: Callable[[ReplicaId], bool]) -> bool:
         return all(sum(map(votes, voters)) >= quorum(len(voters)) for voters in self.sets)
-
-    def held(self, matched: Callable[[ReplicaId], int]) -> int:
-        """The last entry that a quorum of each set holds. ``matched``: the last entry that a replica holds."""
-        if len(self.sets) == 1:
-            return held_by_quorum(self.sets[0], matched)
-        return min([held_by_quorum(voters, matched) for voters in self.sets], default=0)
-
-
-def held_by_quorum(voters: tuple[ReplicaId, ...], matched: Callable[[ReplicaId], int]) -> int:
-    held = [matched(replica) for replica in voters]
-    held.sort()
-    return held[-quorum(len(held))]

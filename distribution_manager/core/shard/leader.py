@@ -34,6 +34,8 @@ from distribution_manager.core.limits import (
     PROMOTE_AFTER_MS,
     RESULT_BOUND_MS,
     SUMMARY_AGE_MS,
+    SUMMARY_AGE_MS_MAX,
+    SUMMARY_MESSAGES_MIN,
     TAKEOVER_RETRY_MS,
 )
 from distribution_manager.core.routing.request import Request, if_it_names_shards
@@ -91,6 +93,8 @@ _WITHOUT_RESULT_FIFO = frozenset({Configure, Note, Open, Purge, Seal, Settle, Ti
 """Commands that cannot fail once they are in the log. So the commit answers them."""
 _WITHOUT_RESULT = _WITHOUT_RESULT_FIFO | ANSWERED_BY_COMMIT
 """The same for standard queues."""
+_DONE = Verdict.DONE
+"""Python 3.11 is slow to find a member of an enum."""
 
 
 class Leader:
@@ -128,6 +132,8 @@ class Leader:
         self._housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
         self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if self._settings.schedules else None
         self._summarized_ms = 0
+        self._unsummarized_seq = 0
+        """The last commit whose notice has asked for no summary."""
         self._clock_doubts: set[str] = set()
         self._open(takeover, metadata, cause)
 
@@ -170,7 +176,7 @@ class Leader:
     @property
     def waiting(self) -> int:
         """Requests that are not sequenced yet."""
-        return len(self._sequencer.waiting) + len(self._receives)
+        return len(self._sequencer.waiting) + len(self._receives.parked)
 
     def stalled_ms(self) -> int:
         return self._sequencer.stalled_ms() if self.serving else self._env.now.monotonic_ms - self._began_ms
@@ -182,7 +188,7 @@ class Leader:
                 self._sequencer.early_acks.hold(request)
             else:
                 self._read_index.waiting.append(request)
-        elif isinstance(request.command, Receive) and not (request.is_first_attempt or request.repeated):
+        elif type(request.command) is Receive and not (request.is_first_attempt or request.repeated):
             self._receives.park(request, self.replication.last.seq)
         elif type(request.command) is Watch:
             self._watchers = self._watchers or Watchers(self._env, self._receives, self._sequencer, self.traffic)
@@ -350,8 +356,11 @@ class Leader:
     # --- messages from nodes ---------------------------------------------------------------------------------------
 
     def receive(self, node: str, message: FromReplica) -> None:
-        handler = _HANDLERS.get(type(message))
-        if handler is not None and message.token == self.token:
+        if message.token != self.token:
+            return
+        if type(message) is Appended:
+            self._appended(node, message)
+        elif (handler := _HANDLERS.get(type(message))) is not None:
             handler(self, node, message)
 
     def _fenced(self, node: str, message: Fenced) -> None:
@@ -406,7 +415,7 @@ class Leader:
     def _waits_for_results(self) -> bool:
         """Whether the acting replica has to learn of each commit at once."""
         summary = self._receives.summary
-        return self._results.waiting or len(self._receives) > 0 or (summary is not None and summary.passes_on)
+        return self._results.waiting or bool(self._receives.parked) or (summary is not None and summary.passes_on)
 
     def _gap(self, node: str, message: Gap) -> None:
         self.replication.gap(node, message)
@@ -501,7 +510,7 @@ class Leader:
             awaited = []
             for index, request in enumerate(item.requests):
                 if type(request.command) in without_result:
-                    request.finish(Verdict.DONE)
+                    request.finish(_DONE)
                 else:
                     awaited.append((index, request))
             if awaited:
@@ -541,7 +550,8 @@ class Leader:
         """
         replication = self.replication
         if self.serving:
-            self._attend_receives()
+            if self._receives.parked:
+                self._attend_receives()
             for seq, commands in self._sequencer.sequence(replication):
                 self._receives.sequenced(seq, commands)
             if self._watchers:
@@ -555,11 +565,25 @@ class Leader:
         return self.serving and self._read_index.wanted
 
     def _needs_summary(self) -> bool:
-        """The effect of plain sends is known without one. The notice of the last commit brings one in any case."""
+        """The effect of plain sends is known without one. After the last commit, its notice sees to one."""
         sequencer, summary = self._sequencer, self._receives.summary
         if summary is None or summary.seq < sequencer.only_sends_after or summary.layout or sequencer.early_acks:
             return True
-        return self._env.now.monotonic_ms >= self._summarized_ms + SUMMARY_AGE_MS
+        has_grown = self._receives.estimate - summary.ready >= SUMMARY_MESSAGES_MIN
+        return self._env.now.monotonic_ms - self._summarized_ms >= (SUMMARY_AGE_MS if has_grown else SUMMARY_AGE_MS_MAX)
+
+    def send_commit_notice(self) -> None:
+        """A summary costs more than the send before it. So while many shards are busy, it waits until it is needed."""
+        notices, summary = self._env.commit_notices, self._receives.summary
+        is_behind = summary is not None and summary.seq < self.replication.commit_seq
+        if is_behind and notices.are_many and self.serving and not (self._waits_for_results() or self._needs_summary()):
+            self.replication.send_commit_to_all(wants_results=False)
+            self._unsummarized_seq = self.replication.commit_seq
+            notices.committed(self.shard, self._env.now.monotonic_ms)
+            return
+        self.replication.send_commit_to_all()
+        if is_behind and self._unsummarized_seq == self.replication.commit_seq:
+            self._results.ask()
 
     def _attend_watchers(self, watchers: Watchers) -> None:
         if watchers.waiting:  # a delete may have freed a group, which only a replica can tell
@@ -569,8 +593,6 @@ class Leader:
             self._env.wake(self.shard, int(next_ms))
 
     def _attend_receives(self) -> None:
-        if not len(self._receives):
-            return
         now_ms = self._sequencer.now_ms()
         for request in self._receives.admit(now_ms, self._sequencer.expected_messages):
             self._sequencer.offer(request)
@@ -629,7 +651,7 @@ class Leader:
         summary = self._receives.summary
         if summary is None:
             return alarm_ms
-        if len(self._receives):
+        if self._receives.parked:
             alarm_ms = min(alarm_ms, self._receives.next_ms(now_ms, self._sequencer.clock_offset_ms))
         if self._schedule_runs:
             alarm_ms = min(alarm_ms, now_ms + self._schedule_runs.wait_ms(summary))
@@ -717,7 +739,6 @@ def _began_ms(item: UnderWay) -> int:
 
 
 _HANDLERS: dict[type, Callable[..., None]] = {
-    Appended: Leader._appended,
     Applied: Leader._applied,
     Fenced: Leader._fenced,
     Stale: Leader._stale,

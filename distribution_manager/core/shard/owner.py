@@ -132,7 +132,8 @@ class ShardOwner:
     # --- what comes from nodes -------------------------------------------------------------------------------------
 
     def receive(self, node: str, message: FromReplica) -> None:
-        self.read_news()
+        if self._news_read != self._env.news.last:
+            self.read_news()
         state = self.state
         if isinstance(state, Leader):
             state.receive(node, message)
@@ -174,7 +175,7 @@ class ShardOwner:
     def send_commit_notice(self) -> None:
         self.read_news()
         if isinstance(self.state, Leader) and not self.state.deposed:
-            self.state.replication.send_commit_to_all()
+            self.state.send_commit_notice()
 
     def due(self) -> None:
         """Called at the time asked for with ``wake``."""

@@ -10,11 +10,12 @@ Sources: Ongaro & Ousterhout 2014, sections 5.3, 5.4.2 and 6 (joint consensus).
 from __future__ import annotations
 
 from collections import deque
+from operator import attrgetter
 
 import msgspec
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.quorum import JointQuorum, held_by_quorum
+from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
@@ -33,11 +34,24 @@ LEARNING_WINDOW_BYTES_MAX = 8 * MIB
 _KEPT_BYTES_MAX = {FollowerState.AWAY: AWAY_WINDOW_BYTES_MAX, FollowerState.LEARNING: LEARNING_WINDOW_BYTES_MAX}
 _AWAY, _STREAMING = FollowerState.AWAY, FollowerState.STREAMING
 """Python 3.11 is slow to find a member of an enum, and each entry needs these a dozen times."""
+_MATCHED = attrgetter("matched")
 
 
 class WindowEntry(msgspec.Struct, frozen=True, gc=False):
     position: Position
     data: bytes
+
+
+class _Ballot(msgspec.Struct, frozen=True, gc=False):
+    """The followers whose stores are members of one replica set, and that set's quorum."""
+
+    followers: list[Follower]
+    needed: int
+
+    def held(self) -> int:
+        """The last entry that a quorum holds."""
+        matched: list[int] = sorted(map(_MATCHED, self.followers))
+        return matched[-self.needed] if len(matched) >= self.needed else 0
 
 
 class Replication:
@@ -62,6 +76,8 @@ class Replication:
         self.clock_offset_ms = 0
         """The shard's time is the monotonic clock plus this."""
         self._env = env
+        self._ballots: list[_Ballot] = []
+        """One for each set of ``voters``. Renewed whenever those, the followers or their stores change."""
         self._away_bytes = 0
         """This window's part of ``env.away_windows_bytes``."""
 
@@ -130,6 +146,7 @@ class Replication:
 
     def unfollow(self, node: str) -> None:
         self.followers.pop(node, None)
+        self._renew_ballots()
 
     def link_up(self, node: str) -> None:
         """Sends a Fence. The answer says what the node holds."""
@@ -165,6 +182,7 @@ class Replication:
             return False
         known = next((at for at in (message.last, message.committed) if self.position_at(at.seq) == at), None)
         follower.fenced(message.incarnation, 0 if known is None else known.seq)
+        self._renew_ballots()
         self._resume_from(follower, message.committed.seq if known is None else known.seq)
         return self.advance()
 
@@ -234,7 +252,7 @@ class Replication:
 
     def advance(self) -> bool:
         """Commits what the quorums hold. Returns whether more is committed now."""
-        seq = self.voters.held(self._matched)
+        seq = self._ballots[0].held() if len(self._ballots) == 1 else min(map(_Ballot.held, self._ballots), default=0)
         if self.pace_of is not None:
             seq = min(seq, self.pace_of.matched)
         if seq <= self.commit_seq:
@@ -248,11 +266,15 @@ class Replication:
 
     def holds(self, voters: tuple[ReplicaId, ...]) -> bool:
         """Whether a quorum of this set holds everything that is committed. Only then may the set come into force."""
-        return held_by_quorum(voters, self._matched) >= self.commit_seq
+        return self._ballot(voters).held() >= self.commit_seq
 
-    def _matched(self, replica: ReplicaId) -> int:
-        follower = self.followers.get(replica.node)
-        return follower.matched if follower is not None and follower.incarnation == replica.incarnation else 0
+    def _ballot(self, voters: tuple[ReplicaId, ...]) -> _Ballot:
+        stores = {replica.node: replica.incarnation for replica in voters}
+        followers = [one for one in self.followers.values() if stores.get(one.node) == one.incarnation]
+        return _Ballot(followers, quorum(len(voters)))
+
+    def _renew_ballots(self) -> None:
+        self._ballots = list(map(self._ballot, self.voters.sets))
 
     def set_voters(self, *voter_sets: tuple[ReplicaId, ...]) -> None:
         """From now on a commit needs a quorum of each of these sets. ``advance`` may commit more after this."""
@@ -260,24 +282,27 @@ class Replication:
         for voters in voter_sets:
             for replica in voters:
                 self.follow(replica.node)
+        self._renew_ballots()
 
     # --- sending ---------------------------------------------------------------------------------------------------
 
     def stream(self, *, wants_results: bool = True) -> None:
         """Sends new entries to every follower that keeps up. ``wants_results``: of the commits that go with them."""
-        last_seq, newest = self.last.seq, None
-        for follower in self.followers.values():
-            if follower.next_seq > last_seq or follower.state is not _STREAMING:
+        last_seq, window, newest = self.last.seq, self.window, None
+        # if this entry is committed already, no notice will follow it
+        reporting = self.acting if wants_results or self.commit_seq == last_seq else ""
+        for node, follower in self.followers.items():
+            if follower.state is not _STREAMING:
                 continue
-            if follower.next_seq < last_seq or not self.window:
+            if follower.next_seq == last_seq and window:  # mostly, all followers lack just this entry
+                if newest is None:
+                    newest = self._append_after(
+                        window[-2].position if len(window) > 1 else self.base, [window[-1].data]
+                    )
+                follower.next_seq, follower.commit_sent = last_seq + 1, newest.commit_seq
+                self._env.send(node, replace(newest, want_results=True) if node == reporting else newest)
+            elif follower.next_seq <= last_seq:
                 self._send_entries(follower)
-                continue
-            if newest is None:  # mostly, all followers lack just this entry
-                previous = self.window[-2].position if len(self.window) > 1 else self.base
-                newest = self._append_after(previous, [self.window[-1].data])
-            # if this entry is committed already, no notice will follow it
-            self._send(follower, newest, wants_results or self.commit_seq == last_seq)
-            follower.next_seq += 1
 
     def _send_entries(self, follower: Follower) -> None:
         while follower.next_seq <= self.last.seq:
@@ -313,7 +338,7 @@ class Replication:
             append = replace(append, want_results=True)
         self._env.send(follower.node, append)
 
-    def send_commit(self, node: str) -> None:
+    def send_commit(self, node: str, wants_results: bool = True) -> None:
         """Sends a follower the commit position, if it has not got it yet."""
         follower = self.followers.get(node)
         if follower is None or follower.state is not _STREAMING:
@@ -322,11 +347,12 @@ class Replication:
             return
         previous = self.position_at(min(follower.next_seq - 1, self.last.seq))
         if previous is not None:
-            self._send(follower, self._append_after(previous, []))
+            self._send(follower, self._append_after(previous, []), wants_results)
 
-    def send_commit_to_all(self) -> None:
+    def send_commit_to_all(self, *, wants_results: bool = True) -> None:
+        self._trim()  # the slowest replica has confirmed the last entry only after its commit
         for node in self.followers:
-            self.send_commit(node)
+            self.send_commit(node, wants_results)
 
     def retry(self) -> bool:
         """Repeats what was not answered in time. Returns whether any linked follower still does not keep up."""

@@ -105,7 +105,7 @@ class Sequencer:
 
     def offer(self, request: Request) -> None:
         command = request.command
-        if isinstance(command, Receive):
+        if type(command) is Receive:
             self.expected_messages += command.max_messages
         elif isinstance(command, Send):
             request.size_bytes = weight_bytes(command.messages)
@@ -224,36 +224,40 @@ class Sequencer:
         if self._env.version > 1:
             self._follow_unix_time()
         seq = replication.last.seq + 1
-        sessions: dict[int, int] = {}
-        marks: list[int] = []
-        operations = []
+        indices: dict[int, int] = {}
+        sessions: list[Session] = []
+        operations, commands = [], []
         size_bytes = 0
         for request in requests:
+            command, origin = request.command, request.origin
+            assert command is not None
             size_bytes += request.size_bytes
-            index = sessions.get(request.session)
-            if index is None:
-                index = sessions[request.session] = len(sessions)
-                marks.append(request.answered_below)
-            elif request.answered_below > marks[index]:
-                marks[index] = request.answered_below
-            assert request.command is not None
-            origin = request.origin
+            index = indices.setdefault(request.session, len(sessions))
+            if index == len(sessions):
+                sessions.append(Session(request.session, request.answered_below))
+            elif request.answered_below > sessions[index].answered_below:
+                sessions[index] = Session(request.session, request.answered_below)
             if origin.trace:
                 self._env.on_traced(replication.shard, replication.token, seq, origin.trace)
+            if type(command) is not Send:
+                self.only_sends_after = seq
             caller = self._callers.number(request.key, request.region, seq, origin)
-            operations.append(Operation(index, request.counter, request.command, caller, origin.number, origin.bundled))
-        internal, self.internal = self.internal, []
-        for command in internal:
-            index = sessions.setdefault(replication.token.attempt, len(sessions))
-            if index == len(marks):
-                marks.append(self._internal_counter)
-            self._internal_counter += 1
-            operations.append(Operation(index, self._internal_counter, command))
+            operations.append(Operation(index, request.counter, command, caller, origin.number, origin.bundled))
+            commands.append(command)
+        if self.internal:
+            index = indices.get(replication.token.attempt, len(sessions))
+            if index == len(sessions):
+                sessions.append(Session(replication.token.attempt, self._internal_counter))
+            for command in self.internal:
+                self._internal_counter += 1
+                operations.append(Operation(index, self._internal_counter, command))
+            commands += self.internal
+            self.internal, self.only_sends_after = [], seq
         entry = Entry(
             replication.token.epoch,
             seq,
             self._time_ms,
-            [Session(session, marks[index]) for session, index in sessions.items()],
+            sessions,
             operations,
             self._callers.take(),
             replication.token.attempt,
@@ -268,10 +272,6 @@ class Sequencer:
         self._under_way.append(UnderWay(seq, requests, size_bytes, now_ms))
         self._under_way_bytes += size_bytes
         self._sequenced_ms = now_ms
-        commands = [operation.command for operation in operations]
-        for command in commands:
-            if type(command) is not Send:
-                self.only_sends_after = seq
         return seq, commands
 
     def _first_node(self, early_acks: EarlyAcks, seq: int, requests: list[Request], operations: list[Operation]) -> str:
@@ -296,7 +296,7 @@ class Sequencer:
 
     def _follow_unix_time(self) -> None:
         """Small differences are left as they are: otherwise a message's time would change from receive to receive."""
-        offset_ms = self._unix_ms() - self._time_ms
+        offset_ms = self._env.unix_ms() - self._time_ms
         if abs(offset_ms - self.unix_offset_ms) >= UNIX_STEP_MS:
             self.unix_offset_ms = offset_ms
 

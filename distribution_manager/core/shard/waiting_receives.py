@@ -22,7 +22,7 @@ class WaitingReceives:
     def __init__(self) -> None:
         self.summary: Summary | None = None
         self.estimate = 0
-        self._parked: OrderedDict[int, tuple[Request, int]] = OrderedDict()
+        self.parked: OrderedDict[int, tuple[Request, int]] = OrderedDict()
         """(request, the newest log entry when it came), by a number that rises."""
         self._number = 0
         self._under_way: deque[tuple[int, int]] = deque()
@@ -32,19 +32,16 @@ class WaitingReceives:
         self._overdue: list[int] = []
         """The numbers of receives that have waited long enough. They need only the next summary."""
 
-    def __len__(self) -> int:
-        return len(self._parked)
-
     def park(self, request: Request, last_seq: int) -> None:
         self._number += 1
-        self._parked[self._number] = request, last_seq
+        self.parked[self._number] = request, last_seq
         heappush(self._ends, (request.wait_until_ms, self._number))
 
     def sequenced(self, seq: int, commands: list[Command]) -> None:
         """An entry is under way, which will change the number of ready messages by about this much."""
         change = 0
         for command in commands:
-            if isinstance(command, Receive):
+            if type(command) is Receive:
                 change -= command.max_messages
             elif isinstance(command, Send):
                 change += len(command.messages)
@@ -72,13 +69,13 @@ class WaitingReceives:
         ``now_ms`` is the shard's time. ``promised``: how many messages may go to earlier receives that are not in the
         log yet.
         """
-        if self.summary is None or not self._parked:
+        if self.summary is None or not self.parked:
             return []
         self.estimate = self.expected(now_ms)
         admitted = []
         expected = self.estimate - promised
-        while expected > 0 and self._parked:
-            _, (request, _) = self._parked.popitem(last=False)
+        while expected > 0 and self.parked:
+            _, (request, _) = self.parked.popitem(last=False)
             if request.finished:
                 continue
             assert isinstance(request.command, Receive)
@@ -89,15 +86,15 @@ class WaitingReceives:
     def give_up(self, monotonic_ms: int, now_ms: int) -> list[Request]:
         """Returns the receives that have waited long enough, if the latest summary shows an empty queue since then."""
         summary = self.summary
-        if not self._parked:
+        if not self.parked:
             self._ends.clear()
-        while self._ends and (self._ends[0][0] <= monotonic_ms or self._ends[0][1] not in self._parked):
+        while self._ends and (self._ends[0][0] <= monotonic_ms or self._ends[0][1] not in self.parked):
             self._overdue.append(heappop(self._ends)[1])
-        self._overdue = [number for number in self._overdue if number in self._parked]
+        self._overdue = [number for number in self._overdue if number in self.parked]
         if summary is None or summary.ready > 0 or 0 < summary.next_ready_ms <= now_ms:
             return []
-        numbers = sorted(number for number in self._overdue if summary.seq >= self._parked[number][1])
-        ended = [self._parked.pop(number)[0] for number in numbers]
+        numbers = sorted(number for number in self._overdue if summary.seq >= self.parked[number][1])
+        ended = [self.parked.pop(number)[0] for number in numbers]
         return [request for request in ended if not request.finished]
 
     def next_ms(self, now_ms: int, clock_offset_ms: int) -> float:
@@ -108,10 +105,10 @@ class WaitingReceives:
 
     def drop_finished(self) -> None:
         """Forgets requests whose deadline has passed."""
-        for number in [number for number, (request, _) in self._parked.items() if request.finished]:
-            del self._parked[number]
+        for number in [number for number, (request, _) in self.parked.items() if request.finished]:
+            del self.parked[number]
 
     def drain(self) -> list[Request]:
-        requests = [request for request, _ in self._parked.values()]
-        self._parked.clear()
+        requests = [request for request, _ in self.parked.values()]
+        self.parked.clear()
         return requests

@@ -1,7 +1,16 @@
 """Replicas learn of every commit, and owners of its effect, without a timer or a summary for each entry."""
 
+import pytest
+
+from distribution_manager.core import commit_notices
 from distribution_manager.core.commit_notices import ROUNDS_PER_NOTICE_MAX, CommitNotices
-from distribution_manager.core.limits import COMMIT_NOTICE_MS, SUMMARY_AGE_MS, TIMERS_PER_TURN_MAX
+from distribution_manager.core.limits import (
+    COMMIT_NOTICE_MS,
+    SUMMARY_AGE_MS,
+    SUMMARY_AGE_MS_MAX,
+    SUMMARY_MESSAGES_MIN,
+    TIMERS_PER_TURN_MAX,
+)
 from distribution_manager.core.timers import Timers
 from shadowq.protocol.commands import Content, Purge, Receive, Send
 from shadowq.protocol.node_messages import Applied
@@ -56,16 +65,49 @@ def serving():
     return world, world.managers["m1"].core.ownership.leader(SHARD)
 
 
-def test_a_stream_of_sends_brings_few_summaries_and_ends_with_an_exact_one():
-    world, leader = serving()
-    for count in range(2, 32):
+@pytest.mark.parametrize(
+    ("pause_ms", "sends_per_summary"),
+    [(20, SUMMARY_AGE_MS // 20), (100, SUMMARY_MESSAGES_MIN), (400, SUMMARY_AGE_MS_MAX // 400)],
+)
+def test_a_stream_of_sends_brings_few_summaries_and_ends_with_an_exact_one(pause_ms, sends_per_summary):
+    (world, leader), total = serving(), 3 * sends_per_summary + 1
+    for count in range(2, total + 1):
         world.submit(SEND)
-        world.run(SUMMARY_AGE_MS // 10)
-        assert count - leader.summary.held <= 12
+        world.run(pause_ms)
+        assert count - leader.summary.held <= sends_per_summary + 2
     assert 2 <= sum(isinstance(message, Applied) for *_, message in world.sent) <= 4
     world.run(COMMIT_NOTICE_MS + LATE_MS)
-    assert leader.summary.held == 31
-    assert [node.core.replicas[SHARD].machine.messages() for node in world.nodes.values()] == [31] * 3
+    assert leader.summary.held == total
+    assert [node.core.replicas[SHARD].machine.messages() for node in world.nodes.values()] == [total] * 3
+
+
+@pytest.fixture
+def notified_among_many(monkeypatch):
+    world, leader = serving()
+    monkeypatch.setattr(commit_notices, "MANY_SHARDS_MIN", 1)
+    world.ask(Receive(10))
+    world.ask(SEND)
+    world.run(COMMIT_NOTICE_MS + 2 * LATE_MS)
+    assert leader.summary.ready == 0
+    return world, leader
+
+
+def test_among_many_busy_shards_the_notice_is_on_time_and_the_summary_follows(notified_among_many):
+    world, leader = notified_among_many
+    assert [node.core.replicas[SHARD].machine.messages() for node in world.nodes.values()] == [2] * 3
+    world.run(SUMMARY_AGE_MS_MAX)
+    assert leader.summary.ready == 1
+    assert SHARD not in world.managers["m1"].core.env.commit_notices
+
+
+def test_no_receive_waits_for_a_postponed_summary(notified_among_many):
+    world, _ = notified_among_many
+    assert [len(world.ask(Receive(10), within_ms=50)[1].messages) for _ in range(2)] == [1, 0]
+
+
+def test_an_idle_owner_keeps_no_entry():
+    _, leader = serving()
+    assert leader.replication.window_bytes == 0
 
 
 def test_a_receive_finds_the_messages_that_no_summary_has_counted():

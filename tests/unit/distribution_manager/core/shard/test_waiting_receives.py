@@ -53,7 +53,7 @@ def test_only_as_many_receives_are_admitted_as_there_are_messages(receives: Wait
     receives.learn(summary(1, ready=2))
     assert len(receives.admit(0, 0)) == 2
     assert receives.admit(0, 2) == [], "the two admitted receives will take both messages"
-    assert len(receives) == 1
+    assert len(receives.parked) == 1
 
 
 def test_entries_under_way_count_until_a_summary_includes_them(receives: WaitingReceives) -> None:
@@ -104,4 +104,4 @@ def test_finished_receives_are_forgotten(receives: WaitingReceives) -> None:
     receives.park(late, 1)
     receives.learn(summary(1, ready=1))
     assert receives.admit(0, 0) == []
-    assert len(receives) == 0
+    assert len(receives.parked) == 0
