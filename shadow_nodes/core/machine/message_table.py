@@ -175,6 +175,21 @@ class MessageTable:
         self.held_bytes += held_bytes
         return messages
 
+    def make_singles(
+        self,
+        seqs: Sequence[int],
+        contents: list[Content],
+        session: int,
+        counters: Sequence[int],
+        times_ms: Sequence[int],
+    ) -> list[Message]:
+        """As ``make_visible``, but each message has a send and an entry of its own."""
+        messages = self.make_visible(contents, session, 0, 0)
+        for message, counter, sent_ms in zip(messages, counters, times_ms, strict=True):
+            message.counter, message.index, message.sent_ms = counter, 0, sent_ms
+        self._entries += zip(map(_KEY, messages), seqs, strict=True)
+        return messages
+
     def enter_newest(self, messages: list[Message]) -> None:
         """As ``enter``, for messages that ``make_visible`` has just made."""
         keys = list(map(_KEY, messages))
