@@ -69,7 +69,7 @@ class SendRun:
         """Not before a second send comes: in a queue with consumers, few do."""
         settings, session = state.settings, state.sessions.by_id[self._last.sessions[0].id]
         self._counter, self._answered_below = max(session.results), session.answered_below
-        has_rules = settings.delay_ms or settings.subscribers or settings.messages_max or settings.bytes_max
+        has_rules = settings.delay_ms or settings.subscribers  # a size refuses no plain send
         if has_rules or state.version < 3 or state.task_mode or state.has_bars or state.table.has_garbage:
             self._room = 0
         else:
