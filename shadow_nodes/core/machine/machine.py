@@ -184,7 +184,7 @@ class Machine:
             self._run = SendRun(entry, send)
         return results
 
-    def _apply_alone(self, entry: Entry, results_wanted: bool) -> list[Result | None]:
+    def _apply_alone(self, entry: Entry, results_wanted: bool = True) -> list[Result | None]:
         state, now_ms = self._state, entry.now_ms
         assert now_ms >= state.now_ms, f"time goes back from {state.now_ms} to {now_ms}"
         tail_before = state.tail.count
