@@ -180,8 +180,8 @@ class Machine:
             self.applied = Position(entry.epoch, entry.seq, entry.attempt)
             return [None]
         results = self._apply_alone(entry, results_wanted)
-        if (send := plain_send(entry)) is not None and results[0] is None and not self.extra_outcomes:
-            self._run = SendRun(entry, send)
+        if plain_send(entry) is not None and results[0] is None and not self.extra_outcomes:
+            self._run = SendRun(entry)
         return results
 
     def _apply_alone(self, entry: Entry, results_wanted: bool = True) -> list[Result | None]:

@@ -3,8 +3,10 @@
 With many busy queues, sends cannot share a log entry, so they share this work instead.
 Model: a *run* follows an entry with one plain send. It collects that session's next ones, as long as each is certain to
 succeed and nothing else becomes due. Whoever needs the state ends the run first, which adds its messages.
-Invariants: the state is then the same as if each entry had been applied alone. Ending a run reads nothing from the
-store, so it cannot fail: the send before it has loaded the pages that it appends to.
+Invariants:
+- The state is then the same as if each entry had been applied alone.
+- Ending a run reads nothing from the store: the send before it has loaded the page that it appends to.
+- It does not change ``Machine.contents_bytes`` either, so a reader need not tell the node's census.
 """
 
 from __future__ import annotations
@@ -30,16 +32,15 @@ def plain_send(entry: Entry) -> Send | None:
 
 
 class SendRun:
-    """``sends``: (seq, time, counter, content, calls) of each."""
+    """``sends``: (seq, time, counter, content) of each."""
 
-    __slots__ = ("_answered_below", "_counter", "_last", "_logs_calls", "_room", "_until_ms", "contents_bytes", "sends")
+    __slots__ = ("_answered_below", "_counter", "_last", "_room", "_until_ms", "contents_bytes", "sends")
 
-    def __init__(self, entry: Entry, command: Send) -> None:
+    def __init__(self, entry: Entry) -> None:
         """The entry has just been applied, and its plain send has succeeded."""
-        self.sends: list[tuple[int, int, int, Content, bytes]] = []
+        self.sends: list[tuple[int, int, int, Content]] = []
         self.contents_bytes = 0
         self._last = entry
-        self._logs_calls = bool(command.calls)
         self._room = self._until_ms = self._counter = self._answered_below = 0
 
     def take(self, state: State, entry: Entry) -> bool:
@@ -56,11 +57,12 @@ class SendRun:
             or entry.unix_offset_ms != last.unix_offset_ms
             or counter <= self._counter
             or not self._answered_below <= session.answered_below <= counter
-            or (command.calls and not self._logs_calls)
             or (size_bytes := memory_bytes(content)) > SEND_BYTES_MAX
         ):
             return False
-        self.sends.append((entry.seq, entry.now_ms, counter, content, command.calls))
+        if command.calls:
+            state.call_log.add((command.calls, session.id, counter), entry.now_ms)
+        self.sends.append((entry.seq, entry.now_ms, counter, content))
         self.contents_bytes += size_bytes
         self._last, self._counter, self._answered_below = entry, counter, session.answered_below
         return True
@@ -81,12 +83,10 @@ class SendRun:
         if not self.sends:
             return
         state.now_ms, (named,) = self._last.now_ms, self._last.sessions
-        seqs, times_ms, counters, contents, _ = zip(*self.sends, strict=True)
+        seqs, times_ms, counters, contents = zip(*self.sends, strict=True)
         session = state.sessions.enter(named, state.now_ms)
         state.sessions.use(session, state.now_ms)
-        for _, now_ms, counter, _, calls in self.sends:
+        for counter in counters:
             if counter >= named.answered_below:
                 session.keep(counter, None)
-            if calls:
-                state.call_log.add((calls, named.id, counter), now_ms)
         window.add_visible(state, state.table.make_singles(seqs, list(contents), named.id, counters, times_ms))

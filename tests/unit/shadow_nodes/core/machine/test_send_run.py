@@ -71,6 +71,7 @@ def test_a_run_changes_nothing_but_the_cost(seed, monkeypatch):
         data = together.log[entry.seq] = alone.log[entry.seq] = encode(entry)
         assert together.machine.apply(decode_entry(data)) == alone.machine._apply_alone(decode_entry(data))
         assert together.machine.extra_outcomes == alone.machine.extra_outcomes
+        assert together.machine.contents_bytes == alone.machine.contents_bytes
         joined += bool(collected(together))
         if joined and chance.random() < 0.08:
             with monkeypatch.context() as unreadable:
