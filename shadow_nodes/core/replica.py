@@ -415,7 +415,7 @@ class Replica:
         for number in range(self.committed.seq + 1, seq + 1):
             unapplied = self._unapplied.pop(number)
             try:
-                outcomes = self.machine.apply(unapplied.entry, results_wanted=results is not None)
+                outcomes = self.machine.apply(unapplied.entry, wants_results=results is not None)
             except (MemoryError, OSError, UnreadableError, CorruptError):
                 raise  # not the entry's fault, and the state may be half changed: the process has to end
             except Exception as error:

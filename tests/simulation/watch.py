@@ -355,7 +355,7 @@ class WatchedReplica(Replica):
 class WatchedMachine(Machine):
     __slots__ = ()
 
-    def apply(self, entry: Entry, *, results_wanted: bool = True) -> list[Result | None]:
+    def apply(self, entry: Entry, *, wants_results: bool = True) -> list[Result | None]:
         """A failure leaves a state that is half changed."""
         if Watch.current is not None and (entry.attempt, entry.seq) in Watch.current.failing_entries:
             before = self.applied
@@ -363,7 +363,7 @@ class WatchedMachine(Machine):
             super().apply(msgspec.structs.replace(entry, operations=half))
             self.applied = before
             raise ProgramFaultError
-        results = super().apply(entry, results_wanted=results_wanted)
+        results = super().apply(entry, wants_results=wants_results)
         if Watch.current is not None and (Watch.current.world.plan.tasks or Watch.current.world.plan.flows):
             Watch.current.on_results(entry, list(map(with_contents, results)))
         return results

@@ -118,8 +118,8 @@ class Machine:
     @property
     def _state(self) -> State:
         if self._run is not None:
-            run, self._run = self._run, None
-            run.end(self._base)
+            self._run.end(self._base)
+            self._run = None
         return self._base
 
     @property
@@ -168,23 +168,23 @@ class Machine:
 
     # --- entries
 
-    def apply(self, entry: Entry, *, results_wanted: bool = True) -> list[Result | None]:
+    def apply(self, entry: Entry, *, wants_results: bool = True) -> list[Result | None]:
         """Applies the entry and returns one result per operation, in order. None means plain success.
 
         If the results have more than RESULTS_BYTES_MAX together, their large contents are not read: see ``answer``.
-        Without ``results_wanted`` they never are, nor are the small ones of tasks.
+        Without ``wants_results`` they never are, nor are the small ones of tasks.
         """
         assert entry.seq == self.applied.seq + 1, f"entry {entry.seq} after {self.applied.seq}"
         assert entry.epoch >= self.applied.epoch, f"epoch {entry.epoch} after {self.applied.epoch}"
         if self._run is not None and self._run.take(self._base, entry):
             self.applied = Position(entry.epoch, entry.seq, entry.attempt)
             return [None]
-        results = self._apply_alone(entry, results_wanted)
+        results = self._apply_alone(entry, wants_results)
         if plain_send(entry) is not None and results[0] is None and not self.extra_outcomes:
             self._run = SendRun(entry)
         return results
 
-    def _apply_alone(self, entry: Entry, results_wanted: bool = True) -> list[Result | None]:
+    def _apply_alone(self, entry: Entry, wants_results: bool = True) -> list[Result | None]:
         state, now_ms = self._state, entry.now_ms
         assert now_ms >= state.now_ms, f"time goes back from {state.now_ms} to {now_ms}"
         tail_before = state.tail.count
@@ -195,7 +195,7 @@ class Machine:
         if entry.unix_offset_ms != state.unix_offset_ms:
             maintenance.set_unix_time(state, entry.unix_offset_ms)
         state.budget, state.looks, state.moved_bytes = EXPIRE_PER_ENTRY_MAX, 0, 0
-        state.results_wanted = results_wanted
+        state.wants_results = wants_results
         if self.applied == LOG_START:
             state.outbox.id = entry.attempt
         if self.extra_outcomes:
@@ -220,7 +220,7 @@ class Machine:
         self._applied_since_checkpoint = True
         if state.table.has_garbage:
             state.table.free_garbage()
-        may_lack_contents = results_wanted and state.sessions.has_large_results
+        may_lack_contents = wants_results and state.sessions.has_large_results
         if may_lack_contents and sum(map(kept_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
             return list(map(kept_results.with_contents, results))
         return results

@@ -11,7 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine import window
+from shadow_nodes.core.machine import sending, window
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import Content, Entry, Send, memory_bytes
 from shadowq.protocol.limits import KIB, SESSION_IDLE_MS
@@ -27,20 +27,20 @@ def plain_send(entry: Entry) -> Send | None:
     command = entry.operations[0].command
     if type(command) is not Send or len(command.messages) != 1:
         return None
-    content = command.messages[0]
-    return None if content.group_id or content.task or content.delay_ms else command
+    return command if sending.ask_for_nothing(command.messages) else None
 
 
 class SendRun:
     """``sends``: (seq, time, counter, content) of each."""
 
-    __slots__ = ("_answered_below", "_counter", "_last", "_room", "_until_ms", "contents_bytes", "sends")
+    __slots__ = ("_answered_below", "_counter", "_ended", "_last", "_room", "_until_ms", "contents_bytes", "sends")
 
     def __init__(self, entry: Entry) -> None:
         """The entry has just been applied, and its plain send has succeeded."""
         self.sends: list[tuple[int, int, int, Content]] = []
         self.contents_bytes = 0
         self._last = entry
+        self._ended = False
         self._room = self._until_ms = self._counter = self._answered_below = 0
 
     def take(self, state: State, entry: Entry) -> bool:
@@ -69,17 +69,20 @@ class SendRun:
 
     def _set_bounds(self, state: State) -> None:
         """Not before a second send comes: in a queue with consumers, few do."""
-        settings, session = state.settings, state.sessions.by_id[self._last.sessions[0].id]
+        session = state.sessions.by_id[self._last.sessions[0].id]
         self._counter, self._answered_below = max(session.results), session.answered_below
-        has_rules = settings.delay_ms or settings.subscribers  # a size refuses no plain send
-        if has_rules or state.version < 3 or state.task_mode or state.has_bars or state.table.has_garbage:
+        if not sending.only_stores(state) or state.version < 3 or state.has_bars or state.table.has_garbage:
             self._room = 0
         else:
             self._room = RUN_SENDS_MAX if state.tail.count else min(RUN_SENDS_MAX, window.free_places(state))
-        expiry_ms = (state.table.oldest_ms() or 0) + settings.retention_ms
+        expiry_ms = (state.table.oldest_ms() or 0) + state.settings.retention_ms
         self._until_ms = min(expiry_ms, state.order.timers.next_ms() or expiry_ms, state.now_ms + SESSION_IDLE_MS)
 
     def end(self, state: State) -> None:
+        """If it fails, as for lack of memory, the state is half changed. Then every further use of it fails too."""
+        if self._ended:
+            raise AssertionError("collected sends could not be applied")
+        self._ended, self._room = True, 0
         if not self.sends:
             return
         state.now_ms, (named,) = self._last.now_ms, self._last.sessions

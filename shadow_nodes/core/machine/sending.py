@@ -51,7 +51,7 @@ def _send_unbarred(state: State, command: Send, barred: list[bool], operation: t
 def _send_standard(state: State, command: Send, session: int, counter: int) -> Sent | None:
     batch: dependencies.Batch = []
     if not isinstance(command, Submit):
-        if len(command.messages) > 1 and _need_no_attention(state, command.messages):
+        if len(command.messages) > 1 and only_stores(state) and ask_for_nothing(command.messages):
             window.add_visible(state, state.table.make_visible(command.messages, session, counter, state.now_ms))
             return None
         for index, content in enumerate(command.messages):
@@ -67,12 +67,16 @@ def _send_standard(state: State, command: Send, session: int, counter: int) -> S
     return Sent(outcomes)
 
 
-def _need_no_attention(state: State, contents: list[Content]) -> bool:
-    """Whether ``_add`` would only put them into the queue, visible. They are then added all at once."""
-    settings = state.settings
-    if state.task_mode or settings.delay_ms or settings.subscribers:
-        return False
-    return not [one for one in contents if one.group_id or one.task or one.delay_ms]
+def only_stores(state: State) -> bool:
+    """Whether ``_add`` only makes messages visible that ``ask_for_nothing``. Many can then be added at once."""
+    return not (state.task_mode or state.settings.delay_ms or state.settings.subscribers)
+
+
+def ask_for_nothing(contents: list[Content]) -> bool:
+    for one in contents:  # noqa: SIM110 - every send pays for this
+        if one.group_id or one.task or one.delay_ms:
+            return False
+    return True
 
 
 def send_one(state: State, content: Content, message_id: tuple[int, int, int]) -> None:

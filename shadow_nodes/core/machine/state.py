@@ -91,7 +91,6 @@ class State:
         "queue",
         "receive_bars",
         "replica_set",
-        "results_wanted",
         "schedules",
         "scopes_mixed_until_ms",
         "sealed",
@@ -106,6 +105,7 @@ class State:
         "turns",
         "unix_offset_ms",
         "version",
+        "wants_results",
     )
 
     index: TaskIndex
@@ -131,7 +131,7 @@ class State:
         self.budget = 0
         self.moved_bytes = 0
         """What the current entry has moved to the outbox."""
-        self.results_wanted = True
+        self.wants_results = True
         """Whether the results of the current entry leave this node. It changes only which contents are in memory."""
         self.looks = 0
         """At how many messages the current entry has looked, in order to evict some."""
@@ -310,7 +310,7 @@ class State:
         table = self.table
         if not all(0 < task.size_bytes < LARGE_BYTES and task.key < table.checkpoint_key for task in tasks):
             return list(map(self.content_for_result, tasks))
-        if not self.results_wanted:
+        if not self.wants_results:
             self.sessions.has_large_results = True
             return [stored(task.group_id, task.size_bytes, partial(table.read, task.key)) for task in tasks]
         contents = list(table.contents(tasks))

@@ -1,6 +1,7 @@
 """Sends that are applied together leave the same state, results and rows as sends that are applied one by one."""
 
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -112,3 +113,14 @@ def test_a_run_does_not_begin_a_tail_whose_page_is_in_the_store(monkeypatch):
         shard.send("x")
         lengths.append(collected(shard))
     assert lengths == [0, 1, 2, 0, 1, 2]
+
+
+def test_a_run_that_could_not_end_is_never_taken_for_applied():
+    shard = new_shard()
+    for body in "abc":
+        shard.send(body)
+    with patch.object(window, "add_visible", side_effect=MemoryError), pytest.raises(MemoryError):
+        shard.machine.messages()
+    for use in (shard.checkpoint, shard.summary, lambda: shard.send("d")):
+        with pytest.raises(AssertionError, match="could not be applied"):
+            use()

@@ -235,5 +235,5 @@ def test_messages_that_are_added_at_once_leave_the_same_state_as_one_by_one(
         return seen
 
     at_once = history()
-    monkeypatch.setattr(sending, "_need_no_attention", lambda *_: False)
+    monkeypatch.setattr(sending, "only_stores", lambda *_: False)
     assert history() == at_once

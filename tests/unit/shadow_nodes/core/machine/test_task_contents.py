@@ -26,7 +26,7 @@ def with_stored_tasks(version: int = NEWEST, body: str = "a") -> Shard:
 
 def receive_as_shadow(shard: Shard) -> None:
     entry = shard.entry([Operation(0, COUNTER, RECEIVE)], [Session(shard.session, 0)])
-    shard.machine.apply(entry, results_wanted=False)
+    shard.machine.apply(entry, wants_results=False)
 
 
 @pytest.mark.parametrize("primary", [True, False])
