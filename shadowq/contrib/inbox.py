@@ -188,13 +188,15 @@ class Inbox:
             return min(max(subscription.room() - subscription.delivering, 0), BATCH_MAX)
         if subscription.width == 1:
             return 0
-        free, worthwhile = subscription.room() + subscription.ahead, min(subscription.coming, BATCH_MAX)
+        free, ahead, worthwhile = subscription.room(), subscription.ahead, min(subscription.coming, BATCH_MAX)
         for one in self._subscriptions:
             if one.room == subscription.room:
                 free -= one.coming + one.delivering
-            if free < worthwhile:
+                if one.ahead < ahead and one.width > 1:  # or a busy queue that may not read ahead would fall behind
+                    ahead = one.ahead
+            if free + ahead < worthwhile:
                 return 0
-        return min(free, BATCH_MAX)
+        return min(free + ahead, BATCH_MAX)
 
     def _ask(self, subscription: Subscription, count: int) -> None:
         subscription.asked.append(count)
@@ -220,15 +222,24 @@ class Inbox:
         while True:
             with contextlib.suppress(Empty):
                 return subscription.orders.get(timeout=SURPLUS_S if subscription.waiting else self._leases.lease_s)
+            may_go_back = bool(subscription.waiting) and not self._counts_attempts(subscription.queue)
             with self._changed:
-                self._give_back_surplus(subscription)
+                if may_go_back:
+                    self._give_back_surplus(subscription)
                 self.look_again()
+
+    def _counts_attempts(self, queue: str) -> bool:
+        """Then a message that goes back could become a dead letter without ever having run."""
+        try:
+            return "RedrivePolicy" in self._queues.rules_on_receives(queue)
+        except UnavailableError:
+            return True
 
     def _give_back_surplus(self, subscription: Subscription) -> None:
         """Or it would wait behind a long task while other workers are idle.
 
         The polls of several queues can also bring more than there is room for. Such messages get one lease of time:
-        their queues may count receives.
+        their queues may have a backoff.
         """
         waited_s, room = time.monotonic() - subscription.received_s, subscription.room()
         if subscription.has_read_ahead and waited_s >= SURPLUS_S:
@@ -247,7 +258,7 @@ class Inbox:
         deliveries, failing, may_read_ahead, began_s = [], True, False, time.monotonic()
         try:
             if subscription.read_ahead and subscription.width > 1:
-                may_read_ahead = self._queues.takes_back_freely(subscription.queue)
+                may_read_ahead = not self._queues.rules_on_receives(subscription.queue)
             deliveries, failing = self._leases.hold(self._receive(subscription, count)), False
         except UnavailableError as error:
             if not subscription.failing:

@@ -64,7 +64,7 @@ class Queues:
         """``attributes``: for the queues that it creates."""
         self.managers = managers
         self._attributes = {RETENTION: RETENTION_S_MAX, "UniqueSeconds": UNIQUE_S, **attributes}
-        self._free_until: dict[str, tuple[bool, float]] = {}
+        self._rules_until: dict[str, tuple[tuple[str, ...], float]] = {}
 
     def name_for(self, name: str) -> str:
         """The queue for a framework's name. If SQS does not allow the name, a digest keeps it apart from others."""
@@ -98,16 +98,16 @@ class Queues:
         names = ["ApproximateNumberOfMessages", *(["ApproximateNumberOfMessagesDelayed"] if delayed_too else [])]
         return sum(map(int, self.attributes(queue, *names).values()))
 
-    def takes_back_freely(self, queue: str) -> bool:
-        """Whether the queue is known to have none of RULES_ON_RECEIVES."""
-        free, until_s = self._free_until.get(queue, (False, 0))
+    def rules_on_receives(self, queue: str) -> tuple[str, ...]:
+        """Those of RULES_ON_RECEIVES that the queue has; all of them if it may not be asked."""
+        rules, until_s = self._rules_until.get(queue, ((), 0))
         if time.monotonic() >= until_s:
             try:
-                free = not self.attributes(queue, *RULES_ON_RECEIVES)
+                rules = tuple(self.attributes(queue, *RULES_ON_RECEIVES))
             except RefusedError:
-                free = False
-            self._free_until[queue] = free, time.monotonic() + RULES_CACHED_S
-        return free
+                rules = RULES_ON_RECEIVES
+            self._rules_until[queue] = rules, time.monotonic() + RULES_CACHED_S
+        return rules
 
     def status(self, queue: str, name: str) -> dict[str, Any]:
         (text,) = self.attributes(queue, f"Status.{name}").values()

@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock, patch
 
 import pytest
 from kombu import Connection, Queue
@@ -155,12 +156,37 @@ def test_a_surplus_goes_back_after_an_outage(
     wait_for(lambda: queues_at(url).count("q") == TASKS - QUICK - PREFETCH, WAIT_S)
 
 
-def test_no_task_is_dead_lettered_for_being_read_ahead(url: str, far: Connection) -> None:
+def allow_one_attempt(url: str) -> None:
     queues = queues_at(url)
     queues.create("dead")
     policy = {"deadLetterTargetArn": queues.attributes("dead", "QueueArn")["QueueArn"], "maxReceiveCount": 1}
     queues.managers.call("SetQueueAttributes", QueueUrl="q", Attributes={"RedrivePolicy": json.dumps(policy)})
+
+
+def test_no_task_is_dead_lettered_for_being_read_ahead(url: str, far: Connection) -> None:
+    allow_one_attempt(url)
     assert Worker(far).waiting == 0
+
+
+def test_a_surplus_stays_if_it_would_use_up_an_attempt(url: str, far: Connection) -> None:
+    worker, session = Worker(far), far.transport.session
+    waiting = worker.waiting
+    allow_one_attempt(url)
+    session.queues._rules_until.clear()
+    with patch.object(session.inbox, "look_again") as looks:
+        wait_for(lambda: looks.call_count > inbox.RECEIVES_MAX, WAIT_S)
+        worker.let_time_pass()
+        looks.reset_mock()
+        wait_for(lambda: looks.called, WAIT_S)
+    assert worker.waiting == waiting > 0
+
+
+@pytest.mark.parametrize(("other_width", "count"), [(1, 10), (2, 0)], ids=["idle", "busy"])
+def test_no_queue_reads_ahead_beside_a_busy_one_that_may_not(other_width: int, count: int) -> None:
+    box, room = inbox.Inbox(Mock(), Mock()), lambda: PREFETCH
+    free = inbox.Subscription("free", room, Mock(), Mock(), ahead=PREFETCH, width=4, asked=[10, 10])
+    box._subscriptions = [free, inbox.Subscription("ruled", room, Mock(), Mock(), width=other_width)]
+    assert box._next_count(free) == count
 
 
 def test_limits_and_backoffs_that_are_set_later_end_it(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -168,9 +194,9 @@ def test_limits_and_backoffs_that_are_set_later_end_it(url: str, monkeypatch: py
     queues = queues_at(url)
     for name in ("backoff-seconds", "max-in-flight", "max-in-flight-per-group", "max-rate", "max-rate-per-group"):
         queues.create(name)
-        assert queues.takes_back_freely(name)
+        assert not queues.rules_on_receives(name)
         queues.managers.call("TagQueue", QueueUrl=name, Tags={f"shadowq:{name}": "5"})
-        assert not queues.takes_back_freely(name)
+        assert queues.rules_on_receives(name)
 
 
 def test_a_queue_whose_rules_are_unknown_is_not_read_ahead(far: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
