@@ -108,14 +108,14 @@ def fill(broker: str, tasks: int) -> None:
         pools.reset()
 
 
-def measure(broker: str, events: bool, tasks: int, folder: Path) -> Result:
+def measure(broker: str, kind: str, tasks: int, folder: Path) -> Result:
     fill(broker, WARM_UP_TASKS + tasks)
     with contextlib.ExitStack() as stack:
-        if events:
+        if kind == "celery-events":
             stack.enter_context(monitor(broker, WARM_UP_TASKS + tasks))
         server = stack.enter_context(socket.create_server((HOST, 0)))
         server.settimeout(WAIT_S_MAX)
-        arguments = ["celery-events" if events else "celery", broker, str(server.getsockname()[1])]
+        arguments = [kind, broker, str(server.getsockname()[1])]
         worker = spawn([sys.executable, "-m", "benchmarks.worker_programs", *arguments], folder / "workers.log")
         stack.callback(lambda: asyncio.run(end([worker])))
         told = stack.enter_context(server.accept()[0])
@@ -137,11 +137,13 @@ def compare(distance_ms: int, tasks: int, rounds: int) -> None:
     results: dict[str, list[Result]] = defaultdict(list)
     brokers_in = distant if distance_ms else near
     with tempfile.TemporaryDirectory(prefix="shadowq-celery-") as folder, brokers_in(Path(folder)) as brokers:
-        for events in ([False, True] if distance_ms else [False]) * rounds:
-            for system, broker in brokers.items():
-                name = f"{system} with events" if events else system
-                results[name].append(measure(broker, events, tasks, Path(folder)))
-                note(f"{distance_ms} ms, {name}: {results[name][-1].tasks_per_s:,.0f} tasks/s")
+        runs = [(system, system, "celery") for system in brokers]
+        if distance_ms:  # ShadowQ's read-ahead may hold a second prefetch, so RabbitMQ gets that too
+            runs.append(("RabbitMQ with twice the prefetch", "RabbitMQ", "celery-double"))
+            runs += [(f"{system} with events", system, "celery-events") for system in brokers]
+        for name, system, kind in runs * rounds:
+            results[name].append(measure(brokers[system], kind, tasks, Path(folder)))
+            note(f"{distance_ms} ms, {name}: {results[name][-1].tasks_per_s:,.0f} tasks/s")
     rows = []
     for name, found in results.items():
         beside = "RabbitMQ" if name in brokers else name.split()[0]

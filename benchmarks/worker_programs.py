@@ -20,6 +20,11 @@ from benchmarks.client import SqsClient
 QUEUE = "work"
 CELERY_QUEUE = "celery-work"
 HELD = 60
+CELERY_SETTINGS = {
+    "celery": {},
+    "celery-events": {"worker_send_task_events": True},
+    "celery-double": {"worker_prefetch_multiplier": 2 * HELD},
+}
 WAKE_S = 0.05
 """With RabbitMQ, kombu's event loop can go to sleep with acknowledgements unsent, until the next message or timer.
 A worker without heartbeats would stall for up to 10 s, and take as long to stop."""
@@ -39,14 +44,14 @@ def celery_app(broker: str) -> Any:
     return app
 
 
-def run_celery(broker: str, work: Work, events: bool) -> None:
+def run_celery(broker: str, work: Work, kind: str) -> None:
     from celery.signals import worker_ready  # noqa: PLC0415 - a bench-only dependency
     from celery.worker.consumer.delayed_delivery import DelayedDelivery  # noqa: PLC0415 - a bench-only dependency
 
     # No task is delayed here, and RabbitMQ is slow to declare the 28 queues for that between distant regions.
     DelayedDelivery.include_if = lambda *_: False
     app = celery_app(broker)
-    app.conf.worker_send_task_events = events
+    app.conf.update(CELERY_SETTINGS[kind])
     worker_ready.connect(lambda sender, **_: sender.timer.call_repeatedly(WAKE_S, lambda: None), weak=False)
 
     @app.task(name="work")
@@ -81,8 +86,8 @@ async def run_polling(url: str, work: Work) -> None:
 def main(kind: str, address: str, port: str) -> None:
     told = socket.create_connection(("127.0.0.1", int(port)))
     told.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if kind in ("celery", "celery-events"):
-        run_celery(address, lambda: told.send(b"."), events=kind == "celery-events")
+    if kind in CELERY_SETTINGS:
+        run_celery(address, lambda: told.send(b"."), kind)
     else:
         uvloop.run({"stream": run_stream, "polling": run_polling}[kind](address, lambda: told.send(b".")))
 
