@@ -29,6 +29,7 @@ an upgrade is finished, the former release can read everything.
        Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled).
        Managers tell each other which nodes they reach (ManagerPong.nodes).
        Recoveries from a minority (recovery.py); a recovered shard's outbox gets a new id.
+    4  release 0.4
 
 docs/design/versions.md has the rules for changes.
 """
@@ -38,7 +39,7 @@ from __future__ import annotations
 from shadowq.protocol.errors import ProtocolError
 
 OLDEST = 1
-NEWEST = 3
+NEWEST = 4
 
 
 class WrongReleaseError(ProtocolError):
