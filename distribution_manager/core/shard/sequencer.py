@@ -125,8 +125,11 @@ class Sequencer:
         self.waiting.append(request)
 
     def add(self, command: Command) -> None:
-        """Adds a command of the owner itself to the next entry. It is not repeated if the shard is lost."""
-        if command not in self.internal:
+        """Adds a command of the owner itself to the next entry. It is not repeated if the shard is lost.
+
+        It is dropped only if it repeats the last waiting command of its kind. After A, B, A, the log must end with A.
+        """
+        if command != next((one for one in reversed(self.internal) if type(one) is type(command)), None):
             self.internal.append(command)
 
     def seal(self) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 
 import pytest
+from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.limits import (
@@ -17,7 +18,19 @@ from distribution_manager.core.limits import (
     STALL_MS,
     SWEEP_INTERVAL_MS,
 )
-from shadowq.protocol.commands import Accept, Batch, Command, Content, Delete, OutboxMessage, Receive, Send, Submit
+from shadowq.protocol.commands import (
+    Accept,
+    Batch,
+    Command,
+    Configure,
+    Content,
+    Delete,
+    OutboxMessage,
+    Receive,
+    Send,
+    Submit,
+    Tick,
+)
 from shadowq.protocol.limits import (
     BUNDLE_MESSAGES_MAX,
     ENTRY_BYTES_MAX,
@@ -43,6 +56,16 @@ NEARER_MS, FARTHER_MS = 80, 120
 LOCAL_MS = 1
 PACE_SLACK_MS = 3
 """An operation may wait for the next entry, and answers are handled in the millisecond after they arrive."""
+
+
+def test_only_a_repetition_of_the_owners_last_command_of_a_kind_is_dropped() -> None:
+    world = World()
+    world.ask(SEND)
+    leader = world.managers["m1"].owners[SHARD].leader
+    one, other = Configure(leader._settings), Configure(replace(leader._settings, retention_ms=HOUR_MS))
+    for command in (one, Tick(), one, other, Tick(), one):
+        leader.log(command)
+    assert leader._sequencer.internal == [one, Tick(), other, one]
 
 
 def test_an_operation_takes_one_round_trip_to_the_nearer_shadow() -> None:
