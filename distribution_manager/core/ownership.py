@@ -164,7 +164,7 @@ class Ownership:
         """A request has found no way to the owner. The shard is taken if the owner runs, but has lost its lease.
 
         No link to such an owner will open, since etcd lacks its address.
-        This manager must have a lease itself. Otherwise two could take the shard from each other again and again.
+        This manager must have a lease and a quorum itself. Otherwise two could depose each other again and again.
 
         An owner that only a hint names may have given its claim up, and nobody else could tell us. So the hint is
         dropped, but not for an asynchronous queue, which may lose messages by a needless takeover.
@@ -172,6 +172,8 @@ class Ownership:
         env = self._env
         known, (epoch, holder) = env.directory.shards.get(shard), env.directory.epoch_and_owner(shard)
         if known is None or holder is None or holder.manager == env.me.manager or env.links.reachable(holder):
+            return
+        if not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
             return
         if epoch > known[0].epoch and env.registered and may_be_taken_in_doubt(env, shard, known[0]):
             self._given_up[shard] = epoch

@@ -15,6 +15,7 @@ from distribution_manager.core.cluster.manager_messages import Greeting, Manager
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.limits import FIRST_LINKS_MS, LAPSE_COUNTS_MS, UNSEEN_GRACE_MS, WELL_AFTER_MS
+from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import NO_FAULTS, LinkState, Load, Sighting, Welcome
 
 _SMOOTHING = 1 / 8
@@ -262,6 +263,12 @@ class FailureDetector:
         """Whether a quorum of the shard's nodes misses the process or has just missed it, and one still does."""
         nodes = [replica.node for replica in record.replicas]
         return self._suspected_by(nodes, process, now_ms) >= quorum(len(nodes))
+
+    def hears_quorum(self, record: ShardRecord, me: ManagerProcess, now_ms: int) -> bool:
+        """Whether our links to a quorum of the shard's nodes work in both directions. A new link proves nothing yet."""
+        links = filter(None, (self.nodes.get(replica.node) for replica in record.replicas))
+        proven = (link for link in links if link.up_since_ms < now_ms - SILENCE_BOUND_MS < link.heard_ms)
+        return sum(not link.misses(me, now_ms) for link in proven) >= quorum(len(record.replicas))
 
     def is_well(self, process: ManagerProcess, now_ms: int) -> bool:
         """Whether no linked node misses the process, and no majority has for WELL_AFTER_MS."""

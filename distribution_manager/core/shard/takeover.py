@@ -27,6 +27,7 @@ import msgspec
 from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import (
+    ManagerProcess,
     ReplicaId,
     ShardRecord,
     UnreadableValueError,
@@ -39,7 +40,7 @@ from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
-from distribution_manager.core.limits import TAKEOVER_RETRY_MS
+from distribution_manager.core.limits import SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
 from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetch  # noqa: F401 - 0.2 had it here
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.shard_time import ShardTime
@@ -121,6 +122,9 @@ class Takeover:
         self._replaces, self._place = claim or (0, 0)
         self._unsettled: set[str] = set()
         """The replicas that have refused the claim."""
+        self._rival: ManagerProcess | None = None
+        """The manager that has last outbid our lock at a replica."""
+        self._backoff_until_ms = 0
         if granted:
             self._begin_fence()
         elif claim is not None:
@@ -242,11 +246,20 @@ class Takeover:
         unchanged = record.owner == self.record.owner and record.epoch <= self.record.epoch
         ours = unchanged or record.owner == self._env.me
         self.record, self.revision, self._value = record, found.mod_revision, found.value
-        if ours:
-            self._begin_lock()
-        else:
+        if not ours:
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
+        elif not self._yields():
+            if self._rival is not None:
+                self._backoff_until_ms = self._env.now.monotonic_ms + SUCCESSOR_STAGGER_MS
+            self._begin_lock()
+
+    def _yields(self) -> bool:
+        """Whether the next lock has to wait. It would depose a rival that runs, so it needs a quorum and a backoff."""
+        links, now_ms = self._env.links, self._env.now.monotonic_ms
+        if self._rival is None or self._rival == self._env.me or not links.is_seen_running(self._rival):
+            return False
+        return now_ms < self._backoff_until_ms or not links.hears_quorum(self.record, self._env.me, now_ms)
 
     # --- fence -----------------------------------------------------------------------------------------------------
 
@@ -384,7 +397,7 @@ class Takeover:
             self._claim_refused(message)
         elif message.promised.epoch >= self.record.epoch:
             self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
-            self.step = Step.LOCK
+            self.step, self._rival = Step.LOCK, holder_of(message) or self._rival
             if not self._transacting:
                 self._read_again()
         elif self.step is Step.FETCH:
@@ -439,7 +452,8 @@ class Takeover:
         if self._transacting or self._env.now.monotonic_ms - self._asked_ms < bound_ms:
             return
         if self.step is Step.LOCK:
-            self._read_again()
+            if self._record_changed() or not self._yields():
+                self._read_again()
         elif self.step is Step.FENCE and self._has_quorum() and not self._links_missing():
             self._choose()
         elif self.step is Step.FENCE and self.predecessor is not None and (self._unsettled or self._record_changed()):

@@ -19,7 +19,7 @@ from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import SETTLE_AFTER_MS, WELL_AFTER_MS
 from shadow_nodes.core.copies import Pull
 from shadowq.protocol.commands import Content, Receive, Send
-from shadowq.protocol.node_messages import Claim, LinkState, Pulse, Sightings, Unsettled
+from shadowq.protocol.node_messages import Appended, Claim, Fence, Fenced, LinkState, Pulse, Sightings, Unsettled
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import World
 
@@ -305,6 +305,46 @@ def test_the_set_is_settled_again_if_the_announced_change_does_not_come():
     without_etcd(world)
     world.crash("m1")
     assert world.ask(send("x"), manager="m2", within_ms=QUICKLY_MS) == DONE
+
+
+def test_a_change_that_is_cancelled_and_begun_again_in_a_stall_still_unsettles_the_set():
+    world = busy(spares="d")
+    world.loses = lambda source, target, message: source in "bc" and isinstance(message, Appended | Fenced)
+    world.submit(send("stuck"))
+    world.run(1_000)
+    for factor in (3, 2, 3):
+        world.set_factor(factor)
+        world.run(5_000)
+    claimable = []
+
+    def look():
+        if world.members == "abcd" and not claimable:
+            claimable.append(world.nodes["a"].core.replicas[SHARD]._newest_set().settled)
+
+    world.etcd.listeners.append(look)
+    world.loses = lambda *_: False
+    for node in "bc":
+        world.crash(node)
+        world.start(node)
+    world.run(5_000)
+    assert claimable == [False]
+
+
+@pytest.mark.parametrize("lost", ["both ways", "to the nodes", "from the nodes"])
+def test_a_lock_holder_without_a_quorum_leaves_a_working_successor_alone(lost):
+    """m3 takes the lock, and reaches only c. The others have no etcd from then on."""
+    world = busy()
+    cut = {("m3", node) for node in "ab" if lost != "from the nodes"}
+    cut |= {(node, "m3") for node in "ab" if lost != "to the nodes"}
+    world.loses = lambda source, target, message: (source, target) in cut
+    world.managers["m3"].step(world.managers["m3"].core.ownership.take, SHARD)
+    world.run(20)
+    cut |= {("m1", "etcd"), ("m2", "etcd")}
+    keep_busy(world, 3_000)
+    world.sent.clear()
+    keep_busy(world, 5_000)
+    assert sent(world, Claim | Fence) == []
+    assert world.ask(send("x"), manager="m3") == DONE
 
 
 def test_an_owner_that_etcd_does_not_name_changes_nothing():
