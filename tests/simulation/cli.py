@@ -101,7 +101,7 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, help="as many seeds as fit")
     parser.add_argument("--start", type=int, default=1_000_000, help="with --minutes: the first seed")
     parser.add_argument("--jobs", type=int, default=1)
-    parser.add_argument("--profile", default="all")
+    parser.add_argument("--profile", default="swarm")
     parser.add_argument("--stop", action="store_true", help="at the first seed that fails")
     parser.add_argument(
         "--shrink", type=int, metavar="SEED", help="look for a shorter schedule that fails the same way"
@@ -143,7 +143,7 @@ def _show(totals: Totals, results: Iterable[tuple[Report, float]], arguments: ar
 def _complain(report: Report, profile: str) -> None:
     check, text = report.violations[0] if report.violations else ("", "")
     more = f" (and {len(report.violations) - 1} more)" if len(report.violations) > 1 else ""
-    option = "" if profile == "all" else f" --profile {profile}"
+    option = "" if profile == "swarm" else f" --profile {profile}"
     print(f"seed {report.seed}: {report.verdict}: {check}: {text[:300]}{more}", flush=True)
     print(f"  python -m tests.simulation --seed {report.seed}{option}", flush=True)
 

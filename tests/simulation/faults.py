@@ -36,7 +36,7 @@ BEYOND_MS = 60_000
 """A clock that jumps this far is wrong by more than CLOCK_SKEW_MAX_MS."""
 HARMLESS_KINDS = frozenset(
     {*PLANNED_KINDS, *LOAD_KINDS, "finish_upgrade", "read_operations", "factor", "compact"}
-    | {"evacuation", "etcd_leader_moved"}
+    | {"evacuation", "cancelled_evacuation", "wavering", "etcd_leader_moved"}
 )
 """These make no owner look gone."""
 SHORT_PAUSE_US = 200 * MS
@@ -92,6 +92,8 @@ class Faults(OutageFaults, ShardFaults):
 
     def _node_down(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         node = self._node(random)
+        if not node.alive:
+            return False
         node.crash()
         return self._restart(node)
 
@@ -216,12 +218,18 @@ class Faults(OutageFaults, ShardFaults):
 
     def _drain(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         """An operator drains a node or a region, or evacuates it, and ends that later."""
-        cluster = self.world.cluster
         region = random.choice(self.world.plan.regions)
         key = random.choice((region_drain_key(region), node_drain_key(self._node(random).name)))
+        return self._mark(key, Drain(evacuate=fault.pick % 2 == 1))
+
+    def _cancelled_evacuation(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
+        return self._mark(node_drain_key(self._node(random).name), Drain(evacuate=True))
+
+    def _mark(self, key: str, drain: Drain) -> Callable[[], None] | bool:
+        cluster = self.world.cluster
         if not cluster.available:
             return False
-        cluster.transact(Transaction([], [Put(key, encode_record(Drain(evacuate=fault.pick % 2 == 1)))]))
+        cluster.transact(Transaction([], [Put(key, encode_record(drain))]))
 
         def undo() -> None:
             try:

@@ -15,6 +15,7 @@ from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
 from shadow_nodes.storage.segments import BLOCK_BYTES
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
+from tests.simulation import swarm
 from tests.simulation.flows.queues import ACTS, HOARDS_US, FlowPlan, draw_flow_queues, draw_flows, policy
 from tests.simulation.outages import schedule
 from tests.simulation.tasks.queues import (
@@ -55,7 +56,7 @@ SINGLE_HEALING_SHARE = 0.3
 """When faults come one at a time, this share of them is drawn from HEALING_KINDS."""
 CALM_PROFILES = frozenset({"none", "single", "moves", "memory", "values"})
 """No operation may fail, except at a manager that had a fault."""
-LOAD_PROFILES = frozenset({"all", "moves"})
+LOAD_PROFILES = frozenset({"all", "moves", "swarm"})
 AIMED_KINDS: dict[str, tuple[str, ...]] = {
     "tails": ("minority",),
     "deserters": ("deserter",),
@@ -87,8 +88,6 @@ MIXTURES = (("shards",), ("size",), ("shards", "size"), ("async",), ("shards", "
 """The first three are also for FIFO queues."""
 TASKS_LOAD_US = 15 * SECOND
 FLOWS_LOAD_US = 12 * SECOND
-LOSING_KINDS = frozenset({"node_corrupt", "node_damage", "node_gone", "etcd_restore"})
-"""With these no queue may be created during a run: see ``_basic_plan``."""
 SINGLE_EVERY_US = 20 * SECOND
 ASYNC_PROFILES = {"async": ("all", "healing", "tails", "shards"), "calm-async": ("moves", "calm-shards")}
 """Each has the faults of one of these other profiles, and its standard queues are asynchronous."""
@@ -192,7 +191,7 @@ def make_plan(seed: int, profile: str = "all") -> Plan:
     if plan.promises_success:
         plan.visible_ms_min = _receive_ms(plan)
     stored = Random(f"stored {seed} {profile}")
-    if profile != "payloads" and stored.random() < 0.3:  # all bodies count as large: they are referred to, not held
+    if not (plan.flows and plan.flows.large) and stored.random() < 0.3:  # all bodies are referred to, not held
         plan.bounds |= {"large_bytes": 1, "outbox_kept_bytes": 0, "outbox_encoded_bytes": stored.choice((0, 1 << 22))}
     return _before_last_upgrade(plan, Random(f"last upgrade {seed} {profile}"))
 
@@ -204,16 +203,19 @@ def _receive_ms(plan: Plan) -> int:
 
 
 def _before_last_upgrade(plan: Plan, random: Random) -> Plan:
-    """Some runs begin at the version before the newest."""
+    """Some runs begin at version 2 or a later one that is not the newest."""
     deletes_targets = plan.flows is not None and "drop" in plan.flows.acts  # version 2 has no rule for that
     if plan.version < NEWEST or deletes_targets or random.random() > 0.25:
         return plan
     finish = Fault(random.randrange(plan.load_us), "finish_upgrade", 0, random.getrandbits(32))
-    return msgspec.structs.replace(plan, version=NEWEST - 1, faults=sorted([*plan.faults, finish], key=_order))
+    version = random.randrange(2, NEWEST)
+    return msgspec.structs.replace(plan, version=version, faults=sorted([*plan.faults, finish], key=_order))
 
 
 def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
     random = Random(f"plan {seed} {profile}")
+    if profile == "swarm":
+        return _swarm(_basic_plan(seed, profile, random), random)
     if profile in ASYNC_PROFILES:
         return _asynchronous(_plan(seed, random.choice(ASYNC_PROFILES[profile])), random)
     if profile in BALANCE_PROFILES:
@@ -237,7 +239,7 @@ def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
 
 def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
     """For a profile that is not made of another."""
-    count = random.choice(schedule.REGIONS if profile == "outages" else (3, 3, 3, 4, 5, 5, 6, 7))
+    count = random.choice({"outages": schedule.REGIONS, "swarm": swarm.REGIONS}.get(profile, (3, 3, 3, 4, 5, 5, 6, 7)))
     regions = [f"r{number}" for number in range(count)]
     nodes = {f"n{region[1:]}": region for region in regions}
     managers = {}
@@ -257,7 +259,7 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
         for queue in queues:
             wish = {"PreferredPrimaryRegion": moving.choice(regions), "Failback": "true"}
             queue["attributes"] |= wish if moving.random() < 0.5 else {}
-    if any(fault.kind in {"node_corrupt", "node_damage", "node_gone", "etcd_restore", "deserter"} for fault in faults):
+    if any(fault.kind in swarm.LOSING_KINDS for fault in faults):
         # A new queue might get a replica on a store that is lost or damaged, before anybody has noticed. Or the queue
         # might be missing from the restored etcd.
         weights["recreate"] = 0
@@ -311,11 +313,51 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
         quick_promotion=quick,
         version=version,
         message_rate=moving.choice((0, 2, 10)) if quick else 0,
-        heal_after_ms=healing.choice((0, 1_500, 4_000) if profile in {"all", "single"} else (1_500, 4_000)),
+        heal_after_ms=healing.choice((0, 1_500, 4_000) if profile in {"all", "single", "swarm"} else (1_500, 4_000)),
     )
     plan = _aim(plan, profile, random) if profile in AIMED_KINDS else plan
     plan = _deepen(plan, random) if profile == "deep" else plan
     return _share(plan, profile) if profile in SHARED_PROFILES else plan
+
+
+def _swarm(plan: Plan, random: Random) -> Plan:
+    """Adds a subset of the features. A subset of all faults then replaces those that the features bring along."""
+    features = swarm.draw_features(random)
+    kinds = swarm.draw_kinds(random, features)
+    plan.managers = dict(sorted(random.sample(sorted(plan.managers.items()), min(len(plan.managers), 3))))
+    plan.load_us, plan.think_us = min(plan.load_us, 22 * SECOND), max(plan.think_us, 150 * MS)
+    for feature in features:
+        plan = _with_feature(plan, feature, random)
+    if swarm.LOSING_KINDS.intersection(kinds):
+        plan.weights["recreate"] = 0
+    if {"clock_stop", "clocks_set", "disk_set_back"}.intersection(kinds):  # version 1 does not survive them
+        plan.version = NEWEST
+    if {"clock_stop", "clocks_set"}.intersection(kinds):
+        plan.skew_ms = max(plan.skew_ms, UNIX_STEP_MS)
+        plan.queues = [{**queue, "attributes": _without_retention(queue["attributes"])} for queue in plan.queues]
+    upgrades = [fault for fault in plan.faults if fault.kind == "finish_upgrade" and fault.at_us < plan.load_us]
+    faults = [Fault(*fault) for kind in kinds for fault in swarm.draw_faults(random, kind, plan.load_us)]
+    return msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))
+
+
+def _with_feature(plan: Plan, feature: str, random: Random) -> Plan:
+    if feature in ACTS:
+        return _with_flows(plan, feature, random)
+    if feature == "tasks":
+        return _with_tasks(plan, random, draw_tasks(random))
+    if feature == "bundles":
+        plan.bundles = plan.flows is None and not any(SIZES.keys() & queue["attributes"] for queue in plan.queues)
+    if feature == "members":
+        plan.etcd_leader = random.choice(plan.regions)
+    changes = {
+        "mixed-tasks": _with_mixed_tasks,
+        "shards": _with_shards,
+        "async": _asynchronous,
+        "deep": _deepen,
+        "balance": _with_more_nodes,
+        "files": _with_files,
+    }
+    return changes[feature](plan, random) if feature in changes else plan
 
 
 def _aim(plan: Plan, profile: str, random: Random) -> Plan:
@@ -507,7 +549,7 @@ def _with_flows(plan: Plan, profile: str, random: Random) -> Plan:
     """The same cluster with other queues and clients, and an operator. Many seeds keep only some faults."""
     flows = draw_flows(random, profile)
     share = random.choice((0.15, 0.4, 1))
-    faults = [fault for fault in plan.faults if fault.kind not in LOSING_KINDS and fault.at_us < FLOWS_LOAD_US]
+    faults = [fault for fault in plan.faults if fault.kind not in swarm.LOSING_KINDS and fault.at_us < FLOWS_LOAD_US]
     faults = [fault for fault in faults if fault.kind != "finish_upgrade" and random.random() < share]
     plan = msgspec.structs.replace(
         plan,
@@ -772,6 +814,7 @@ def _faults(random: Random, load_us: int, profile: str) -> list[Fault]:
         "none": (),
         "single": (),
         "outages": (),
+        "swarm": (),
         "quiet": ("owner_cut",),
         "all": ALL_KINDS,
         "nodes": NODE_KINDS,

@@ -153,7 +153,7 @@ class RareFaults(SharedFaults):
         factor = queue.shadow_factor + by
         if by < 0 and not self._whole(queue):
             return
-        if 0 <= factor < sum(not node.dead for node in world.node_list):
+        if 0 <= factor < self._regions_left():
             self.set_factor(managers[0], queue, factor)
 
 

@@ -51,9 +51,16 @@ class SharedFaults(HealingFaults):
         return undo
 
     def killed(self, node: NodeProcess) -> None:
-        """The kernel has killed the node for want of memory. Its queues should have stopped growing before."""
-        self.world.traced("kernel", node.name, ["killed"])
-        self.world.watch.violation("memory", f"{node.name} has {node.room.used_bytes} of {node.room.total_bytes} bytes")
+        """The kernel has killed the node for want of memory. Its queues should have stopped growing before.
+
+        A limit's reserve suffices only while all nodes hold the same, and are heard within HEARING_US. Among other
+        faults, the kill is one more crash.
+        """
+        world = self.world
+        world.traced("kernel", node.name, ["killed"])
+        if world.plan.promises_success or "memory_limit" not in self.happened:
+            world.watch.violation("memory", f"{node.name} has {node.room.used_bytes} of {node.room.total_bytes} bytes")
+        self._note(world.managers, ())
 
     # --- one bad value everywhere ----------------------------------------------------------------------------------
 

@@ -1,15 +1,24 @@
-"""Tests of three tools: shrinking a schedule of faults, counting payloads, and deliberate faults in the code."""
+"""Tests of the simulation's tools: drawing and shrinking faults, counting payloads, and mutations."""
 
 from __future__ import annotations
 
+import inspect
 from collections import deque
 
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import Content, OutboxMessage
+from tests.simulation.faults import Faults
 from tests.simulation.flows.payloads import BODY_BYTES, payload_bytes
 from tests.simulation.mutations import MUTATIONS, check
-from tests.simulation.plan import Fault
+from tests.simulation.plan import Fault, make_plan
 from tests.simulation.shrink import fewest
+
+
+def test_the_swarm_draws_every_kind_of_fault() -> None:
+    methods = inspect.getmembers(Faults, inspect.isfunction)
+    kinds = {name[1:] for name, one in methods if [*inspect.signature(one).parameters] == ["self", "random", "fault"]}
+    drawn = {fault.kind for seed in range(500) for fault in make_plan(seed, "swarm").faults}
+    assert drawn == kinds - {"owner", "others", "ways_of_region"}  # these only choose victims
 
 
 def test_shrinking_finds_the_two_faults_that_matter() -> None:

@@ -16,8 +16,9 @@ from distribution_manager.core.cluster.records import queue_id_of
 from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Command, Receive, Refused, Result
+from shadowq.protocol.limits import NO_PROGRESS_MS
 from shadowq.protocol.verdicts import QueueVerdict
-from tests.cluster.loop import SECOND
+from tests.cluster.loop import MS, SECOND
 
 if TYPE_CHECKING:
     from tests.simulation.manager_process import ManagerProcess
@@ -40,7 +41,7 @@ class Verdicts:
         """By shard: since when it is "unavailable", and when it first committed all the same."""
         self._causes: dict[tuple[Process, str], str] = {}
         self._commits_us: dict[tuple[Process, str], list[int]] = {}
-        """All commits while it is "unavailable", so that changing causes hide no wrong verdict."""
+        """The latest run of commits while it is "unavailable", so that changing causes hide no wrong verdict."""
 
     def asked(self, me: Process, shard: str, command: Command | None) -> Callable[..., None]:
         """Returns what is to be called with the answer. Receives may wait, or be hung up: they prove nothing."""
@@ -55,7 +56,10 @@ class Verdicts:
                 self._excused_us[me, queue_id_of(shard)] = loop.now_us
                 if self._unavailable_us.get((me, request.shard), began_us) < began_us:
                     self._served_us.setdefault((me, request.shard), loop.now_us)
-                    self._commits_us.setdefault((me, request.shard), []).append(loop.now_us)
+                    commits_us = self._commits_us.setdefault((me, request.shard), [])
+                    if commits_us and loop.now_us - commits_us[-1] > NO_PROGRESS_MS * MS:  # a true outage in between
+                        commits_us.clear()
+                    commits_us.append(loop.now_us)
 
         return answered
 
@@ -87,8 +91,8 @@ class Verdicts:
             self._commits_us.pop(key, None)
             self._served_us.pop(key, None)
             return
-        if self._causes.get(key) != verdict.cause:  # an earlier commit says nothing of the next outage
-            self._causes[key] = verdict.cause
+        if self._causes.get(key) != verdict.reason:  # an earlier commit says nothing of the next outage
+            self._causes[key] = verdict.reason
             self._served_us.pop(key, None)
         self._unavailable_us.setdefault(key, now_us)
         commits_us = self._commits_us.get(key, [0])

@@ -5,7 +5,7 @@ Invariants checked here:
 - An applied entry is the same on all replicas, and an owner had committed it before.
 - A promise that a node has sent survives a crash.
 - Two owners never commit different entries under the same sequence number.
-- Of the tokens of one epoch, at most one appends (owners.py).
+- Of the tokens of one epoch, at most one appends (owners.py). Each step of the argument for claims holds (claims.py).
 - A committed entry is on the disks of a quorum, both of the set in etcd and of the sets that the owner counts.
 - A node that joins a set holds all committed entries. No member retires.
 - No receive is answered empty while messages are there.
@@ -64,7 +64,19 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.errors import CorruptError
 from shadowq.protocol.log_pages import LogPage
-from shadowq.protocol.node_messages import NO_TOKEN, Appended, Fenced, LinkState, Retired, Sightings, Token, ToManager
+from shadowq.protocol.node_messages import (
+    NO_TOKEN,
+    Appended,
+    Claim,
+    Fenced,
+    LinkState,
+    Retired,
+    Sightings,
+    Stale,
+    Token,
+    ToManager,
+    Unsettled,
+)
 from shadowq.protocol.versions import OLDEST
 from tests.simulation.shards import sizes
 from tests.simulation.tasks.verdict import Applied
@@ -205,6 +217,7 @@ class Watch:
             name = (node.incarnation, shard, token)
             self.reported_seq[name] = max(seq, self.reported_seq.get(name, 0))
             return
+        self.world.claims.retired(node.incarnation, shard, token.attempt)
         record = self.record(shard)
         replica = ReplicaName(node=node.name, incarnation=node.incarnation)
         member = record is not None and record.token == token and replica in record.replicas
@@ -223,6 +236,7 @@ class Watch:
         What it had confirmed before still counts, as that of a lost disk does.
         """
         self.promised = {name: token for name, token in self.promised.items() if name[0] != incarnation}
+        self.world.claims.set_back(incarnation)
 
     def node_started(self, node: NodeProcess) -> None:
         if self.world.losses:
@@ -341,6 +355,12 @@ class WatchedReplica(Replica):
         for entry in entries[: self.committed.seq - before]:
             watch.on_applied(self, entry)
 
+    def refuse_claim(self, message: Claim) -> Stale | Unsettled | None:
+        refusal = super().refuse_claim(message)
+        if refusal is None and message.token != self.promised and Watch.current is not None:
+            Watch.current.world.claims.granted(self._store.identity.incarnation, self.log.last, message)
+        return refusal
+
     def make_checkpoint(self, *, trim_log: bool) -> None:
         super().make_checkpoint(trim_log=trim_log)
         if Watch.current is not None and Watch.current.world.plan.tasks is None:  # tiny pages make many checkpoints
@@ -393,8 +413,10 @@ class WatchedReplication(Replication):
     def append(self, data: bytes) -> int:
         if Watch.current is not None:
             Watch.current.world.owners.appends(self.shard, self.token, self._env.me)
-        if Watch.current is not None and Watch.current.world.losses:
-            Watch.current.world.losses.made(self.shard, decode_entry(data))
+            entry = decode_entry(data)
+            Watch.current.world.claims.made(self.last, entry)
+            if Watch.current.world.losses:
+                Watch.current.world.losses.made(self.shard, entry)
         seq = super().append(data)
         if Watch.current is not None:
             Watch.current.made_us[self.token.attempt, seq] = Watch.current.world.loop.now_us
@@ -413,6 +435,7 @@ class WatchedReplication(Replication):
             # ``advance`` trims the entries that it commits: show the watch the window with them
             kept, self.window = self.window, window  # type: ignore[assignment]
             Watch.current.on_commit(self, before)
+            Watch.current.world.claims.committed(self)
             self.window = kept
         return advanced
 
@@ -425,7 +448,10 @@ class WatchedMembership(Membership):
             Watch.current.on_change(self._replication, self.record, wanted.record)
             if wanted.cause in {BUSIER_NODE, FULLER_NODE}:
                 Watch.current.replica_moves[wanted.cause] += 1
-        return super()._begin(wanted)
+        transaction = super()._begin(wanted)
+        if Watch.current is not None and wanted.record.replicas != self.record.replicas:
+            Watch.current.world.claims.changes_set(self._replication, self.record, transaction.compares[0])
+        return transaction
 
 
 class WatchedLeader(leader_module.Leader):
@@ -438,6 +464,8 @@ class WatchedLeader(leader_module.Leader):
     def flush(self, sets_alarm: bool) -> bool:
         wanted = super().flush(sets_alarm)
         self._check_alarm()
+        if Watch.current is not None and not self._sequencer.internal:
+            Watch.current.world.claims.believes(self.replication, settled=self.membership._settled)
         return wanted
 
     def _check_alarm(self) -> None:

@@ -32,6 +32,7 @@ from tests.simulation.bounds import bounds
 from tests.simulation.chance import Chance
 from tests.simulation.checkers import check_all
 from tests.simulation.checkers.takeovers import check_takeovers
+from tests.simulation.claims import Claims
 from tests.simulation.clients import Client
 from tests.simulation.drain import Drainer
 from tests.simulation.faults import Faults
@@ -103,6 +104,7 @@ class World(Chance):
         self.history.calm = plan.promises_success
         self.history.moves_unasked = plan.quick_promotion or plan.shards or len(plan.nodes) > len(plan.regions)
         self.owners = Owners(self)
+        self.claims = Claims(self)
         self.verdicts = Verdicts(self)
         self.nodes = {name: NodeProcess(self, name, region) for name, region in plan.nodes.items()}
         self.managers = {name: ManagerProcess(self, name, region) for name, region in plan.managers.items()}

@@ -40,7 +40,7 @@ class OutageFaults(RareFaults):
         return random.choice(serving if serving and random.random() < AIMED_SHARE else managers)
 
     def _places(self) -> list[Place]:
-        return [*self.world.processes.values(), *self._members.by_region.values()]
+        return [*self.world.processes.values(), *(self._members.by_region.values() if self.world.members else ())]
 
     def _ways(self, chosen: Callable[[str, str], bool]) -> Ways:
         """Those between two regions for which ``chosen`` is true."""
@@ -102,7 +102,7 @@ class OutageFaults(RareFaults):
         ]
         for process in killed:
             process.crash()
-        undos = [self._stop_members([region]), *map(self._restart, killed)]
+        undos = [*([self._stop_members([region])] if self.world.members else []), *map(self._restart, killed)]
 
         def undo() -> None:
             for start in undos:
@@ -200,9 +200,12 @@ class OutageFaults(RareFaults):
 
     def _disks_hang(self, random: Random, fault: Fault) -> Undo:
         """The nodes go on answering heartbeats."""
-        for node in self.world.node_list:
-            if node.region in fault.regions:
-                node.disk_hangs_until_us = self.world.loop.now_us + fault.lasts_us
+        world, regions = self.world, self.world.plan.regions
+        hit = fault.regions or random.sample(regions, random.randint(1, len(regions) - 1))
+        until_us = world.loop.now_us + min(fault.lasts_us, world.plan.load_us - fault.at_us)
+        for node in world.node_list:
+            if node.region in hit:
+                node.disk_hangs_until_us = max(node.disk_hangs_until_us, until_us)
         return lambda: None
 
     def _store_wiped(self, random: Random, fault: Fault) -> bool | None:

@@ -1,4 +1,4 @@
-"""Deliberate faults in claims, each with the test of test_claims.py that finds it, and in verdicts."""
+"""Deliberate faults in claims, most with the test of test_claims.py that finds it, and in verdicts."""
 
 from __future__ import annotations
 
@@ -10,6 +10,13 @@ def _mutation(name: str, path: str, before: str, after: str, test: str) -> Mutat
 
 
 CLAIM_MUTATIONS = (
+    Mutation(
+        "claims: a command that equals any waiting one is dropped",
+        f"{MANAGER}/shard/sequencer.py",
+        "if command != next((one for one in reversed(self.internal) if type(one) is type(command)), None):",
+        "if command not in self.internal:",
+        "swarm",
+    ),
     _mutation(
         "a reserved epoch is used again after a restart",
         f"{MANAGER}/shard/takeover.py",

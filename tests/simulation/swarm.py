@@ -1,0 +1,92 @@
+"""Swarm testing: each seed draws a subset of all features, faults and operator actions.
+
+Model: a run with every fault makes too little progress to reach deep states, and a fixed profile finds only what its
+author has thought of. So a seed takes a few families of faults, and a few kinds of each. Each kind has its own pace.
+Source: Groce, Zhang, Eide, Chen & Regehr 2012, "Swarm testing".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from random import Random
+
+from tests.cluster.loop import SECOND
+
+REGIONS = (3, 3, 3, 4, 4, 4, 5, 5)
+WORKLOADS = (*9 * ("messages",), "tasks", "mixed-tasks", "repairs", "targets")
+FEATURES = {"shards": 0.2, "async": 0.15, "deep": 0.2, "bundles": 0.15, "balance": 0.1, "files": 0.05, "members": 0.35}
+"""The chance of each. ``members``: etcd has a member in each region."""
+FAMILIES = {
+    "replicas": (0.65, "evacuation cancelled_evacuation drain factor wavering late_retire slow_retire"),
+    "moves": (0.4, "handoff manager_promote busy etcd_leader_moved hasty_changes"),
+    "slow disks": (0.45, "disks_hang node_slow_disk"),
+    "pauses": (0.25, "node_pause nodes_pause manager_pause owner_pause"),
+    "crashes": (0.35, "node_crash node_down manager_crash owner_restart region_killed"),
+    "stores": (0.25, "node_gone node_corrupt node_damage read_operations store_wiped deserter"),
+    "restores": (0.2, "etcd_restore disk_set_back"),
+    "limits": (0.15, "node_full all_full memory_limit"),
+    "partitions": (0.35, "partition one_way isolate isolate_node isolate_manager owner_cut owner_hidden minority"),
+    "regions": (0.25, "region_dark region_deaf region_cut link_cut region_lossy region_flapping"),
+    "links": (0.25, "slow_link resets stall manager_links light_loss"),
+    "etcd": (0.25, "etcd_down etcd_away etcd_slow etcd_loss lease_end compact"),
+    "etcd's clients": (0.25, "etcd_cut heirs_cut bystander_cut watch_gap watch_lag"),
+    "clocks": (0.15, "clock_jump clock_stop clocks_set"),
+    "mistakes": (0.1, "slip failing_entry"),
+}
+"""The chance of each family, and its kinds. A test checks that none is missing."""
+DURATIONS_S = ((0.01, 0.4), (0.4, 3), (3, 9), (9, 20))
+
+NEEDS = {
+    "etcd_away": "members",
+    "etcd_leader_moved": "members",
+    "bystander_cut": "shards",
+    "hasty_changes": "shards",
+}
+LOSING_KINDS = frozenset(
+    {"node_corrupt", "node_damage", "node_gone", "store_wiped", "deserter", "disk_set_back", "etcd_restore"}
+)
+CONFLICTS = (
+    # one model of etcd's failures at a time
+    ({"members"}, {"etcd_down", "etcd_slow", "etcd_loss"}),
+    # only the model store can be damaged or copied
+    ({"files"}, {"node_corrupt", "node_damage", "disk_set_back"}),
+    # they create queues, which might begin with most of their stores lost, or be missing from the restored etcd
+    ({"repairs", "targets", "payloads"}, LOSING_KINDS),
+    # their clients name Unix times by a true clock, so a cluster that is set back rightly holds tasks for minutes
+    ({"tasks", "mixed-tasks"}, {"clocks_set"}),
+)
+"""Nothing on one side is drawn together with anything on the other."""
+
+
+def draw_features(random: Random) -> list[str]:
+    """A workload, and then features."""
+    workload = "payloads" if random.random() < 0.02 else random.choice(WORKLOADS)
+    own = () if workload == "messages" else ("shards", "async", "deep", "balance")  # the others draw their own queues
+    return [workload, *(name for name, chance in FEATURES.items() if random.random() < chance and name not in own)]
+
+
+def draw_kinds(random: Random, features: list[str]) -> list[str]:
+    wanted = [
+        kind
+        for chance, kinds in FAMILIES.values()
+        if random.random() < chance
+        for kind in random.sample(kinds.split(), random.choice((1, 1, 2)))
+    ]
+    random.shuffle(wanted)
+    chosen: list[str] = []
+    for kind in wanted:
+        drawn = {*features, *chosen, kind}
+        if NEEDS.get(kind, kind) in drawn and not any(drawn & one and drawn & other for one, other in CONFLICTS):
+            chosen.append(kind)
+    return chosen
+
+
+def draw_faults(random: Random, kind: str, load_us: int) -> Iterator[tuple[int, str, int, int]]:
+    """(at_us, kind, lasts_us, pick) of each fault. With the same pick, a fault hits the same victims again."""
+    durations_s = random.choices(DURATIONS_S, k=random.choice((1, 2)))
+    pause_us, repeats = random.choice((1, 3, 8)) * SECOND, random.random() < 0.5
+    at_us, pick = random.uniform(0, min(2 * pause_us, load_us)), random.getrandbits(32)
+    while at_us < load_us:
+        lasts_us = random.uniform(*random.choice(durations_s)) * SECOND
+        yield int(at_us), kind, int(lasts_us), pick if repeats else random.getrandbits(32)
+        at_us += lasts_us * (1 if repeats else random.random()) + random.expovariate(1 / pause_us)
