@@ -9,7 +9,7 @@ from typing import Any
 from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector
 from distribution_manager.core.placement import node_balance, node_gaps, node_rates, repair
-from distribution_manager.core.shard import early_acks, log_fetch, replication, sequencer
+from distribution_manager.core.shard import early_acks, log_fetch, membership, replication, sequencer
 from distribution_manager.core.sharding import keeper
 from shadow_nodes.core import copies, node, replica
 from shadow_nodes.core.machine import kept_results, machine, outbox, paged_queue, receiving, state, tree, window
@@ -41,6 +41,9 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "outbox_full": [(task_timers, "OUTBOX_FULL_MESSAGES"), (reporting, "OUTBOX_FULL_MESSAGES")],
     "learner_timeout_ms": [(repair, "LEARNER_TIMEOUT_MS")],
     "commit_notice_ms": [(commit_notices, "COMMIT_NOTICE_MS")],
+    "set_logged_ms": [(membership, "SET_LOGGED_TIMEOUT_MS")],
+    "settle_after_ms": [(membership, "SETTLE_AFTER_MS")],
+    "membership_retry_ms": [(membership, "MEMBERSHIP_RETRY_MS")],
     "first_links_ms": [(failure_detector, "FIRST_LINKS_MS")],
     "shards_at_once": [
         (ownership, "IDLE_OWNERS_TOLD_MAX"),

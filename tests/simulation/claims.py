@@ -15,7 +15,7 @@ from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.cluster.transactions import Compare
 from distribution_manager.core.shard.logged_members import members_of
 from distribution_manager.core.shard.replication import Replication
-from shadowq.protocol.commands import Entry, Note, Open, ReplicaSet
+from shadowq.protocol.commands import Command, Entry, Note, Open, ReplicaSet
 from shadowq.protocol.node_messages import Claim, Position
 
 if TYPE_CHECKING:
@@ -40,15 +40,19 @@ class Claims:
         if not holds and not self._world.is_deleted(shard):
             self._world.watch.violation("claims", f"{shard}: step {step}: {text}")
 
-    def made(self, previous: Position, entry: Entry) -> None:
-        commands = (operation.command for operation in entry.operations)
+    def _newest(self, end: Position, commands: list[Command]) -> ReplicaSet:
+        """Of the log that ends here, continued by the commands."""
         sets = [one.replica_set for one in commands if isinstance(one, Open | Note) and one.replica_set.version]
-        self._sets[Position(entry.epoch, entry.seq, entry.attempt)] = sets[-1] if sets else self._sets[previous]
+        return sets[-1] if sets else self._sets[end]
 
-    def believes(self, replication: Replication, *, settled: bool) -> None:
-        """The owner has put all its commands into entries."""
-        logged = self._sets[replication.last]
-        self._require(logged.settled == settled, 1, replication.shard, f"the owner is wrong about its log's {logged}")
+    def made(self, previous: Position, entry: Entry) -> None:
+        commands = [operation.command for operation in entry.operations]
+        self._sets[Position(entry.epoch, entry.seq, entry.attempt)] = self._newest(previous, commands)
+
+    def believes(self, replication: Replication, waiting: list[Command], *, settled: bool) -> None:
+        """``waiting``: the owner's commands for its next entry."""
+        logged = self._newest(replication.last, waiting)
+        self._require(logged.settled == settled, 1, replication.shard, "its owner is wrong on whether it is settled")
 
     def changes_set(self, replication: Replication, record: ShardRecord, condition: Compare) -> None:
         """The owner asks etcd to replace the record's set."""

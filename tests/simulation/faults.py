@@ -223,7 +223,9 @@ class Faults(OutageFaults, ShardFaults):
         return self._mark(key, Drain(evacuate=fault.pick % 2 == 1))
 
     def _cancelled_evacuation(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
-        return self._mark(node_drain_key(self._node(random).name), Drain(evacuate=True))
+        """An operator evacuates a node with a shadow, and thinks better of it."""
+        found = self._follower(random)
+        return found is not None and self._mark(node_drain_key(found[1].name), Drain(evacuate=True))
 
     def _mark(self, key: str, drain: Drain) -> Callable[[], None] | bool:
         cluster = self.world.cluster

@@ -326,6 +326,8 @@ def _swarm(plan: Plan, random: Random) -> Plan:
     kinds = swarm.draw_kinds(random, features)
     plan.managers = dict(sorted(random.sample(sorted(plan.managers.items()), min(len(plan.managers), 3))))
     plan.load_us, plan.think_us = min(plan.load_us, 22 * SECOND), max(plan.think_us, 150 * MS)
+    if random.random() < 0.6:  # the usual size, which leaves regions for replicas to move to
+        plan.queues = [{**queue, "factor": 2} for queue in plan.queues]
     for feature in features:
         plan = _with_feature(plan, feature, random)
     if swarm.LOSING_KINDS.intersection(kinds):
@@ -335,6 +337,8 @@ def _swarm(plan: Plan, random: Random) -> Plan:
     if {"clock_stop", "clocks_set"}.intersection(kinds):
         plan.skew_ms = max(plan.skew_ms, UNIX_STEP_MS)
         plan.queues = [{**queue, "attributes": _without_retention(queue["attributes"])} for queue in plan.queues]
+    if "etcd_restore" not in kinds and random.random() < 0.7:  # only a restored etcd needs these waits
+        plan.bounds |= {"set_logged_ms": 200, "settle_after_ms": 500, "membership_retry_ms": 100}
     upgrades = [fault for fault in plan.faults if fault.kind == "finish_upgrade" and fault.at_us < plan.load_us]
     faults = [Fault(*fault) for kind in kinds for fault in swarm.draw_faults(random, kind, plan.load_us)]
     return msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))

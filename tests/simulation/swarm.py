@@ -17,9 +17,12 @@ WORKLOADS = (*9 * ("messages",), "tasks", "mixed-tasks", "repairs", "targets")
 FEATURES = {"shards": 0.2, "async": 0.15, "deep": 0.2, "bundles": 0.15, "balance": 0.1, "files": 0.05, "members": 0.35}
 """The chance of each. ``members``: etcd has a member in each region."""
 FAMILIES = {
-    "replicas": (0.65, "evacuation cancelled_evacuation drain factor wavering late_retire slow_retire"),
+    "replicas": (
+        0.65,
+        "evacuation cancelled_evacuation cancelled_evacuation drain factor wavering late_retire slow_retire",
+    ),
     "moves": (0.4, "handoff manager_promote busy etcd_leader_moved hasty_changes"),
-    "slow disks": (0.45, "disks_hang node_slow_disk"),
+    "slow disks": (0.45, "disks_hang disks_hang node_slow_disk"),
     "pauses": (0.25, "node_pause nodes_pause manager_pause owner_pause"),
     "crashes": (0.35, "node_crash node_down manager_crash owner_restart region_killed"),
     "stores": (0.25, "node_gone node_corrupt node_damage read_operations store_wiped deserter"),
@@ -35,6 +38,7 @@ FAMILIES = {
 }
 """The chance of each family, and its kinds. A test checks that none is missing."""
 DURATIONS_S = ((0.01, 0.4), (0.4, 3), (3, 9), (9, 20))
+OPERATOR_KINDS = frozenset({"cancelled_evacuation", "drain", "factor", "manager_promote"})
 
 NEEDS = {
     "etcd_away": "members",
@@ -85,6 +89,8 @@ def draw_faults(random: Random, kind: str, load_us: int) -> Iterator[tuple[int, 
     """(at_us, kind, lasts_us, pick) of each fault. With the same pick, a fault hits the same victims again."""
     durations_s = random.choices(DURATIONS_S, k=random.choice((1, 2)))
     pause_us, repeats = random.choice((1, 3, 8)) * SECOND, random.random() < 0.5
+    if kind in OPERATOR_KINDS and random.random() < 0.7:  # several of them fit into one long fault
+        durations_s, pause_us = [(0.2, 1.5)], SECOND // 2
     at_us, pick = random.uniform(0, min(2 * pause_us, load_us)), random.getrandbits(32)
     while at_us < load_us:
         lasts_us = random.uniform(*random.choice(durations_s)) * SECOND

@@ -464,8 +464,9 @@ class WatchedLeader(leader_module.Leader):
     def flush(self, sets_alarm: bool) -> bool:
         wanted = super().flush(sets_alarm)
         self._check_alarm()
-        if Watch.current is not None and not self._sequencer.internal:
-            Watch.current.world.claims.believes(self.replication, settled=self.membership._settled)
+        if Watch.current is not None:
+            waiting = self._sequencer.internal
+            Watch.current.world.claims.believes(self.replication, waiting, settled=self.membership._settled)
         return wanted
 
     def _check_alarm(self) -> None:

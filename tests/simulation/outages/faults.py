@@ -199,9 +199,12 @@ class OutageFaults(RareFaults):
         return None
 
     def _disks_hang(self, random: Random, fault: Fault) -> Undo:
-        """The nodes go on answering heartbeats."""
-        world, regions = self.world, self.world.plan.regions
-        hit = fault.regions or random.sample(regions, random.randint(1, len(regions) - 1))
+        """The nodes go on answering heartbeats. Without an aim, it mostly hits just enough to stop some shard."""
+        world, owned = self.world, self._owned(random)
+        hit = fault.regions or random.sample(world.plan.regions, random.randint(1, len(world.plan.regions)))
+        if not fault.regions and owned and random.random() < AIMED_SHARE:
+            regions = [world.nodes[replica.node].region for replica in owned[2].replicas]
+            hit = random.sample(regions, (len(regions) + 1) // 2)
         until_us = world.loop.now_us + min(fault.lasts_us, world.plan.load_us - fault.at_us)
         for node in world.node_list:
             if node.region in hit:
