@@ -672,7 +672,7 @@ def hunt(mutation: Mutation | None, seeds: int, jobs: int) -> str:
     if match is None:
         error = done.stderr[-200:].replace("\n", " ")
         return f"| {name} | not in {seeds} seeds | | {', '.join(scripts)} | {error}"
-    seed = match[1] if profile == "all" else f"{match[1]} of `{profile}`"
+    seed = f"{match[1]} of `{profile}`"
     detail = match[3][:70].replace("|", "/")
     return f"| {name} | {seed} | {match[2]} | {', '.join(scripts)} | {detail}, {time.monotonic() - start:.0f} s"
 

@@ -14,7 +14,8 @@ from tests.simulation.plan import AIMED_KINDS, ASYNC_PROFILES, BALANCE_PROFILES,
 
 KINDS = ("none", "quiet", "nodes", "managers", "network", "etcd", "clocks", "disks", "damage", "planned", "healing")
 SEEDS = {
-    "all": (30, 200),
+    "swarm": (25, 200),
+    "all": (10, 100),
     "tasks": (4, 30),
     "outages": (5, 100),
     **dict.fromkeys((*KINDS, "moves", "restores", "single", *AIMED_KINDS), (1, 5)),
@@ -28,7 +29,7 @@ SEEDS = {
     "files": (3, 30),
 }
 """By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
-QUICK_SEEDS = {"all": 8, **dict.fromkeys(("tasks", "outages", "single", "shards", "async", "repairs", "files"), 1)}
+QUICK_SEEDS = {"swarm": 6, "all": 2, **dict.fromkeys(("tasks", "outages", "single", "shards", "async", "repairs", "files"), 1)}
 """How many of them ``make test`` runs."""
 QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 13
 """``make test`` and CI run the newest seeds of seeds.txt. Changes of the plan make other runs of older ones."""
