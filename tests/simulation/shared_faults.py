@@ -93,13 +93,16 @@ class SharedFaults(HealingFaults):
             owned = {shard_record_key(shard) for manager in self.world.manager_list for shard in manager.owners}
             kinds = (*SPARE_KINDS, *owned)
         keys = [key for key in sorted(cluster._items) if key.startswith(kinds) and key not in cluster.slips]
-        if not keys:
+        if not keys or not cluster.available:
             return False
         key = random.choice(keys)
         right = cluster.slips[key] = cluster._items[key]
         cluster.transact(Transaction([], [Put(key, SLIP)]))
 
         def undo() -> None:
+            if not cluster.available:
+                self.world.loop.later(SECOND / 10, undo)
+                return
             found = cluster._items.get(key)
             if found is None or found.value != SLIP:
                 self.world.watch.violation("slip", f"{key} was changed by a process that could not read it")

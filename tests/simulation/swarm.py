@@ -18,11 +18,11 @@ FEATURES = {"shards": 0.2, "async": 0.15, "deep": 0.2, "bundles": 0.15, "balance
 """The chance of each. ``members``: etcd has a member in each region."""
 FAMILIES = {
     "replicas": (
-        0.65,
+        0.8,
         "evacuation cancelled_evacuation cancelled_evacuation drain factor wavering late_retire slow_retire",
     ),
     "moves": (0.4, "handoff manager_promote busy etcd_leader_moved hasty_changes"),
-    "slow disks": (0.45, "disks_hang disks_hang node_slow_disk"),
+    "slow disks": (0.6, "disks_hang disks_hang node_slow_disk"),
     "pauses": (0.25, "node_pause nodes_pause manager_pause owner_pause"),
     "crashes": (0.35, "node_crash node_down manager_crash owner_restart region_killed"),
     "stores": (0.25, "node_gone node_corrupt node_damage read_operations store_wiped deserter"),
@@ -37,7 +37,7 @@ FAMILIES = {
     "mistakes": (0.1, "slip failing_entry"),
 }
 """The chance of each family, and its kinds. A test checks that none is missing."""
-DURATIONS_S = ((0.01, 0.4), (0.4, 3), (3, 9), (9, 20))
+DURATIONS_S = ((0.01, 0.4), (0.4, 3), (3, 9), (3, 9), (9, 20))
 OPERATOR_KINDS = frozenset({"cancelled_evacuation", "drain", "factor", "manager_promote"})
 
 NEEDS = {
@@ -52,6 +52,8 @@ LOSING_KINDS = frozenset(
 CONFLICTS = (
     # one model of etcd's failures at a time
     ({"members"}, {"etcd_down", "etcd_slow", "etcd_loss"}),
+    # a backup would bring the unreadable value back, and nobody would correct it again
+    ({"slip"}, {"etcd_restore"}),
     # only the model store can be damaged or copied
     ({"files"}, {"node_corrupt", "node_damage", "disk_set_back"}),
     # they create queues, which might begin with most of their stores lost, or be missing from the restored etcd
@@ -70,10 +72,11 @@ def draw_features(random: Random) -> list[str]:
 
 
 def draw_kinds(random: Random, features: list[str]) -> list[str]:
+    sparseness = random.choice((1, 1, 2))  # some seeds have little but the most likely families
     wanted = [
         kind
         for chance, kinds in FAMILIES.values()
-        if random.random() < chance
+        if random.random() < chance**sparseness
         for kind in random.sample(kinds.split(), random.choice((1, 1, 2)))
     ]
     random.shuffle(wanted)
@@ -89,7 +92,7 @@ def draw_faults(random: Random, kind: str, load_us: int) -> Iterator[tuple[int, 
     """(at_us, kind, lasts_us, pick) of each fault. With the same pick, a fault hits the same victims again."""
     durations_s = random.choices(DURATIONS_S, k=random.choice((1, 2)))
     pause_us, repeats = random.choice((1, 3, 8)) * SECOND, random.random() < 0.5
-    if kind in OPERATOR_KINDS and random.random() < 0.7:  # several of them fit into one long fault
+    if kind in OPERATOR_KINDS and random.random() < 0.8:  # several of them fit into one long fault
         durations_s, pause_us = [(0.2, 1.5)], SECOND // 2
     at_us, pick = random.uniform(0, min(2 * pause_us, load_us)), random.getrandbits(32)
     while at_us < load_us:
