@@ -5,16 +5,19 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 import boto3  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError, SSLError  # type: ignore[import-untyped]
+from urllib3.exceptions import HTTPError
 
 from shadowq_tools.backup.errors import BackupError
 
 CONNECT_SECONDS_MAX = 10
 SILENCE_SECONDS_MAX = 30
+DOWNLOAD_ATTEMPTS_MAX = 5
+"""As in AWS's own downloader."""
 _CORRECT_CREDENTIALS = "correct the credentials"
 _GIVE_ROOM = "give the bucket more space or quota, at least until shadowq backup prune has run"
 """Pruning has to write its lock."""
@@ -56,8 +59,17 @@ class BucketTarget:
 
     def get(self, name: str) -> bytes | None:
         with self._explained("read"), suppress(self._client.exceptions.NoSuchKey):
-            return bytes(self._client.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"].read())
+            return self._download(name)
         return None
+
+    def _download(self, name: str) -> bytes:
+        """botocore retries a call only until the headers have come. It passes on urllib3's TLS errors in a body."""
+        for _ in range(DOWNLOAD_ATTEMPTS_MAX):
+            body = self._client.get_object(Bucket=self._bucket, Key=self._prefix + name)["Body"]
+            with closing(body), suppress(BotoCoreError, HTTPError, OSError):
+                return bytes(body.read())
+        reason = f"the download of {name} broke off {DOWNLOAD_ATTEMPTS_MAX} times"
+        raise BackupError(f"cannot read {self} ({reason}): check the network, and try again")
 
     def remove(self, name: str) -> None:
         """For a missing object, Amazon S3 answers 204, and Google Cloud Storage 404."""

@@ -1,4 +1,4 @@
-"""A bucket that is not Amazon's: it refuses newer checksums, and answers 404 to the delete of a missing object."""
+"""Buckets that refuse newer checksums, answer 404 to the delete of a missing object, or cut downloads off."""
 
 from __future__ import annotations
 
@@ -10,15 +10,21 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from shadowq_tools.backup.bucket import BucketTarget
+from shadowq_tools.backup.bucket import DOWNLOAD_ATTEMPTS_MAX, BucketTarget
 from shadowq_tools.backup.errors import BackupError
+
+
+@pytest.fixture(autouse=True)
+def credentials(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "local")
 
 
 def refusal(status: int, code: str) -> web.Response:
     return web.Response(status=status, text=f"<Error><Code>{code}</Code></Error>")
 
 
-async def test_a_store_like_googles(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_store_like_googles() -> None:
     objects = {}
 
     async def store(request: web.BaseRequest) -> web.Response:
@@ -42,7 +48,22 @@ async def test_a_store_like_googles(monkeypatch: pytest.MonkeyPatch) -> None:
         with pytest.raises(BackupError, match="create the bucket"):
             BucketTarget("s3://absent", url).remove("lock")
 
-    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
-        monkeypatch.setenv(name, "local")
     async with RawTestServer(store) as server:
         await asyncio.to_thread(use, str(server.make_url("")))
+
+
+async def test_a_broken_download_is_retried_but_not_for_ever() -> None:
+    bodies = iter([b"wh"] * (2 * DOWNLOAD_ATTEMPTS_MAX - 1) + [b"whole"])
+
+    async def store(request: web.BaseRequest) -> web.StreamResponse:
+        response = web.StreamResponse(headers={"Content-Length": "5"})
+        response.force_close()
+        await response.prepare(request)
+        await response.write(next(bodies))
+        return response
+
+    async with RawTestServer(store) as server:
+        target = BucketTarget("s3://kept", str(server.make_url("")))
+        with pytest.raises(BackupError, match="broke off"):
+            await asyncio.to_thread(target.get, "chunk")
+        assert await asyncio.to_thread(target.get, "chunk") == b"whole"
