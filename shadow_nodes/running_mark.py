@@ -38,6 +38,7 @@ from shadow_nodes.storage.data_directory import (
 from shadow_nodes.storage.witness import WITNESSED, Witness, renew_witness, witnesses
 from shadowq import disk
 from shadowq.private_files import private_opener
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import MIB
 
@@ -144,7 +145,7 @@ def _checksum(data: Path, deadline_s: float = inf) -> int:
 
 
 def _read_mark(data: Path) -> _Mark | None:
-    with suppress(FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+    with suppress(FileNotFoundError, *DECODING_ERRORS):
         return msgspec.json.decode((data / RUNNING).read_bytes(), type=_Mark)
     return None
 

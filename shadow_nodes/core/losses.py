@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import Entry, QueueRecord, ShardKey, plain_messages
 
 UNREPORTED_MAX = 10_000
@@ -58,5 +59,5 @@ class _Named(msgspec.Struct):
 def _name(queue: QueueRecord) -> str:
     try:
         return msgspec.json.decode(queue.value, type=_Named).name
-    except msgspec.MsgspecError:  # the replica has not applied the queue's record yet
+    except DECODING_ERRORS:  # the replica has not applied the queue's record yet
         return ""

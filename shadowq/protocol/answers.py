@@ -10,10 +10,13 @@ from shadowq.protocol.errors import ProtocolError
 
 T = TypeVar("T")
 
+DECODING_ERRORS = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+"""All that msgspec raises for damaged input. It recurses even into a field that it skips."""
+
 
 def decode_json(body: bytes, kind: type[T]) -> T:
     """Raises ProtocolError."""
     try:
         return msgspec.json.decode(body, type=kind)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except DECODING_ERRORS as error:
         raise ProtocolError(str(error)) from error

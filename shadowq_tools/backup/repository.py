@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from distribution_manager.access.secret_encryption import NONCE_BYTES
 from distribution_manager.admin.backup_messages import decode
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import encode
 from shadowq.protocol.copies import LogEntry, Row
 from shadowq.protocol.versions import NEWEST, OLDEST
@@ -87,7 +88,7 @@ class Repository:
             return False
         try:
             label = msgspec.json.decode(stored, type=_Label)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        except DECODING_ERRORS as error:
             raise BackupError(f"{self.target}/{LABEL} is damaged: remove it, the backups do not need it") from error
         if label.format != FORMAT:
             text = f"{self.target} has backups of format {label.format}, and this release knows format {FORMAT}"

@@ -23,6 +23,7 @@ from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[impor
 
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Canary
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.text_files import TextFileError, read_text
 from shadowq_tools.drills.history import HistoryRecord, RecordedCall, Recorder
 from shadowq_tools.drills.journal import Journal
@@ -191,7 +192,7 @@ class CanaryLoad(Recorder):
 def _read_key(path: Path) -> tuple[str, str]:
     try:
         key = msgspec.json.decode(read_text(path), type=_AccessKey)  # a program wrote it, with further fields
-    except (OSError, TextFileError, msgspec.MsgspecError) as error:
+    except (OSError, TextFileError, *DECODING_ERRORS) as error:
         remedy = f"shadowq keys create drill --allow '*:{CANARY_PREFIX}*' --json"
         raise ClusterError(f"{path} has no access key ({error}): write into it what this prints: {remedy}") from error
     return key.access_key_id, key.secret_access_key

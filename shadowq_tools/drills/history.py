@@ -15,6 +15,9 @@ from typing import Final, Literal
 
 import msgspec
 
+from shadowq.client.admin import ClusterError
+from shadowq.protocol.answers import DECODING_ERRORS
+
 CallOutcome = Literal["ok", "failed", "unknown"]
 """``failed``: refused, and certainly not applied. ``unknown``: it may have been applied (connection lost, HTTP 5xx)."""
 
@@ -104,9 +107,12 @@ class Recorder:
 
 
 def read_history(path: Path) -> History:
-    """Leaves out a last line whose writer was killed. Raises OSError, msgspec.MsgspecError."""
+    """Leaves out a last line whose writer was killed. Raises OSError, ClusterError."""
     with path.open("rb") as file:
-        return [_decode(line) for line in file if line.endswith(b"\n")]
+        try:
+            return [_decode(line) for line in file if line.endswith(b"\n")]
+        except DECODING_ERRORS as error:
+            raise ClusterError(f"{path} is damaged: {error}") from error
 
 
 def operations(history: Iterable[HistoryRecord]) -> list[RecordedCall]:

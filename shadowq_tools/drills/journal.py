@@ -19,6 +19,7 @@ import msgspec
 from shadowq import disk
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Facts
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq_tools.drills.scenario import Scenario, Site, Step
 from shadowq_tools.local_cluster.processes import ProcessId
 
@@ -82,7 +83,7 @@ def load_journal(folder: Path) -> Journal | None:
         return msgspec.json.decode(path.read_bytes(), type=Journal)
     except FileNotFoundError:
         return None
-    except msgspec.MsgspecError as error:
+    except DECODING_ERRORS as error:
         raise ClusterError(f"{path} cannot be read ({error}): shadowq doctor says what is down") from error
 
 

@@ -17,6 +17,7 @@ import msgspec
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.drill_report import PUBLISH_SECONDS, Facts, Published, Report
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq_tools.drills.report.signature import REPORT_FILE
 
 LOOK_SECONDS: Final = 1.0
@@ -48,6 +49,6 @@ def published(admin: AdminClient, facts: Facts, folder: Path, say: Callable[[str
         ended.set()
     try:
         publish(msgspec.json.decode((folder / REPORT_FILE).read_bytes(), type=Report))
-    except (ClusterError, OSError, msgspec.MsgspecError) as error:
+    except (ClusterError, OSError, *DECODING_ERRORS) as error:
         with suppress(OSError):
             say(f"the console will not show this report: {error}")

@@ -26,6 +26,7 @@ import msgspec
 import uvloop
 
 from shadowq.client.admin import ClusterError
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq_tools.local_cluster import socket_owners
 from shadowq_tools.local_cluster.darkness import dark_regions
 from shadowq_tools.local_cluster.distances import link_name as link_name  # noqa: PLC0414
@@ -332,7 +333,7 @@ def main(arguments: Iterable[str]) -> int:
     (data_dir,) = arguments
     try:
         uvloop.run(_run(Path(data_dir)))
-    except (OSError, ClusterError, msgspec.MsgspecError) as error:
+    except (OSError, ClusterError, *DECODING_ERRORS) as error:
         print(f"relay: {error}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

@@ -17,6 +17,7 @@ import msgspec
 
 from shadowq.client.admin import ClusterError
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.ports import LOOPBACK
 from shadowq_tools.local_cluster.processes import ProcessId
@@ -87,7 +88,7 @@ def load_state(data_dir: Path) -> ClusterState | None:
         return None
     except PermissionError as error:
         raise ClusterError(f"{data_dir} is private: run the command as the user who owns it") from error
-    except (OSError, msgspec.MsgspecError) as error:
+    except (OSError, *DECODING_ERRORS) as error:
         raise ClusterError(f"{path} cannot be read ({error}): repair it, or use another --data directory") from error
 
 

@@ -34,6 +34,7 @@ from distribution_manager.core.cluster.task_attributes import (
     is_task_attribute,
     with_task_settings,
 )
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import Settings, ShardKey
 from shadowq.protocol.limits import MIB
 
@@ -143,7 +144,7 @@ def _is_task_setting(name: str, text: str) -> bool:
         with_task_settings(Settings(), {name: text})
         for schedule in schedules_of({name: text}).values():
             schedule.message(name, 0, fifo=False)
-    except (ValueError, msgspec.MsgspecError):
+    except (ValueError, *DECODING_ERRORS):
         return False
     return True
 
@@ -154,7 +155,7 @@ def _is_policy(name: str, text: str) -> bool:
             redrive_allows(text, "")
             return True
         redrive = redrive_policy(text)
-    except (ValueError, TypeError, msgspec.MsgspecError):
+    except (ValueError, TypeError, *DECODING_ERRORS):
         return False
     return redrive is None or is_number(name, str(redrive[1]))
 
@@ -263,5 +264,5 @@ def _same_policy(name: str, left: str, right: str) -> bool:
         return redrive_policy(left) == redrive_policy(right) is not None
     try:
         return name.endswith("Policy") and bool(msgspec.json.decode(left) == msgspec.json.decode(right))
-    except msgspec.DecodeError:
+    except DECODING_ERRORS:
         return False

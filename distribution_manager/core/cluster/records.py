@@ -32,6 +32,7 @@ from typing import Annotated, Literal, TypeVar, get_args
 
 import msgspec
 
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import ShardKey, ShardState
 from shadowq.protocol.errors import RejectedError, UnreadableError
 from shadowq.protocol.node_messages import Token
@@ -433,7 +434,7 @@ def decode_record(kind: type[T], key: str, value: bytes) -> T:
     """Raises UnreadableValueError."""
     try:
         return msgspec.json.decode(value, type=kind)
-    except msgspec.MsgspecError as error:
+    except DECODING_ERRORS as error:
         raise unreadable(key, kind.__name__, str(error)) from error
 
 

@@ -11,6 +11,7 @@ import msgspec
 
 from shadow_nodes.core.machine.rows import Kind, decode_header
 from shadow_nodes.storage.postgres.connection import Statement
+from shadowq.protocol.answers import DECODING_ERRORS
 
 PUT_HEADER = "INSERT INTO shadowq.headers VALUES ($1, nullif($2, ''), $3, $4, $5, $6, $7, $8)"
 
@@ -28,7 +29,7 @@ def describe(space: int, kind: int, values: dict[int, bytes]) -> list[Statement]
     try:
         header = decode_header(values[0])
         queue = msgspec.json.decode(header.queue.value or b"{}", type=_Queue)
-    except (msgspec.MsgspecError, ValueError):
+    except (*DECODING_ERRORS, ValueError):
         return []
     times = header.unix_offset_ms, header.now_ms, header.settings.retention_ms
     tail = header.tail.passed[0], header.tail.rest[0]

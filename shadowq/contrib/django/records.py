@@ -80,7 +80,7 @@ def decode(text: str, kind: type[Record]) -> Record:
         packed = len(text) <= TEXT_BYTES_MAX and not text.startswith("{")  # a whole body could unpack to 800 MB
         plain = zlib.decompress(base64.b85decode(text)) if packed else text
         return msgspec.convert(json.loads(plain), kind)
-    except (ValueError, zlib.error, msgspec.ValidationError) as error:
+    except (ValueError, RecursionError, zlib.error, msgspec.ValidationError) as error:
         raise ValueError(f"not a record of a Django task: {error}") from None
 
 

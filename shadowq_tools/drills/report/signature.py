@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from shadowq import disk
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Report
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.text_files import read_key_bytes
 
 REPORT_FILE: Final = "report.json"
@@ -99,7 +100,7 @@ def verify(folder: Path) -> Verified:
             raise ClusterError(f"{folder / name} was changed after it was signed: do not trust this report")
     try:
         report = msgspec.json.decode(files.get(REPORT_FILE, b""), type=Report)
-    except msgspec.MsgspecError as error:
+    except DECODING_ERRORS as error:
         raise ClusterError(f"{folder} has no signed {REPORT_FILE} that this release can read: {error}") from error
     others = {path.name for path in folder.iterdir()} - {*files, SUMS_FILE, SIGNATURE_FILE, SIGNER_FILE}
     return Verified(report, fingerprint(key), list(files), sorted(others))
