@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 import resource
 from contextlib import suppress
 
 MACOS_OPEN_MAX = 10_240
 """macOS starts with 256 and reports no hard limit, but may refuse more than this: its setrlimit(2)."""
+RESERVED_FILES = 2_048
+"""Kept from clients, for links, etcd, the console and files that are reloaded. At most half of the limit."""
+
+log = logging.getLogger(__name__)
 
 
 def allow_open_files() -> None:
@@ -18,3 +23,14 @@ def allow_open_files() -> None:
         with suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             return
+
+
+def connections_that_fit(wanted: int, ports: int) -> int:
+    """The connection limit for each of ``ports``: less than ``wanted`` if clients could use up the open files."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    fitting = (limit - min(RESERVED_FILES, limit // 2)) // ports
+    if limit == resource.RLIM_INFINITY or wanted <= fitting:
+        return wanted
+    text = "connections-max is lowered to %d: for %d, raise the limit on open files (LimitNOFILE, ulimit -n) to %d"
+    log.warning(text, fitting, wanted, wanted * ports + RESERVED_FILES)
+    return fitting

@@ -31,7 +31,9 @@ CONNECTIONS_MAX = 512
 
 Many systems allow a process 1,024 open files. This bound leaves some for the store and for outgoing links."""
 STRANGERS_MAX = 128
-"""Connections without a request of a member. A member needs a round trip to be known."""
+"""Connections without a request of a member. A member needs a round trip to be known.
+
+As many again may be in their TLS handshake."""
 STRANGER_BYTES_MAX = 64 * 1024
 """What a stranger may send. Its connection ends with the first answer."""
 CLOSE_SECONDS_MAX = 1.0
@@ -70,18 +72,16 @@ class BoundedRunner:
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None, tls_mode: str = REQUIRE) -> int:
         """Returns the port; with port 0 the system chooses one. Raises OSError if the address cannot be used."""
         await self._runner.setup()
-        if tls is not None and tls_mode != REQUIRE:
+        if tls is not None:
             self._optional_tls = OptionalTls(
-                self._accept_connection, tls, seconds_max=HEAD_SECONDS_MAX, waiting_max=STRANGERS_MAX
+                self._accept_connection,
+                tls,
+                seconds_max=HEAD_SECONDS_MAX,
+                waiting_max=STRANGERS_MAX,
+                required=tls_mode == REQUIRE,
             )
-            tls = None
         self._listener = await asyncio.get_running_loop().create_server(
-            lambda: self._optional_tls or self._accept_connection(),
-            host,
-            port,
-            ssl=tls,
-            backlog=BACKLOG,
-            ssl_handshake_timeout=None if tls is None else HEAD_SECONDS_MAX,
+            lambda: self._optional_tls or self._accept_connection(), host, port, backlog=BACKLOG
         )
         bound: int = self._listener.sockets[0].getsockname()[1]
         return bound

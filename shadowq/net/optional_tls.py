@@ -46,13 +46,21 @@ class OptionalTls(asyncio.Protocol):
     """The protocol of all new connections of a listener. It hands each to ``accept``, with TLS if the client wants it.
 
     A client has ``seconds_max`` for its first byte and its handshake. Beyond ``waiting_max``, the oldest is cut off.
+    ``required``: a client has no choice. The event loop's own TLS server would not count unfinished handshakes.
     """
 
     def __init__(
-        self, accept: Callable[[], asyncio.Protocol], tls: ssl.SSLContext, *, seconds_max: float, waiting_max: int
+        self,
+        accept: Callable[[], asyncio.Protocol],
+        tls: ssl.SSLContext,
+        *,
+        seconds_max: float,
+        waiting_max: int,
+        required: bool = False,
     ) -> None:
         self._accept = accept
         self._tls = tls
+        self._required = required
         self._seconds_max = seconds_max
         self._waiting_max = waiting_max
         self._waiting: dict[asyncio.Task[None], None] = {}
@@ -81,7 +89,8 @@ class OptionalTls(asyncio.Protocol):
                     await readable.wait()
                 finally:
                     loop.remove_reader(connection.fileno())
-                tls = self._tls if connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == HANDSHAKE else None
+                first = connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+                tls = self._tls if self._required or first == HANDSHAKE else None
                 await loop.connect_accepted_socket(self._accept, connection.dup(), ssl=tls)
 
     async def stop(self) -> None:

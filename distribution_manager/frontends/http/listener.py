@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import socket
 import ssl
+from collections import OrderedDict
 from collections.abc import Callable
 
 from shadowq.protocol.addresses import Address
@@ -22,15 +24,27 @@ PAUSE_AFTER_ERROR_S = 0.1
 
 
 class Listener:
-    """``bind``, ``start``, ``close``. The first two raise OSError. Before ``start``, connections are refused."""
+    """``bind``, ``start``, ``close``. The first two raise OSError. Before ``start``, connections are refused.
 
-    def __init__(self, accept: Callable[[], asyncio.Protocol], tls: ssl.SSLContext | None, handshake_s: float) -> None:
+    ``free``: how many more connections the server takes. Unfinished TLS handshakes count against that, and the oldest
+    gives way to a new one, so that stalled ones keep nobody out.
+    """
+
+    def __init__(
+        self,
+        accept: Callable[[], asyncio.Protocol],
+        tls: ssl.SSLContext | None,
+        handshake_s: float,
+        free: Callable[[], float] = lambda: math.inf,
+    ) -> None:
         self.sockets: list[socket.socket] = []
         self._loop = asyncio.get_running_loop()
         self._accept = accept
         self._tls = tls
         self._handshake_s = None if tls is None else handshake_s
         self._opening: set[asyncio.Task[None]] = set()
+        self._free = free
+        self._handshakes: OrderedDict[socket.socket, None] = OrderedDict()
         self._failing = False
 
     async def bind(self, address: Address, *, shared: bool) -> None:
@@ -75,6 +89,17 @@ class Listener:
             task = self._loop.create_task(self._open(connection))
             self._opening.add(task)
             task.add_done_callback(self._opening.discard)
+            if self._tls is not None:
+                self._handshakes[connection] = None
+                if len(self._handshakes) > self._free():
+                    self._end_oldest_handshake()
+                    return  # its descriptor is only freed in a later round
+
+    def _end_oldest_handshake(self) -> None:
+        """It fails as if the client had hung up, and its transport closes the socket."""
+        oldest, _ = self._handshakes.popitem(last=False)
+        with contextlib.suppress(OSError):
+            oldest.shutdown(socket.SHUT_RDWR)
 
     async def _open(self, connection: socket.socket) -> None:
         connection.setblocking(False)
@@ -82,3 +107,4 @@ class Listener:
             await self._loop.connect_accepted_socket(
                 self._accept, connection, ssl=self._tls, ssl_handshake_timeout=self._handshake_s
             )
+        self._handshakes.pop(connection, None)

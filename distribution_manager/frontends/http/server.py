@@ -110,8 +110,11 @@ class HttpServer:
     def __call__(self) -> HttpConnection:
         return HttpConnection(self)
 
+    def free_connections(self) -> int:
+        return self.bounds.connections_max - len(self.connections)
+
     def admit(self, connection: HttpConnection) -> bool:
-        if self.ending or len(self.connections) >= self.bounds.connections_max:
+        if self.ending or self.free_connections() <= 0:
             self.refused += 1
             return False
         self.connections.add(connection)

@@ -54,14 +54,15 @@ def test_who_is_accepted(mode: str) -> None:
 
 @pytest.mark.parametrize("sent", [b"", b"\x16\x03"])
 @pytest.mark.parametrize(("seconds_max", "waiting_max"), [(0.05, 100), (3600, 1)])
+@pytest.mark.parametrize("mode", [ALLOW, REQUIRE])
 def test_silent_clients_are_cut_off(
-    monkeypatch: pytest.MonkeyPatch, sent: bytes, seconds_max: float, waiting_max: int
+    monkeypatch: pytest.MonkeyPatch, sent: bytes, seconds_max: float, waiting_max: int, mode: str
 ) -> None:
     monkeypatch.setattr(link_listener, "HEAD_SECONDS_MAX", seconds_max)
     monkeypatch.setattr(link_listener, "STRANGERS_MAX", waiting_max)
 
     async def run() -> None:
-        runner, port = await listen(ALLOW)
+        runner, port = await listen(mode)
         first, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(sent)
         second, other = await asyncio.open_connection("127.0.0.1", port)

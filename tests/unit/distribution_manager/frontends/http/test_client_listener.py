@@ -20,10 +20,10 @@ class Kept(asyncio.Protocol):
         self.connection_made = transports.append
 
 
-def with_listener(test, tls=None, handshake_s=30.0):
+def with_listener(test, tls=None, handshake_s=30.0, connections_max=1000):
     async def run():
         transports = []
-        listener = Listener(lambda: Kept(transports), tls, handshake_s)
+        listener = Listener(lambda: Kept(transports), tls, handshake_s, lambda: connections_max - len(transports))
         await listener.bind(Address("127.0.0.1", 0), shared=False)
         address = listener.sockets[0].getsockname()
         with ExitStack() as stack:
@@ -121,3 +121,22 @@ def test_a_stalled_handshake_delays_neither_other_clients_nor_the_end(tls, tmp_p
         writer.transport.abort()
 
     with_listener(test, tls)
+
+
+def test_handshakes_count_as_connections_and_the_oldest_gives_way(tls, tmp_path, caplog):
+    async def test(listener, connect, transports):
+        listener.start(128)
+        stalled = [connect() for _ in range(5)]
+        trust = client_tls(str(tmp_path / "node.pem"))
+        _, writer = await asyncio.open_connection(sock=connect(), ssl=trust, server_hostname="localhost")
+        while not transports:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for client in stalled:
+            await wait_closed(client)
+        await asyncio.sleep(0)
+        await wait_closed(connect())
+        assert not transports[0].is_closing()
+        writer.transport.abort()
+
+    with_listener(test, tls, handshake_s=3600, connections_max=1)
+    assert not caplog.text
