@@ -1,5 +1,7 @@
 """``GET /admin/queue-settings?queue=NAME``: a queue's schedules, subscribers, tags, policy and dead-letter sources.
 
+``POST /admin/policy/remove`` is the way out of a policy that denies everybody, as the root user is in AWS.
+
 Invariant: a schedule's body and attributes are those of a message. They come only with ``bodies=1``, for which
 its route asks for the role read.
 """
@@ -11,14 +13,17 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.refusal import RefusalError
 from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.schedules import running_schedules, schedules_of
 from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
 from distribution_manager.core.manager import ManagerCore
+from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
-from shadowq.admin.queues import QueueDetails, ScheduleRow, SettingsQuery
+from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery
+from shadowq.admin.route import Empty
 from shadowq.quoting import excerpt
 
 SOURCES_MAX: Final = 10
@@ -46,6 +51,14 @@ class QueueSettingsApi:
             "dead_letter_sources": [source.name for source in sources[:SOURCES_MAX]],
             "dead_letter_source_count": len(sources),
         }
+
+    @handles(routes.REMOVE_POLICY, {NoSuchQueueError: (404, "there is no queue {.args[0]!r}")})
+    async def _remove_policy(self, call: Call[QueueQuery]) -> Empty:
+        queue = await self._queues.find_queue(call.query["queue"])
+        if queue is None:
+            raise NoSuchQueueError(excerpt(call.query["queue"]))
+        await self._queues.change_queue(queue, INTERNAL, {"Policy": ""})
+        return {}
 
 
 def _schedules(attributes: Mapping[str, str], *, bodies: bool) -> Iterator[ScheduleRow]:

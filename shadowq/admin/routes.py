@@ -175,6 +175,9 @@ ADD_OPERATOR = Post[Named, access.NewOperator, Empty](
 REMOVE_OPERATOR = Post[Named, None, Empty](
     "/admin/operators/remove", "administer", "Remove an operator.", needs_etcd=True
 )
+REMOVE_POLICY = Post[queues.QueueQuery, None, Empty](
+    "/admin/policy/remove", "administer", "Remove a queue's policy, whatever it denies.", needs_etcd=True
+)
 
 # --- disasters and drills --------------------------------------------------------------------------------------------
 

@@ -288,6 +288,14 @@ class AdminClient:
     def remove_operator(self, name: str) -> None:
         self._command(routes.REMOVE_OPERATOR({"name": name}), f"{name} is not removed")
 
+    def policy(self, queue: str) -> str | None:
+        """The queue's ``Policy`` attribute."""
+        return self.call(routes.QUEUE_SETTINGS({"queue": queue}))["policy"]
+
+    def remove_policy(self, queue: str) -> None:
+        """Works even if the policy denies everybody. It is idempotent."""
+        self._command(routes.REMOVE_POLICY({"queue": queue}), f"the policy of {queue} is not removed")
+
     def act_on_messages(self, query: MessagesQuery) -> ActStep:
         """One step: see docs/messages.md. It is idempotent."""
         return self.call(routes.ACT_ON_MESSAGES(query))

@@ -17,7 +17,7 @@ PURPOSES: Final = {
     "Work with queues and messages": ("messages", "replay", "shards", "bridge", "migrate"),
     "Maintain a cluster": ("promote", "drain", "evacuate", "rebalance", "forget", "upgrade"),
     "Back up and recover": ("backup", "restore", "recover", "restored", "drill"),
-    "Control access": ("keys", "operators"),
+    "Control access": ("keys", "operators", "policy"),
     "Set up the command line": ("context", "completion"),
 }
 

@@ -46,7 +46,7 @@ PUBLIC_MODULES = (
 )
 COMMANDS_WITH_JSON = (
     *("status", "latency", "explain orders", "log orders --bodies", "log steps.fifo --bodies", "keys create other"),
-    *("keys list", "upgrade", "operators add me --role read", "operators list", "shards orders"),
+    *("keys list", "upgrade", "operators add me --role read", "operators list", "shards orders", "policy orders"),
     *("messages send orders body", "messages list orders", "top --once", "drain r-three --undo"),
     *("rebalance --dry-run", "restored", "usage", "why orders", "doctor", "promote orders --to r-two"),
 )
