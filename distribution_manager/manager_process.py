@@ -86,7 +86,7 @@ from shadowq.net.name_resolution import Resolver
 from shadowq.net.optional_tls import ALLOW
 from shadowq.net.peer_http import PeerHttp
 from shadowq.net.watched_files import WatchedFiles
-from shadowq.open_files import allow_open_files
+from shadowq.open_files import allow_open_files, connections_that_fit
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.bridging import REQUEST_BYTES_MAX
 from shadowq.protocol.errors import ConfigError, OutcomeUnknownError, RejectedError
@@ -289,7 +289,12 @@ class Manager:
             QueueSettingsApi(self.driver.core, self.queues),
             QueuesApi(self.driver.core, self.queues, activity, self.admin.inspector),
             DrillsApi(self.coordination.beside("drills")),
-            AccessKeysApi(self.driver, cipher, file=self.config.keys_file),
+            AccessKeysApi(
+                self.driver,
+                cipher,
+                file=self.config.keys_file,
+                in_file=lambda key_id: self.keys_file and self.keys_file.find(key_id),
+            ),
             BackupApi(self.driver, self.coordination, self.peers, self.admin.inspector),
             RecoveryApi(self.driver, self.coordination, self.admin.inspector),
             SalvageApi(self.driver.core, self.coordination, self.peers, self.nodes),
@@ -336,8 +341,9 @@ class Manager:
             traced=traced,
             meter=self.usage.meter,
         )
+        ports = 1 + (config.grpc_listen is not None) + (config.websocket_listen is not None)
         bounds = ConnectionBounds(
-            config.connections_max,
+            connections_that_fit(config.connections_max, ports),
             config.head_timeout_s,
             config.idle_timeout_s,
             unchecked_bytes_max=config.unchecked_bytes_max,
@@ -351,7 +357,7 @@ class Manager:
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
-        self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds)
+        self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)
             if not config.share_port:
@@ -374,7 +380,7 @@ class Manager:
             load = LoadMeter(self.metrics.request_totals, lambda: self.driver.core.router.open_requests)
             grpc = GrpcServer(
                 gate,
-                config.connections_max,
+                self.clients.bounds.connections_max,
                 self.health.starts_or_stops,
                 load,
                 cut_off=self.health.cut_off,
@@ -387,7 +393,7 @@ class Manager:
             self._stream_servers.append(grpc)
             self.metrics.add_gauge("shadowq_workers", "Connected workers", lambda: len(grpc.tasks.workers))
         if config.websocket_listen is not None:
-            websocket = WebSocketServer(gate, config.connections_max)
+            websocket = WebSocketServer(gate, self.clients.bounds.connections_max)
             with _named(config.websocket_listen):
                 await websocket.start(config.websocket_listen, tls)
             self._stream_servers.append(websocket)

@@ -146,9 +146,12 @@ def _json_hint(error: json.JSONDecodeError) -> str:
     return look_alike(error.doc, error.lineno)
 
 
-def read_json(path: Path, kind: type[T]) -> T:
-    """Raises OSError, TextFileError."""
-    return convert(parse_json(read_text(path), path), kind, path)
+def read_json(path: Path, kind: type[T], *, if_blank: T | None = None) -> T:
+    """``if_blank``: the meaning of a file without text, if it has one. Raises OSError, TextFileError."""
+    text = read_text(path)
+    if if_blank is not None and not text.strip():
+        return if_blank
+    return convert(parse_json(text, path), kind, path)
 
 
 def convert(value: object, kind: type[T], source: object) -> T:

@@ -11,17 +11,25 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 
 from distribution_manager.access.conditions import Context, PolicyError, ValueTooLongError
-from distribution_manager.access.policy import AccessRequest, Decision, KeptPolicies
+from distribution_manager.access.ineffective_denies import ineffective_denies
+from distribution_manager.access.policy import AccessRequest, Decision, KeptPolicies, read_policy
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError
+from shadowq.protocol.versions import WIDER_POLICIES
 from shadowq.quoting import excerpt
 
 REPAIRS = frozenset({"DeleteQueue", "GetQueueAttributes", "RemovePermission", "SetQueueAttributes"})
 """Where a queue's policy cannot be read, the key's grants alone decide these actions: they can replace the policy."""
+_BELOW_VERSION = {
+    3: "Each statement needs a Resource that is * or the ARN of a queue",
+    WIDER_POLICIES: "Set operators and their keys, placeholders for ARNs, aws:TokenIssueTime, and a Deny for a session "
+    "or an ARN with a path are not supported",
+}
 
 _log = logging.getLogger(__name__)
 
@@ -81,6 +89,20 @@ class AccessControl:
             reason = f"because no {lacking}-based policy allows the sqs:{action.lower()} action"
             raise self._denied(principal, action, queue_name, reason)
 
+    def check_enforceable(self, queue_name: str, policy: str, stored: str, cluster_version: int) -> None:
+        """For a policy that is to replace ``stored``, or "". What is stored already may stay. Raises PolicyError."""
+        if not self.enforced or policy == stored:
+            return
+        arn, known = self.queue_arn(queue_name), set()
+        if (version := read_policy(policy).version) > cluster_version:
+            raise PolicyError(f"{_BELOW_VERSION[version]}, until an operator has run: shadowq upgrade --finish")
+        with suppress(PolicyError):
+            read_policy(stored)
+            known = set(ineffective_denies(stored, arn))
+        for reason in ineffective_denies(policy, arn):
+            if reason not in known:
+                raise PolicyError(reason)
+
     def _decision(
         self, text: str, principal: Principal, action: str, queue: QueueMetadata, conditions: Mapping[str, str]
     ) -> Decision:
@@ -90,7 +112,7 @@ class AccessControl:
         except PolicyError as error:
             _log.warning("the policy of queue %s cannot be read: %s", queue.name, error)
             return Decision.NOTHING if action in REPAIRS else Decision.DENY
-        access = AccessRequest(principal.arn, principal.account, action, self.queue_arn(queue.name))
+        access = AccessRequest(principal.arn, principal.account, action, self.queue_arn(queue.name), principal.session)
         try:
             return policy.decide(access, lambda: self._context(principal, queue, conditions))
         except ValueTooLongError as error:
@@ -106,11 +128,9 @@ class AccessControl:
             "aws:principalaccount": principal.account,
             "aws:principalarn": principal.arn,
             "aws:principalisawsservice": "false",
-            "aws:principaltype": "AssumedRole" if principal.is_role else "User",
             "aws:requestedregion": self._region,
             "aws:resourceaccount": self._account,
-            "aws:userid": principal.access_key_id,
-            **({} if principal.is_role else {"aws:username": principal.user}),
+            **_identity_keys(principal),
             "aws:viaawsservice": "false",
             **{f"aws:resourcetag/{key.lower()}": value for key, value in queue.tags.items()},
         }
@@ -120,3 +140,14 @@ class AccessControl:
             f"User: {principal.arn} is not authorized to perform: sqs:{action.lower()} "
             f"on resource: {self.queue_arn(excerpt(queue_name))} {reason}"
         )
+
+
+def _identity_keys(principal: Principal) -> Context:
+    key_id = principal.access_key_id
+    if not principal.is_role:
+        return {"aws:principaltype": "User", "aws:userid": key_id, "aws:username": principal.user}
+    return {
+        "aws:principaltype": "AssumedRole",
+        "aws:tokenissuetime": datetime.fromtimestamp(principal.issued_s, UTC).isoformat(),
+        "aws:userid": (key_id, f"{key_id}:{principal.session}"),  # as in logs, and as STS's AssumedRoleId
+    }

@@ -1,7 +1,8 @@
 """The Condition element of a policy: operators, keys and values.
 
 Model: an operator with its values becomes a test of one text: the value that the request has for the key. Where the
-request lacks the key, negated operators and ``...IfExists`` hold, and all others do not.
+request lacks the key, negated operators and ``...IfExists`` hold, and all others do not. Keys have one value here,
+so a set operator changes only that: ``ForAllValues:`` holds without the key, and ``ForAnyValue:`` does not.
 Invariant: a policy with an unknown operator or key, or with an invalid value, is refused when it is set.
 Source: https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_elements_condition_operators.html
 """
@@ -15,10 +16,11 @@ from decimal import Decimal, InvalidOperation
 from typing import Any, NamedTuple
 
 from distribution_manager.access.patterns import matcher
+from shadowq.protocol.versions import WIDER_POLICIES
 
 Test = Callable[[str], bool]
-Context = Mapping[str, str]
-"""The condition keys that a request has, in lower case, with their values."""
+Context = Mapping[str, str | tuple[str, ...]]
+"""The condition keys that a request has, in lower case, with their values. A tuple: spellings of one value."""
 
 VALUES_MAX = 500
 COMPARED_CHARACTERS_MAX = 1_024
@@ -36,6 +38,7 @@ KEYS = frozenset(
         "aws:resourceaccount",
         "aws:securetransport",
         "aws:sourceip",
+        "aws:tokenissuetime",
         "aws:useragent",
         "aws:userid",
         "aws:username",
@@ -43,7 +46,8 @@ KEYS = frozenset(
     }
 )
 """Keys that requests can have. There is also ``aws:ResourceTag/...``, for each tag of the queue."""
-KEYS_NEVER_THERE = frozenset(
+_SET_KEYS = frozenset({"aws:calledvia", "aws:principalservicenameslist", "aws:resourceorgpaths"})
+KEYS_NEVER_THERE = _SET_KEYS | frozenset(
     {
         "aws:multifactorauthage",
         "aws:multifactorauthpresent",
@@ -57,11 +61,10 @@ KEYS_NEVER_THERE = frozenset(
         "aws:sourceowner",
         "aws:sourcevpc",
         "aws:sourcevpce",
-        "aws:tokenissuetime",
         "aws:vpcsourceip",
     }
 )
-"""Keys that AWS sets for its services, organisations, networks and sessions. Requests here never have them, like
+"""Keys that AWS sets for its services, organisations, networks and MFA. Requests here never have them, like
 requests to AWS with a plain access key. Conditions on them are evaluated in the same way."""
 _RESOURCE_TAG = "aws:resourcetag/"
 
@@ -75,23 +78,29 @@ class ValueTooLongError(ValueError):
 
 
 class Condition(NamedTuple):
-    """``test``: of the key's value. ``when_absent``: the answer where the request lacks the key."""
+    """``test``: of the key's value. ``when_absent``: the answer where the request lacks the key.
+
+    ``version``: the first cluster version at which all managers evaluate it.
+    """
 
     key: str
     test: Test
     when_absent: bool
+    negated: bool = False
+    version: int = 1
 
     def holds(self, context: Context) -> bool:
         """Raises ValueTooLongError."""
         value = context.get(self.key)
         if value is None:
             return self.when_absent
-        if len(value) > COMPARED_CHARACTERS_MAX:
+        spellings = (value,) if isinstance(value, str) else value
+        if max(map(len, spellings)) > COMPARED_CHARACTERS_MAX:
             raise ValueTooLongError(f"{self.key} has more than {COMPARED_CHARACTERS_MAX} characters")
-        return self.test(value)
+        return any(map(self.test, spellings)) is not self.negated
 
 
-def read_conditions(element: object, *, variables: bool) -> tuple[Condition, ...]:
+def read_conditions(element: object, *, variables: bool, deny: bool) -> tuple[Condition, ...]:
     """``variables``: whether ``${...}`` has a meaning in the policy's version. Raises PolicyError."""
     if not isinstance(element, dict):
         raise PolicyError("Condition must be an object of operators.")
@@ -101,7 +110,7 @@ def read_conditions(element: object, *, variables: bool) -> tuple[Condition, ...
             raise PolicyError(f"Condition operator {operator} must have an object of keys.")
         for key, values in keys.items():
             _check_key(key)
-            conditions.append(_condition(operator, key.lower(), _texts(values, key, variables)))
+            conditions.append(_condition(operator, key.lower(), _texts(values, key), variables=variables, deny=deny))
     return tuple(conditions)
 
 
@@ -112,14 +121,11 @@ def _check_key(key: str) -> None:
         raise PolicyError(f"Condition key {key} is not supported.")
 
 
-def _texts(values: object, key: str, variables: bool) -> list[str]:
+def _texts(values: object, key: str) -> list[str]:
     listed = values if isinstance(values, list) else [values]
     if not listed or len(listed) > VALUES_MAX:
         raise PolicyError(f"Condition key {key} must have 1 to {VALUES_MAX} values.")
-    texts = [_text(value, key) for value in listed]
-    if variables and any("${" in text for text in texts):
-        raise PolicyError("Policy variables (${...}) are not supported.")
-    return texts
+    return [_text(value, key) for value in listed]
 
 
 def _text(value: object, key: str) -> str:
@@ -133,27 +139,46 @@ def _text(value: object, key: str) -> str:
 # --- operators -----------------------------------------------------------------------------------------------------
 
 
-def _condition(operator: str, key: str, values: list[str]) -> Condition:
-    if operator.lower() == "null":
-        return _null(key, values)
-    name = operator.lower()
-    if_exists = name.endswith("ifexists")
-    name = name.removesuffix("ifexists")
+class Operator(NamedTuple):
+    """``make``: the test for one value, before any negation."""
+
+    make: Callable[[str], Test]
+    negated: bool
+    when_absent: bool
+
+
+def read_operator(text: str) -> Operator:
+    """Raises PolicyError."""
+    if text.lower() == "null":
+        return Operator(_bool, negated=False, when_absent=False)
+    qualifier, colon, full_name = text.lower().rpartition(":")
+    name = full_name.removesuffix("ifexists")
     negated = name in _NEGATED
     make = _OPERATORS.get(_NEGATED.get(name, name))
-    if make is None:
-        raise PolicyError(f"Condition operator {operator} is not supported.")
+    if make is None or (colon and qualifier not in ("forallvalues", "foranyvalue")):
+        raise PolicyError(f"Condition operator {text} is not supported.")
+    return Operator(make, negated, qualifier == "forallvalues" if colon else negated or name != full_name)
+
+
+def _condition(operator: str, key: str, values: list[str], *, variables: bool, deny: bool) -> Condition:
+    make, negated, when_absent = read_operator(operator)
+    compared = values
+    # SQS stores a template's placeholder. It matches nothing, which is safe where that allows less or denies more
+    if make is _arn and negated == deny:
+        compared = [one for one in values if _is_arn(one) or ("${" in one and key not in KEYS_NEVER_THERE)]
+    if variables and any("${" in value for value in compared):
+        raise PolicyError("Policy variables (${...}) are not supported.")
+    is_new = ":" in operator or compared != values or key in _SET_KEYS or key == "aws:tokenissuetime"
+    version = WIDER_POLICIES if is_new else 1
+    if operator.lower() == "null":
+        return _null(key, values)._replace(version=version)
     try:
-        tests = [make(value) for value in values]
+        tests = [make(value) for value in compared]
     except PolicyError:
         raise
     except (ValueError, InvalidOperation):
         raise PolicyError(f"Condition {operator} on {key} has a value that it cannot compare with.") from None
-
-    def test(text: str) -> bool:
-        return any(matches(text) for matches in tests) is not negated
-
-    return Condition(key, test, negated or if_exists)
+    return Condition(key, lambda text: any(matches(text) for matches in tests), when_absent, negated, version)
 
 
 def _null(key: str, values: list[str]) -> Condition:
@@ -195,14 +220,17 @@ def _address(value: str) -> Test:
     return _safely(ipaddress.ip_address, lambda address: address in network)
 
 
+def _is_arn(value: str) -> bool:
+    return value == "*" or value.count(":") >= 5
+
+
 def _arn(value: str) -> Test:
     """Compares each of the six parts by itself, so that a ``*`` never matches a colon."""
-    parts = value.split(":", 5)
-    if len(parts) != 6 and value != "*":
+    if not _is_arn(value):
         raise ValueError("not an ARN")
     if value == "*":
         return lambda text: True
-    tests = [matcher(part) for part in parts]
+    tests = [matcher(part) for part in value.split(":", 5)]
 
     def test(text: str) -> bool:
         given = text.split(":", 5)

@@ -1,7 +1,7 @@
 """Verifies the tokens of OpenID Connect issuers, and keeps their public keys.
 
-Model: keys are fetched in the background, and when a token names an unknown one. While an issuer cannot be reached,
-its last keys stay in use.
+Model: keys are fetched in the background, and when a token fits none of them. A fetched key set replaces the last,
+even if it is empty. While an issuer cannot be reached, its last keys stay in use.
 Invariant: a token chooses neither a URL nor an algorithm. Tokens cause at most one fetch per issuer in RETRY_S.
 Source: https://openid.net/specs/openid-connect-discovery-1_0.html
 """
@@ -81,6 +81,9 @@ class Issuers(Collector):
             known = before.get(issuer.url)
             self._sets[issuer.url] = known if known is not None and known.issuer == issuer else _KeySet(issuer)
 
+    def trusts(self, url: str) -> bool:
+        return url in self._sets
+
     async def keep_fresh(self) -> None:
         """Runs until cancelled."""
         while True:
@@ -96,11 +99,7 @@ class Issuers(Collector):
         keys = self._sets.get(identity.iss)
         if keys is None:
             raise UnauthenticatedError(f"The token's issuer is not in the roles file: {excerpt(identity.iss)!r}.")
-        key = await self._key(keys, key_id)
-        try:
-            jwt.PyJWS().decode(token, key.key, [key.algorithm_name])
-        except _MALFORMED:
-            raise UnauthenticatedError("The token's signature is not that of its issuer.") from None
+        await self._check_signature(keys, key_id, token)
         audience = keys.issuer.audience
         if audience not in ((identity.aud,) if isinstance(identity.aud, str) else identity.aud):
             raise UnauthenticatedError(f"The token's audience must be {audience!r}.")
@@ -110,11 +109,14 @@ class Issuers(Collector):
             raise UnauthenticatedError("The token is not valid yet.")
         return msgspec.structs.replace(identity, aud=audience)
 
-    async def _key(self, keys: _KeySet, key_id: str | None) -> jwt.PyJWK:
-        if keys.find(key_id) is None:
-            await self._fetch(keys, RETRY_S)
-        if (key := keys.find(key_id)) is not None:
-            return key
+    async def _check_signature(self, keys: _KeySet, key_id: str | None, token: str) -> None:
+        if keys.has_signed(key_id, token):
+            return
+        await self._fetch(keys, RETRY_S)  # the key may be new, or replaced under its id
+        if keys.has_signed(key_id, token):
+            return
+        if keys.find(key_id):
+            raise UnauthenticatedError("The token's signature is not that of its issuer.")
         if keys.problem:
             raise IssuerUnreachableError(f"The keys of {keys.issuer.url} cannot be fetched: see the manager's log.")
         raise UnauthenticatedError("The token's issuer has no key with its kid.")
@@ -145,16 +147,26 @@ class _KeySet:
         self.idle.set()
         self._keys = [] if issuer.jwks is None else public_keys(issuer.jwks)
 
-    def find(self, key_id: str | None) -> jwt.PyJWK | None:
-        """An issuer with a single key need not name it."""
+    def find(self, key_id: str | None) -> list[jwt.PyJWK]:
+        """An issuer with a single key need not name it. During a rotation, two keys may have one id."""
         if key_id is None and len(self._keys) == 1:
-            return self._keys[0]
-        return next((key for key in self._keys if key.key_id == key_id), None)
+            return self._keys
+        return [key for key in self._keys if key.key_id == key_id]
+
+    def has_signed(self, key_id: str | None, token: str) -> bool:
+        for key in self.find(key_id):
+            with suppress(*_MALFORMED):
+                jwt.PyJWS().decode(token, key.key, [key.algorithm_name])
+                return True
+        return False
 
     async def fetch(self) -> None:
         try:
             async with asyncio.timeout(FETCH_S_MAX):
-                self._keys = public_keys(await _discover(self.issuer))
+                jwks = await _discover(self.issuer)
+            if isinstance(jwks.get("keys"), list):
+                self._keys = []  # they are withdrawn, even if none of their successors can be used
+            self._keys = public_keys(jwks)
         except (aiohttp.ClientError, OSError, *_MALFORMED) as error:
             if explain(error) != self.problem:
                 _log.warning("the keys of issuer %s cannot be fetched: %s", self.issuer.url, explain(error))
@@ -166,14 +178,17 @@ class _KeySet:
 
 
 def public_keys(jwks: dict[str, Any]) -> list[jwt.PyJWK]:
-    """Skips keys of other kinds, as RFC 7517 asks, and private ones. Raises ValueError if none is left."""
+    """Skips keys of other kinds, as RFC 7517 asks, and private ones. Raises ValueError if all signing keys are such."""
     keys, listed = [], jwks.get("keys")
-    for one in listed if isinstance(listed, list) else ():
-        if isinstance(one, dict) and one.get("kty") in ("RSA", "EC") and one.get("use") != "enc" and "d" not in one:
+    if not isinstance(listed, list):
+        raise ValueError("jwks: has no list of keys")
+    signing = [one for one in listed if not (isinstance(one, dict) and one.get("use") == "enc")]
+    for one in signing:
+        if isinstance(one, dict) and one.get("kty") in ("RSA", "EC") and "d" not in one:
             with suppress(*_MALFORMED):
                 if "alg" not in one or one["alg"] in ALGORITHMS:
                     keys.append(jwt.PyJWK(one))
-    if not keys:
+    if signing and not keys:
         raise ValueError(f"jwks: has no public key for any of {', '.join(sorted(ALGORITHMS))}")
     return keys
 

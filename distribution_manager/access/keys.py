@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from distribution_manager.access.patterns import matcher
 from distribution_manager.access.policy import ACTIONS
 from distribution_manager.access.principals import Principal
@@ -60,6 +62,11 @@ def check_record(record: AccessKeyRecord) -> None:
 def is_queue_pattern(text: str) -> bool:
     """False for what matches no queue's name, such as an ARN or a URL. Keys that have such a text stay valid."""
     return _QUEUE_PATTERN.fullmatch(text) is not None
+
+
+def nonempty(grants: tuple[Grant, ...]) -> tuple[Grant, ...]:
+    """In a file, a grant may have lost its last action or queue. That is a revocation, not a mistake."""
+    return tuple(grant for grant in grants if grant.actions and grant.queues)
 
 
 def check_grant(grant: Grant) -> None:
@@ -205,15 +212,17 @@ class KeyRing:
 def read_keys_file(path: Path) -> Mapping[str, AccessKeyRecord]:
     """Reads a JSON list of records like those in etcd. Raises InvalidKeyError; its message contains no secret."""
     try:
-        records = read_json(path, list[AccessKeyRecord])
+        records = read_json(path, list[AccessKeyRecord], if_blank=[])
     except OSError as error:
         raise InvalidKeyError(f"{path} cannot be read: {error.strerror}") from error
     except TextFileError as error:
         raise InvalidKeyError(f"not a JSON list of access keys: {error}") from None
+    if not records:
+        _log.warning("%s has no access keys", path)
     keys: dict[str, AccessKeyRecord] = {}
     for record in records:
         try:
-            check_record(record)
+            check_record(replace(record, grants=nonempty(record.grants)))
         except InvalidKeyError as error:
             raise InvalidKeyError(f"{path}: {record.access_key_id[:128]!r}: {error}") from None
         if record.access_key_id in keys:

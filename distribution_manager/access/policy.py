@@ -18,7 +18,9 @@ import msgspec
 
 from distribution_manager.access.conditions import Condition, Context, PolicyError, read_conditions
 from distribution_manager.access.patterns import Matcher, any_matcher, matcher
+from distribution_manager.access.principal_arns import read_arn
 from shadowq.json_bounds import check_json_bounds
+from shadowq.protocol.versions import WIDER_POLICIES
 
 KEPT_CHARACTERS_MAX = 256 * 1024
 """Of the texts of all policies that are kept as they were read. Beyond that, all are read again."""
@@ -53,7 +55,7 @@ BATCHES = {
     "DeleteMessageBatch": "DeleteMessage",
     "SendMessageBatch": "SendMessage",
 }
-"""Batch operations, and the actions whose permission they need. A policy may name a batch, which has no effect."""
+"""Batch operations, and the actions whose permission they need. An Allow may name a batch, which has no effect."""
 _STATEMENT_FIELDS = frozenset(
     {"Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"}
 )
@@ -73,12 +75,13 @@ class Decision(enum.Enum):
 
 
 class AccessRequest(NamedTuple):
-    """``principal``: an ARN. ``action``: like ``SendMessage``. ``resource``: the queue's ARN."""
+    """``principal``: an ARN. ``action``: like ``SendMessage``. ``resource``: the queue's ARN. ``session``: its name."""
 
     principal: str
     account: str
     action: str
     resource: str
+    session: str = ""
 
 
 class _Statement(NamedTuple):
@@ -87,16 +90,16 @@ class _Statement(NamedTuple):
     action: Matcher
     resource: Matcher
     conditions: tuple[Condition, ...]
-    names_queues: bool
-    """Whether it has resources, and each is ``*`` or the ARN of a queue. Releases before 0.3 read no others."""
+    version: int
 
 
 class Policy(NamedTuple):
     statements: tuple[_Statement, ...]
 
     @property
-    def names_queues(self) -> bool:
-        return all(statement.names_queues for statement in self.statements)
+    def version(self) -> int:
+        """The first cluster version at which all managers enforce it. Older ones deny everything, or miss a Deny."""
+        return max((statement.version for statement in self.statements), default=1)
 
     def decide(self, access: AccessRequest, context: Callable[[], Context]) -> Decision:
         """``context``: the request's condition keys. Called only where a statement has conditions.
@@ -176,17 +179,14 @@ def _statement(element: Any, variables: bool) -> _Statement:
     deny = element["Effect"] == "Deny"
     if "Resource" in element or "NotResource" in element:
         resource = _either(element, "Resource", lambda patterns: _resources(patterns, variables))
-        names_queues = all(map(_names_queues, _strings(element.get("Resource") or element["NotResource"], "Resource")))
+        of_queues = all(map(names_queues, _strings(element.get("Resource") or element["NotResource"], "Resource")))
     else:  # SQS stores it, and does not say what it means. So it may deny, and never allows
-        resource, names_queues = (lambda _: deny), False
-    return _Statement(
-        deny,
-        _principal(element.get("Principal")),
-        _either(element, "Action", _actions),
-        resource,
-        read_conditions(element["Condition"], variables=variables) if "Condition" in element else (),
-        names_queues,
-    )
+        resource, of_queues = (lambda _: deny), False
+    principal, principal_version = _principal(element.get("Principal"), deny)
+    action = _either(element, "Action", _actions)
+    conditions = read_conditions(element.get("Condition", {}), variables=variables, deny=deny)
+    version = max(1 if of_queues else 3, principal_version, *(condition.version for condition in conditions))
+    return _Statement(deny, principal, action, resource, conditions, version)
 
 
 def _either(element: dict[str, Any], name: str, read: Callable[[list[str]], Matcher]) -> Matcher:
@@ -228,7 +228,7 @@ def _resources(patterns: list[str], variables: bool) -> Matcher:
     return any_matcher(patterns)
 
 
-def _names_queues(pattern: str) -> bool:
+def names_queues(pattern: str) -> bool:
     parts = pattern.split(":")
     return pattern == "*" or (len(parts) == 6 and parts[0] == "arn" and parts[2] == "sqs")
 
@@ -236,9 +236,10 @@ def _names_queues(pattern: str) -> bool:
 # --- principals ----------------------------------------------------------------------------------------------------
 
 
-def _principal(element: object) -> Callable[[AccessRequest], Decision]:
+def _principal(element: object, deny: bool) -> tuple[Callable[[AccessRequest], Decision], int]:
+    """Also returns the cluster version that it needs."""
     if element == "*":
-        return lambda access: Decision.ALLOW
+        return (lambda access: Decision.ALLOW), 1
     if not isinstance(element, dict) or not element:
         raise PolicyError('A statement must contain a Principal: "*", or an object with AWS or Service.')
     unknown = sorted(element.keys() - {"AWS", "Service"})
@@ -257,10 +258,11 @@ def _principal(element: object) -> Callable[[AccessRequest], Decision]:
             arns.add(name)
         else:
             raise PolicyError(f"Principal {name} is not an account, the ARN of a user or role, or *.")
+    named = {text: arn for text in arns if (arn := read_arn(text))}
 
     def decide(access: AccessRequest) -> Decision:
-        if access.principal in arns or "*" in arns:
+        if "*" in arns or any(arn.covers(access.principal, access.session, deny=deny) for arn in named.values()):
             return Decision.ALLOW
         return Decision.DELEGATED if access.account in accounts else Decision.NOTHING
 
-    return decide
+    return decide, WIDER_POLICIES if deny and any(arn.plain != text for text, arn in named.items()) else 1

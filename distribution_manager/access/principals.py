@@ -17,10 +17,21 @@ class Principal:
     """``arn``, ``account`` and ``user``: what policies may name; "" for a client without a key.
 
     ``access_key_id``: the operation log records it; "" without a key. ``sender_id``: what receivers of a message see
-    as its sender. ``look_up``: see ``latest``.
+    as its sender. ``look_up``: see ``latest``. ``session`` and ``issued_s``: name and Unix time of a role's session.
     """
 
-    __slots__ = ("_allowed", "_grants", "_look_up", "access_key_id", "account", "arn", "sender_id", "user")
+    __slots__ = (
+        "_allowed",
+        "_grants",
+        "_look_up",
+        "access_key_id",
+        "account",
+        "arn",
+        "issued_s",
+        "sender_id",
+        "session",
+        "user",
+    )
 
     def __init__(
         self,
@@ -37,6 +48,8 @@ class Principal:
         self.access_key_id = access_key_id
         self.user = user
         self.account = account
+        self.session = ""
+        self.issued_s = 0
         self.arn = f"arn:aws:iam::{account}:user/{user}" if user else ""
         self._grants = [(any_matcher(grant.actions, ignore_case=True), any_matcher(grant.queues)) for grant in grants]
         self._allowed: dict[tuple[str, str], bool] = {}
@@ -44,10 +57,11 @@ class Principal:
     def __repr__(self) -> str:
         return f"Principal({self.sender_id!r})"
 
-    def as_role(self, look_up: Callable[[], Principal]) -> Principal:
+    def as_role(self, look_up: Callable[[], Principal], name: str = "", issued_s: int = 0) -> Principal:
         """For a session of the role that is named as this user. All sessions share one cache of decisions."""
         session = copy.copy(self)
         session.arn, session._look_up = f"arn:aws:iam::{self.account}:role/{self.user}", look_up
+        session.session, session.issued_s = name, issued_s
         return session
 
     @property

@@ -23,7 +23,7 @@ from distribution_manager.access.keys import AccessKey, KeyRing
 from distribution_manager.access.patterns import any_matcher
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ClientConnection
-from distribution_manager.access.roles import Role, Roles
+from distribution_manager.access.roles import SESSION_S_MAX, Role, Roles
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.access.tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.core.cluster.records import AccessKeyRecord
@@ -39,11 +39,15 @@ MakeRing = Callable[[Callable[[str], AccessKeyRecord | None]], KeyRing]
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):
+    """Release 0.3 neither writes nor reads the last two fields."""
+
     access_key_id: str
     role: str
     issuer: str
     subject: str
     expires_s: int
+    name: str = ""
+    issued_s: int = 0
 
 
 class Credentials(NamedTuple):
@@ -86,13 +90,16 @@ class RoleSessions:
             )
         self._opened.cache_clear()
 
-    def begin(self, name: str, identity: Identity, duration_s: int, unix_s: float) -> Credentials:
+    def begin(
+        self, name: str, identity: Identity, duration_s: int, unix_s: float, session_name: str = ""
+    ) -> Credentials:
         """For a verified identity. The role may shorten the duration. Raises AccessDeniedError."""
         role = self._role(name, identity.iss, identity.sub)
         if role is None:
             raise AccessDeniedError(f"The roles file has no role {excerpt(name)} for {identity.sub} of {identity.iss}.")
         expires_s = int(unix_s) + min(duration_s, role.session_s)
-        session = Session(f"SQTA{secrets.token_hex(8).upper()}", name, identity.iss, identity.sub, expires_s)
+        key_id = f"SQTA{secrets.token_hex(8).upper()}"
+        session = Session(key_id, name, identity.iss, identity.sub, expires_s, session_name, int(unix_s))
         text = base64.urlsafe_b64encode(msgspec.json.encode(session))
         token = f"{text.decode()}.{self._secret.signatures(_TOKEN_PURPOSE + text)[0]}"
         return Credentials(session, self._secret.signatures(_SECRET_PURPOSE + text)[0], token)
@@ -111,7 +118,8 @@ class RoleSessions:
     def _open(self, text: bytes, secret: str) -> SessionKey:
         session = msgspec.json.decode(base64.urlsafe_b64decode(text), type=Session)
         shared = self._key_of_role(session)
-        principal = shared.principal.as_role(partial(self._holder, text, secret))
+        issued_s = session.issued_s or session.expires_s - SESSION_S_MAX  # if unknown, the earliest possible
+        principal = shared.principal.as_role(partial(self._holder, text, secret), session.name, issued_s)
         return SessionKey(session, SigningKeys(secret), principal, shared.count_request)
 
     def _holder(self, text: bytes, secret: str) -> Principal:
@@ -128,7 +136,7 @@ class RoleSessions:
         if name not in self._roles:
             return None
         role, admits = self._roles[name]
-        return role if issuer in role.issuers and admits(subject) else None
+        return role if issuer in role.issuers and self.issuers.trusts(issuer) and admits(subject) else None
 
 
 def role_id(name: str) -> str:

@@ -1,10 +1,12 @@
 """The roles file: which OpenID Connect issuers are trusted, and which of their subjects get which grants.
 
-Invariant: nothing is trusted by default. An issuer names its audience; a role its issuers, subjects and grants.
+Invariants: nothing is trusted by default. An issuer names its audience; a role its issuers, subjects and grants.
+Removing an entry from a list leaves the file valid: a refused file would keep the former rights in force.
 """
 
 from __future__ import annotations
 
+import logging
 import ssl
 from collections import Counter
 from pathlib import Path
@@ -12,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from distribution_manager.access.issuers import Issuer, check_fetchable, public_keys
-from distribution_manager.access.keys import USER, check_grant, is_queue_pattern
+from distribution_manager.access.keys import USER, check_grant, is_queue_pattern, nonempty
 from distribution_manager.core.cluster.records import Grant
 from shadowq.quoting import excerpt
 from shadowq.text_files import read_json
@@ -20,27 +22,29 @@ from shadowq.text_files import read_json
 SESSION_S_MAX = 43_200
 ISSUER_CHARACTERS_MAX = 255
 
+_log = logging.getLogger(__name__)
+
 
 class Role(msgspec.Struct, frozen=True):
     """``subjects``: patterns for a token's ``sub``. The limits are those of a key, for all sessions together."""
 
     name: str
-    issuers: tuple[str, ...]
-    subjects: tuple[str, ...]
-    grants: tuple[Grant, ...]
+    issuers: tuple[str, ...] = ()
+    subjects: tuple[str, ...] = ()
+    grants: tuple[Grant, ...] = ()
     session_s: int = 3_600
     requests_per_second: int = 0
     connections_max: int = 0
 
 
 class Roles(msgspec.Struct, frozen=True):
-    issuers: tuple[Issuer, ...]
-    roles: tuple[Role, ...]
+    issuers: tuple[Issuer, ...] = ()
+    roles: tuple[Role, ...] = ()
 
 
 def read_roles_file(path: Path) -> Roles:
     """Raises OSError, ValueError."""
-    found = read_json(path, Roles)
+    found = read_json(path, Roles, if_blank=Roles())
     urls, place = [issuer.url for issuer in found.issuers], ""
     for name, count in Counter([*urls, *(role.name for role in found.roles)]).items():
         if count > 1:
@@ -51,10 +55,23 @@ def read_roles_file(path: Path) -> Roles:
             _check_issuer(issuer)
         for role in found.roles:
             place = f"role {excerpt(role.name)!r}"
-            _check_role(role, urls)
+            _check_role(role)
     except ValueError as error:
         raise ValueError(f"{path}: {place}: {error}") from None
+    _warn_of_unusable(path, found)
     return found
+
+
+def _warn_of_unusable(path: Path, found: Roles) -> None:
+    """What a revocation leaves behind may also be a mistake."""
+    urls = {issuer.url for issuer in found.issuers}
+    if not found.roles:
+        _log.warning("%s has no roles", path)
+    for role in found.roles:
+        if not (role.issuers and role.subjects):
+            _log.warning("%s: role %s admits nobody: it needs issuers and subjects", path, role.name)
+        for url in sorted(set(role.issuers) - urls):
+            _log.warning("%s: role %s admits nobody of %r: it is not under issuers", path, role.name, excerpt(url))
 
 
 def _check_issuer(issuer: Issuer) -> None:
@@ -73,18 +90,16 @@ def _check_issuer(issuer: Issuer) -> None:
             raise ValueError(f"ca_file: {issuer.ca_file} cannot be used: {error.strerror}") from None
 
 
-def _check_role(role: Role, urls: list[str]) -> None:
+def _check_role(role: Role) -> None:
     if not USER.fullmatch(role.name):
         raise ValueError("name: must be 1 to 64 letters, digits and any of + = , . @ _ -")
-    if not role.issuers or not set(role.issuers) <= set(urls):
-        raise ValueError("issuers: must be one or more of the urls under issuers")
-    if not role.subjects or not all(subject.strip("*?") for subject in role.subjects):
-        raise ValueError("subjects: name at least one, and not by wildcards alone: that admits all users of an issuer")
+    if not all(subject.strip("*?") for subject in role.subjects):
+        raise ValueError("subjects: none may be empty, or wildcards alone: that admits all users of an issuer")
     if not 1 <= role.session_s <= SESSION_S_MAX:
         raise ValueError(f"session_s: must be 1 to {SESSION_S_MAX}")
     if role.requests_per_second < 0 or role.connections_max < 0:
         raise ValueError("requests_per_second, connections_max: must not be negative")
-    for grant in role.grants:
+    for grant in nonempty(role.grants):
         check_grant(grant)
         if not all(map(is_queue_pattern, grant.queues)):
             raise ValueError("grants: queues are names with wildcards, not ARNs or URLs")

@@ -10,6 +10,7 @@ another manager.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -34,13 +35,24 @@ _NO_ANSWER: Final = "etcd did not answer: retry the command"
 
 
 class AccessKeysApi:
-    """``cipher`` None: secrets are stored unencrypted. ``file``: the manager takes keys from it, and not from etcd."""
+    """``cipher`` None: secrets are stored unencrypted. ``file``: the manager takes keys from it, and not from etcd.
 
-    def __init__(self, driver: ManagerDriver, cipher: SecretCipher | None, *, file: object = None) -> None:
+    ``in_file``: whether that file has a key id.
+    """
+
+    def __init__(
+        self,
+        driver: ManagerDriver,
+        cipher: SecretCipher | None,
+        *,
+        file: object = None,
+        in_file: Callable[[str], object] = lambda _: None,
+    ) -> None:
         self._driver = driver
         self._directory = driver.core.directory
         self._cipher = cipher
         self._file = file
+        self._in_file = in_file
 
     @handles(routes.KEYS)
     async def _list(self, _: Call[Empty]) -> KeyList:
@@ -89,10 +101,13 @@ class AccessKeysApi:
     async def _revoke(self, call: Call[KeyQuery]) -> Empty:
         access_key_id = call.query["id"]
         key = access_key_key(access_key_id)
-        if access_key_id not in self._directory.access_keys and key not in self._directory.unreadable:
-            raise RefusalError(404, "there is no such access key: see shadowq keys list")
-        if await self._driver.transact(Transaction([], [Remove(key)])) is None:
+        stored = access_key_id in self._directory.access_keys or key in self._directory.unreadable
+        if stored and await self._driver.transact(Transaction([], [Remove(key)])) is None:
             raise RefusalError(503, _NO_ANSWER)
+        if self._in_file(access_key_id):
+            raise RefusalError(409, f"the key still works: remove it from {self._file} on every manager")
+        if not stored:
+            raise RefusalError(404, "there is no such access key: see shadowq keys list")
         return {}
 
 

@@ -49,7 +49,8 @@ class WebSocketServer:
         await self._runner.stop()
 
     def _caller(self, request: web.Request) -> Caller:
-        return Caller(self._gate, request.remote or "", request.headers.get("User-Agent", ""))
+        agent, referer = request.headers.get("User-Agent", ""), request.headers.get("Referer", "")
+        return Caller(self._gate, request.remote or "", agent, referer=referer)
 
     def _is_known(self, request: web.Request) -> bool:
         try:

@@ -44,6 +44,7 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
 from shadowq.json_bounds import check_json_bounds
 from shadowq.quoting import excerpt
+from shadowq.text_files import TextFileError, parse_json
 
 ATTRIBUTES_MAX = 1_000
 """In one call: more than any queue can have."""
@@ -302,7 +303,8 @@ def _check_policy(text: str) -> str:
         )
     try:
         read_policy(text)
-    except PolicyError as error:
+        parse_json(text, "The policy")  # of a field that comes twice, the first would be dropped
+    except (PolicyError, TextFileError) as error:
         raise InvalidAttributeError("Policy", str(error)) from None
     return _compact(policy)
 

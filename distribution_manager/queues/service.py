@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from uuid import UUID
 
-from distribution_manager.access.policy import read_policy
+from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster import queue_transactions, redrive_tasks
 from distribution_manager.core.cluster.queue_attributes import (
@@ -94,6 +94,7 @@ class QueueService(MessageCalls):
         wanted_attributes = {key: value for key, value in (attributes_in(tags) | given).items() if value}
         check_throughput(wanted_attributes)
         self._check_upgraded_for(wanted_attributes)
+        self._check_policy(name, wanted_attributes.get("Policy"))
         given_factor = wanted_attributes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if given_factor is None else int(given_factor)
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
@@ -146,14 +147,16 @@ class QueueService(MessageCalls):
         for name in SHARD_ATTRIBUTES:
             if attributes.get(name) and self._core.env.version == 1:
                 raise InvalidAttributeError(name, NEEDS_UPGRADE)
-        policy = attributes.get("Policy")
-        # a manager of release 0.2 could not read it, and would deny everything
-        if policy and self.access.enforced and self._core.env.version < 3 and not read_policy(policy).names_queues:
-            raise InvalidAttributeError(
-                "Policy",
-                "Each statement needs a Resource that is * or the ARN of a queue, until an operator has run: "
-                "shadowq upgrade --finish",
-            )
+
+    def _check_policy(self, name: str, policy: str | None) -> None:
+        if not policy:
+            return
+        queue = self._directory.queue(name)
+        stored = "" if queue is None else queue.attributes.get("Policy", "")
+        try:
+            self.access.check_enforceable(name, policy, stored, self._core.env.version)
+        except PolicyError as error:
+            raise InvalidAttributeError("Policy", str(error)) from None
 
     def first_placement(self, queue: QueueMetadata) -> Placement:
         """Where the replicas of a new queue go. Raises UnavailableError if there are too few regions."""
@@ -200,6 +203,7 @@ class QueueService(MessageCalls):
         if attributes:
             check_throughput({**queue.attributes, **changes})
         self._check_upgraded_for(changes)
+        self._check_policy(queue.name, changes.get("Policy"))
         await self._task_checks.attributes(queue.name, queue.attributes, changes, asker)
         await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
         if given.keys() & TAGS.values():

@@ -3,7 +3,8 @@
 Model: each setting that names files has a function that loads them. It is called at the start, then when one of the
 files has changed. SIGHUP loads all files again.
 Invariant: broken, half-written or missing files change nothing. What was loaded before stays in use, and the files are
-tried again until they are valid.
+tried again until they are valid. An empty file may be valid, but is loaded only when two polls in a row have seen it:
+a file that is rewritten in place is empty for a moment.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -35,6 +37,8 @@ class _Watched:
     state: tuple[object, ...]
     refusal: str = ""
     """Why the present files are not in use; "" if they are."""
+    polled: tuple[object, ...] = ()
+    """The state at the last poll, loaded or not."""
 
     def problem(self, error: Exception) -> str:
         """In one line, without the setting's name, with which a ConfigError begins."""
@@ -62,7 +66,10 @@ class WatchedFiles(Collector):
 
     def reload_changed(self) -> None:
         for watched in self._all:
-            if watched.refusal or watched.state != _state(watched.files):
+            state = _state(watched.files)
+            just_emptied = state != watched.polled and any(one and not one.size_bytes for one in state)
+            watched.polled = state
+            if (watched.refusal or watched.state != state) and not just_emptied:
                 self._load(watched)
 
     async def watch(self) -> None:
@@ -89,14 +96,20 @@ class WatchedFiles(Collector):
         yield GaugeMetricFamily("shadowq_files_refused", text, sum(bool(watched.refusal) for watched in self._all))
 
 
-def _state(files: tuple[Path, ...]) -> tuple[object, ...]:
+class _FileState(NamedTuple):
+    changed_ns: int
+    inode: int
+    size_bytes: int
+
+
+def _state(files: tuple[Path, ...]) -> tuple[_FileState | None, ...]:
     """Differs after a file was written or replaced, or has other permissions."""
     return tuple(_file_state(path) for path in files)
 
 
-def _file_state(path: Path) -> tuple[int, int, int] | None:
+def _file_state(path: Path) -> _FileState | None:
     try:
         status = path.stat()
     except OSError:
         return None
-    return status.st_ctime_ns, status.st_ino, status.st_size
+    return _FileState(status.st_ctime_ns, status.st_ino, status.st_size)

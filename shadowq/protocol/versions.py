@@ -30,6 +30,7 @@ an upgrade is finished, the former release can read everything.
        Managers tell each other which nodes they reach (ManagerPong.nodes).
        Recoveries from a minority (recovery.py); a recovered shard's outbox gets a new id.
     4  release 0.4
+       Policies may have set operators and placeholders, and may name sessions and paths (WIDER_POLICIES).
 
 docs/design/versions.md has the rules for changes.
 """
@@ -40,6 +41,8 @@ from shadowq.protocol.errors import ProtocolError
 
 OLDEST = 1
 NEWEST = 4
+
+WIDER_POLICIES = 4
 
 
 class WrongReleaseError(ProtocolError):

@@ -27,6 +27,7 @@ from botocore.exceptions import ClientError
 
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
+from shadowq_tools import cli
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
@@ -177,6 +178,26 @@ def test_grants_and_policies(cluster: LocalCluster, admin: Pair, url: str) -> No
     assert code_of(sqs.set_queue_attributes, QueueUrl=url, Attributes=changed) == "InvalidAttributeValue"
     sqs.set_queue_attributes(QueueUrl=url, Attributes={"Policy": ""})
     until(lambda: code_of(stranger.receive_message, QueueUrl=far_url) == "AccessDenied")
+
+
+@pytest.mark.usefixtures("url")
+def test_an_operator_ends_a_lockout(cluster: LocalCluster, admin: Pair, capsys: pytest.CaptureFixture[str]) -> None:
+    sqs, deny = client(cluster, admin), {"Effect": "Deny", "Principal": "*", "Action": "sqs:*", "Resource": "*"}
+    ineffective = {"Policy": json.dumps({"Statement": deny | {"Resource": "locked"}})}
+    assert code_of(sqs.create_queue, QueueName="locked", Attributes=ineffective) == "InvalidAttributeValue"
+    url = sqs.create_queue(QueueName="locked", Attributes={"Policy": json.dumps({"Statement": deny})})["QueueUrl"]
+    for region in REGIONS:
+        remove = client(cluster, admin, region).set_queue_attributes
+        assert code_of(remove, QueueUrl=url, Attributes={"Policy": ""}) == "AccessDenied"
+
+    command = ["policy", "--remove", "--data", str(cluster.data_dir)]
+    assert cli.main([*command, "locked"]) == 0
+    assert json.loads(capsys.readouterr().out) == {"Statement": deny}
+    until(lambda: code_of(sqs.send_message, QueueUrl=url, MessageBody="x") == "")
+    assert code_of(sqs.set_queue_attributes, QueueUrl=url, Attributes=ineffective) == "InvalidAttributeValue"
+    assert cli.main([*command, "locked"]) == 0
+    assert cli.main([*command, "absent"]) != 0
+    assert "there is no queue" in capsys.readouterr().err
 
 
 def test_nobody_gains_a_permission_through_tasks(cluster: LocalCluster, admin: Pair, url: str) -> None:

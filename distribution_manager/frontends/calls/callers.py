@@ -58,14 +58,17 @@ class Gate:
 class Caller:
     """It counts as one connection of its access key, until it is ``closed``. ``parent``: the client's span."""
 
-    def __init__(self, gate: Gate, address: str, user_agent: str, parent: TraceParent | None = None) -> None:
+    def __init__(
+        self, gate: Gate, address: str, user_agent: str, parent: TraceParent | None = None, *, referer: str = ""
+    ) -> None:
         self.gate = gate
         self.address = address
         self.parent = parent
         self.closed = False
         self.principal = gate.keys if isinstance(gate.keys, Principal) else INTERNAL
         self.conditions = {"aws:securetransport": str(gate.secure).lower(), "aws:sourceip": address}
-        self.conditions["aws:useragent"] = user_agent
+        headers = {"aws:useragent": user_agent, "aws:referer": referer}
+        self.conditions |= {key: value for key, value in headers.items() if value}
         self._proof = "", "", 0.0
         """(token, audience, when it was shown)"""
         self._key_id = ""

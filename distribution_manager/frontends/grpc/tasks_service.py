@@ -72,7 +72,8 @@ class TasksService:
     async def _serve(self, name: str, method: Method, kind: type[Message], _: object, context: Any) -> Message | None:
         headers = dict(context.invocation_metadata())
         address = unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
-        caller = Caller(self._gate, address, headers.get("user-agent", ""), from_w3c(headers.get("traceparent", "")))
+        parent = from_w3c(headers.get("traceparent", ""))
+        caller = Caller(self._gate, address, headers.get("user-agent", ""), parent, referer=headers.get("referer", ""))
         trailers = () if self._load is None else ((TRAILER, self._load.report),)
         try:
             caller.authenticate(headers.get("authorization", "").rpartition(" ")[2], GRPC_AUDIENCE)

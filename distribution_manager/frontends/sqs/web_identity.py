@@ -61,7 +61,7 @@ class WebIdentity:
         form = parse_form(request.query, request.body)
         role, name, duration_s = _parameters(form)
         identity = await self._verify(form.get("WebIdentityToken", "").strip())  # SDKs send a file's last newline
-        session, secret, token = self.sessions.begin(role, identity, duration_s, time.time())
+        session, secret, token = self.sessions.begin(role, identity, duration_s, time.time(), name)
         record.key = role_id(role)
         extra = {"request_id": record.request_id, "client": record.client}
         _log.info("role %s assumed by %s of %s, session %s", role, identity.sub, identity.iss, name, extra=extra)

@@ -52,6 +52,28 @@ def test_a_keys_file_is_read_again_when_it_changes(tmp_path: Path, caplog: pytes
     assert SECRET not in caplog.text
 
 
+@pytest.mark.parametrize("left", ["[]", "\n", ""])
+def test_the_last_key_is_revoked(tmp_path: Path, left: str) -> None:
+    path, files = tmp_path / "keys", WatchedFiles()
+    write_keys(path, "AKIA1")
+    keys = KeysFile(path, files)
+    path.write_text(left)
+    files.reload_changed()
+    if not left:
+        assert keys.find("AKIA1"), "its writer may not have finished"
+        files.reload_changed()
+    assert keys.find("AKIA1") is None
+
+
+def test_a_grants_last_queue_is_revoked(tmp_path: Path) -> None:
+    path = tmp_path / "keys"
+    path.write_text(
+        json.dumps([{"access_key_id": "AKIA1", "user": "me", "secret": SECRET, "grants": [{"queues": []}]}])
+    )
+    key = make_key_ring(config(), KeysFile(path, WatchedFiles()).find).find("AKIA1")
+    assert not key.principal.allows("SendMessage", "orders")
+
+
 def test_the_settings_of_access_keys(tmp_path: Path) -> None:
     path = tmp_path / "keys"
     write_keys(path, "AKIA1")

@@ -205,6 +205,58 @@ async def test_a_changed_file_holds_for_open_sessions(manager: Manager, issuer: 
                 use()
 
 
+@pytest.mark.parametrize("emptied", ["subjects", "issuers", "all issuers", "all roles", "everything"])
+async def test_removing_the_last_entry_revokes(
+    manager: Manager, issuer: LocalIssuer, caplog: pytest.LogCaptureFixture, emptied: str
+) -> None:
+    given, roles = await manager.assume(issuer.token()), issuer.roles()
+    waiting = manager.find(given).principal
+    (roles if emptied.startswith("all") else roles["roles"][0])[emptied.removeprefix("all ")] = []
+    manager.load({} if emptied == "everything" else roles)
+    assert "WARNING" in caplog.text
+    for use in (waiting.latest, partial(manager.find, given)):
+        with pytest.raises(UnauthenticatedError):
+            use()
+    with pytest.raises((UnauthenticatedError, AccessDeniedError)):
+        await manager.assume(issuer.token())
+
+
+@pytest.mark.parametrize("emptied", ["actions", "queues"])
+async def test_an_emptied_grant_grants_nothing(manager: Manager, issuer: LocalIssuer, emptied: str) -> None:
+    manager.load(issuer.roles(grants=[{emptied: []}]))
+    assert not manager.find(await manager.assume(issuer.token())).principal.allows("SendMessage", "invoices")
+
+
+@pytest.mark.parametrize(
+    ("inline", "left"), [(True, []), (True, [{"use": "enc"}]), (False, []), (False, [{"kty": "OKP"}])]
+)
+async def test_an_issuers_last_key_is_withdrawn(manager: Manager, issuer: LocalIssuer, inline: bool, left: Any) -> None:
+    await manager.assume(issuer.token())
+    issuer.jwks = lambda: {"keys": left}
+    manager.load(issuer.roles(inline=inline))
+    await manager.issuer_up_after(REFRESH_S)
+    with pytest.raises((UnauthenticatedError, IssuerUnreachableError)):
+        await manager.assume(issuer.token())
+
+
+async def test_a_key_is_replaced_under_its_id(manager: Manager, issuer: LocalIssuer) -> None:
+    await manager.assume(former := issuer.token())
+    key_id = issuer.key_id
+    issuer.rotate()
+    issuer.key_id = key_id
+    manager.now_s += RETRY_S
+    await manager.assume(issuer.token())
+    with pytest.raises(UnauthenticatedError, match="signature"):
+        await manager.assume(former)
+    assert issuer.requests == 4
+
+
+async def test_credentials_carry_what_policies_ask_of_a_session(manager: Manager, issuer: LocalIssuer) -> None:
+    identity = await manager.issuers.verify(issuer.token(), time.time())
+    principal = manager.find(manager.sessions.begin("billing", identity, 3600, 77, "pod-1")).principal
+    assert (principal.session, principal.issued_s) == ("pod-1", 77)
+
+
 async def test_sessions_share_their_roles_limit(manager: Manager, issuer: LocalIssuer) -> None:
     manager.load(issuer.roles(requests_per_second=1))
     first, second = [manager.find(await manager.assume(issuer.token())) for _ in range(2)]
@@ -221,7 +273,6 @@ async def test_sessions_share_their_roles_limit(manager: Manager, issuer: LocalI
         ("roles", {"grants": [{"actions": ["Send"]}]}, "not an SQS action"),
         ("roles", {"grants": [{"queues": ["arn:aws:sqs:a"]}]}, "not ARNs"),
         ("roles", {"subjects": ["*"]}, "role 'billing': subjects"),
-        ("roles", {"issuers": ["other"]}, "issuers: must be"),
         ("roles", {"session_s": 0}, "session_s"),
         ("issuers", {"url": "http://issuer.invalid"}, "must begin with https"),
         ("issuers", {"audience": ""}, "audience"),

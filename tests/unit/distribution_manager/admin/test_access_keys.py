@@ -103,6 +103,14 @@ async def test_managers_with_a_keys_file_say_so(manager: MemoryManager) -> None:
     await server.close()
 
 
+async def test_a_key_that_stays_in_the_file_is_not_reported_as_revoked(manager: MemoryManager) -> None:
+    manager.etcd.transact(Transaction([], [Put("keys/AKIA1", encode_record(KEY))]))
+    server = await serve(AccessKeysApi(manager, None, file="/etc/shadowq/keys", in_file="AKIA1".__eq__))
+    with pytest.raises(ClusterError, match="remove it from /etc/shadowq/keys"):
+        await asyncio.to_thread(AdminClient([f"http://{server.host}:{server.port}"]).revoke_access_key, "AKIA1")
+    await server.close()
+
+
 async def test_grants_may_have_spaces_after_commas(manager: MemoryManager, address: str) -> None:
     arguments = ["keys", "create", "me", "--allow", "SendMessage, GetQueue*: jobs, mail-*", "--manager", address]
     assert await asyncio.to_thread(cli.main, arguments) == 0

@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+import aiohttp
 import jwt
 import pytest
 from msgspec.structs import replace
@@ -20,9 +21,12 @@ from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, Qu
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.calls.errors import CallError
 from distribution_manager.frontends.calls.watching import counts_of, task_changes
+from distribution_manager.frontends.websocket import PROTOCOL, WebSocketServer
 from distribution_manager.queues.service import QueueService
 from shadowq.clock import Clock
+from shadowq.protocol.addresses import Address
 from shadowq.protocol.commands import Content
+from shadowq.worker.tokens import watch_token
 from shadowq_dev.cluster import Cluster
 from shadowq_dev.settings import Settings
 
@@ -110,3 +114,18 @@ async def test_a_watch_tells_nothing_that_it_learned_after_it_lost_its_permissio
     monkeypatch.setattr(bench.queues, question, ask_late)
     with pytest.raises(CallError, match=r"revoked|explicit deny"):
         await (counts_of(caller, "q") if question == "counts" else anext(task_changes(caller, "q", ["t"], "")))
+
+
+@pytest.mark.parametrize("condition", [{"StringLike": {"aws:Referer": "*/old"}}, {"Null": {"aws:UserAgent": True}}])
+async def test_a_deny_sees_the_headers_of_a_websocket(bench: Bench, condition: dict[str, Any]) -> None:
+    policy = {"Statement": json.loads(DENY)["Statement"] | {"Condition": condition}}
+    await bench.queues.change_queue(bench.queue, INTERNAL, {"Policy": json.dumps(policy)})
+    server = WebSocketServer(Gate(bench.queues, bench.ring), 10)
+    url = f"http://127.0.0.1:{await server.start(Address('127.0.0.1', 0), None)}"
+    async with (
+        aiohttp.ClientSession(url, headers={"Referer": f"{url}/old"}, skip_auto_headers=["User-Agent"]) as page,
+        page.ws_connect("/v1/queues/q", protocols=[PROTOCOL, watch_token(("KEY", KEY.secret), "q")]) as socket,
+    ):
+        told = await socket.receive_json()
+    await server.shutdown(1)
+    assert "explicit deny" in told["message"]

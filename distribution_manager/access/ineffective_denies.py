@@ -1,0 +1,79 @@
+"""Finds the parts of a valid policy that look like a Deny, but can match no request here.
+
+They are refused when a policy is set. ``policy.py`` still reads them, since former releases have stored such policies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from distribution_manager.access.conditions import read_operator
+from distribution_manager.access.keys import is_queue_pattern
+from distribution_manager.access.patterns import any_matcher, matcher
+from distribution_manager.access.policy import ACTIONS, BATCHES, names_queues
+from distribution_manager.access.principal_arns import read_arn
+from shadowq.quoting import excerpt
+
+_QUEUE_ACTIONS = (ACTIONS | BATCHES.keys()) - {"CreateQueue", "ListQueues"}
+"""No queue's policy is asked about the other two."""
+
+
+def ineffective_denies(policy: str, queue_arn: str) -> Iterator[str]:
+    """A sentence about each, with the remedy. ``policy``: a text that ``read_policy`` accepts."""
+    for statement in _listed(msgspec.json.decode(policy)["Statement"]):
+        if statement["Effect"] == "Deny":
+            for part, remedy in (
+                *_principals(statement["Principal"]),
+                *_actions(_listed(statement.get("Action", "*"))),
+                *_resources(_listed(statement.get("Resource", "*")), queue_arn),
+                *_conditions(statement.get("Condition", {}), queue_arn.split(":")[4]),
+            ):
+                yield f"A Deny for {excerpt(part)} has no effect: {remedy}."
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def _principals(element: Any) -> Iterator[tuple[str, str]]:
+    for name in () if element == "*" else _listed(element.get("AWS", [])):
+        if "/" in name and read_arn(name) is None:
+            yield name, "name an account, a user, a role or a role's session"
+
+
+def _actions(patterns: list[str]) -> Iterator[tuple[str, str]]:
+    names = [pattern.rpartition(":")[2] for pattern in patterns]
+    denied = any_matcher(names, ignore_case=True)
+    for batch, single in BATCHES.items():
+        if denied(batch) and not denied(single):
+            yield f"sqs:{batch}", f"deny sqs:{single}, which covers batches"
+    for name in names:
+        if not any(map(matcher(name, ignore_case=True), _QUEUE_ACTIONS)):
+            yield f"sqs:{name}", "only the grants of a key or role decide this action"
+
+
+def _resources(patterns: list[str], queue_arn: str) -> Iterator[tuple[str, str]]:
+    """A statement may be for queues of other names: tools attach one policy to several."""
+    if not any_matcher(patterns)(queue_arn):
+        for pattern in patterns:
+            name = pattern.rpartition(":")[2]
+            if not (names_queues(pattern) and is_queue_pattern(name)) or matcher(name)(queue_arn.rpartition(":")[2]):
+                yield pattern, f"this queue's ARN is {queue_arn}"
+
+
+def _conditions(element: dict[str, dict[str, Any]], account: str) -> Iterator[tuple[str, str]]:
+    """Under a negated operator, a value that matches nobody denies everybody."""
+    remedy = f"aws:PrincipalArn has no path or session here. A role's is arn:aws:iam::{account}:role/NAME"
+    for operator, keys in element.items():
+        for key, values in keys.items():
+            if key.lower() == "aws:principalarn" and not read_operator(operator).negated:
+                yield from ((value, remedy) for value in map(str, _listed(values)) if _is_nobody(value, account))
+
+
+def _is_nobody(pattern: str, account: str) -> bool:
+    prefix, role, _ = pattern.lower().partition(":role/")
+    foreign_role = bool(role) and not matcher(prefix)(f"arn:aws:iam::{account}")
+    return foreign_role or pattern.count("/") > 1 or ":assumed-role/" in pattern

@@ -1,0 +1,137 @@
+"""Every Deny is enforced, or refused when it is set."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from distribution_manager.access.conditions import PolicyError
+from distribution_manager.access.principals import Principal
+from distribution_manager.core.cluster.records import Grant
+from distribution_manager.queues.attribute_validation import check_attributes
+from distribution_manager.queues.errors import InvalidAttributeError
+from shadowq.protocol.versions import NEWEST, WIDER_POLICIES
+from tests.unit.distribution_manager.access.test_access_control import (
+    ACCOUNT,
+    ARN,
+    CONTROL,
+    NOBODY,
+    OTHER,
+    SENDER,
+    allowed,
+    queue,
+)
+
+IAM, SESSIONS = f"arn:aws:iam::{ACCOUNT}", f"arn:aws:sts::{ACCOUNT}:assumed-role/billing"
+DENY = {"Effect": "Deny", "Principal": "*", "Action": "sqs:SendMessage"}
+ALLOW = DENY | {"Effect": "Allow"}
+
+
+def session(name: str, issued_s: int, *grants: Grant) -> Principal:
+    return Principal("", "role:billing", "billing", ACCOUNT, grants).as_role(lambda: NOBODY, name, issued_s)
+
+
+def who(arn: str) -> dict[str, Any]:
+    return {"Principal": {"AWS": arn}}
+
+
+def when(operator: str, key: str, value: object) -> dict[str, Any]:
+    return {"Condition": {operator: {f"aws:{key}": value}}}
+
+
+def text(*statements: dict[str, Any]) -> str:
+    return queue(*statements).attributes["Policy"]
+
+
+@pytest.mark.parametrize(
+    ("change", "denied"),
+    [
+        (who(f"{IAM}:role/billing"), "early late"),
+        (who(f"{IAM}:role/shop/eu/billing"), "early late"),
+        (who(f"arn:aws-cn:iam::{OTHER}:role/billing"), "early late"),
+        (who(f"{SESSIONS}/early"), "early"),
+        (who(f"{IAM}:role/billing/sender"), ""),
+        (who(f"{IAM}:user/staff/sender"), "user"),
+        (who(f"arn:aws:iam::{OTHER}:user/sender"), ""),
+        (when("DateLessThan", "TokenIssueTime", "1970-01-01T00:02:00Z"), "early"),
+        (when("Null", "TokenIssueTime", False), "early late"),
+        (when("StringLike", "userid", "role:billing:l*"), "late"),
+        (when("StringNotEquals", "userid", "role:billing"), "user"),
+        (when("ArnLike", "PrincipalArn", "arn:aws:iam::*:role/b*"), "early late"),
+        (when("ArnNotEquals", "PrincipalArn", ["<admin>", SENDER.arn]), "early late"),
+        (when("ForAnyValue:StringEqualsIfExists", "username", "sender"), "user"),
+        (when("ForAnyValue:StringNotEquals", "username", "other"), "user"),
+        (when("ForAllValues:StringEquals", "username", "other"), "early late"),
+        (when("ForAllValues:StringNotLike", "CalledVia", "a*"), "user early late"),
+        ({"Action": ["sqs:SendMessageBatch", "sqs:sendmessage", "sqs:List*"]}, "user early late"),
+        ({"Resource": f"{ARN}-other"}, ""),
+    ],
+)
+def test_enforced(change: dict[str, Any], denied: str) -> None:
+    CONTROL.check_enforceable("orders", text(DENY | change), "", NEWEST)
+    callers = {"user": SENDER, "early": session("early", 100, Grant()), "late": session("late", 200, Grant())}
+    assert [
+        name for name, one in callers.items() if not allowed(one, "SendMessage", queue(DENY | change))
+    ] == denied.split()
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        who(f"{IAM}:group/staff"),
+        who(SESSIONS),
+        {"Action": "sqs:SendMessageBatch"},
+        {"Action": ["sqs:PurgeQueue", "sqs:CreateQueue"]},
+        {"Resource": "orders"},
+        {"Resource": f"{ARN}/*"},
+        {"Resource": ARN.replace("us-east-1", "eu-west-1")},
+        {"Resource": f"arn:aws:sqs:*:{OTHER}:*"},
+        when("ArnLike", "PrincipalArn", f"{IAM}:role/shop/*"),
+        when("StringEquals", "PrincipalArn", f"{SESSIONS}/early"),
+        when("ArnEquals", "PrincipalArn", f"arn:aws:iam::{OTHER}:role/billing"),
+    ],
+)
+def test_refused_unless_it_is_stored_already(change: dict[str, Any]) -> None:
+    with pytest.raises(PolicyError, match="has no effect"):
+        CONTROL.check_enforceable("orders", text(DENY | change), text(ALLOW), NEWEST)
+    assert allowed(SENDER, "SendMessage", queue(DENY | change))
+    CONTROL.check_enforceable("orders", text(DENY | change, ALLOW), text(DENY | change), NEWEST)
+
+
+def test_doubt_denies_and_does_not_allow() -> None:
+    named = who(f"{SESSIONS}/early")
+    assert allowed(session("early", 0), "SendMessage", queue(ALLOW | named))
+    assert not allowed(session("", 0), "SendMessage", queue(ALLOW | named))
+    assert not allowed(session("", 0, Grant()), "SendMessage", queue(DENY | named))
+    assert not allowed(session("early", 0), "SendMessage", queue(ALLOW | who(f"arn:aws:iam::{OTHER}:role/billing")))
+
+
+@pytest.mark.parametrize("value", ["<topic-arn>", "${topic_arn}", ""])
+def test_a_placeholder_is_accepted_where_it_grants_nothing(value: str) -> None:
+    harmless = ALLOW | when("ArnEquals", "SourceArn", value)
+    check_attributes({"Policy": text(harmless)}, fifo=False)
+    assert not allowed(NOBODY, "SendMessage", queue(harmless))
+    for harmful in (harmless | DENY, ALLOW | when("ArnNotEquals", "PrincipalArn", value)):
+        with pytest.raises(InvalidAttributeError):
+            check_attributes({"Policy": text(harmful)}, fifo=False)
+
+
+def test_a_repeated_field_cannot_hide_a_deny() -> None:
+    with pytest.raises(InvalidAttributeError, match="'Action' twice"):
+        check_attributes({"Policy": text(DENY | {"Sid": "sqs:TagQueue"}).replace("Sid", "Action")}, fifo=False)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        DENY | who(f"{SESSIONS}/early"),
+        DENY | when("DateLessThan", "TokenIssueTime", 100),
+        ALLOW | when("ForAnyValue:StringLike", "PrincipalOrgPaths", "o-1/*"),
+        ALLOW | when("ArnEquals", "SourceArn", "<topic>"),
+    ],
+)
+def test_what_older_managers_misread_waits_for_the_upgrade(statement: dict[str, Any]) -> None:
+    with pytest.raises(PolicyError, match="upgrade --finish"):
+        CONTROL.check_enforceable("orders", text(statement), "", WIDER_POLICIES - 1)
+    CONTROL.check_enforceable("orders", text(statement), text(statement), WIDER_POLICIES - 1)
