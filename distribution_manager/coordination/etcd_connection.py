@@ -6,7 +6,7 @@ addresses; etcd_names.py sets them, and may change them at any time.
 Invariant: calls are sent only on a trusted connection, whose last call was answered. Otherwise they wait, at no cost,
 until etcd_probe.py has found one. So during an outage transactions fail before they are sent. Only those that were in
 flight when the outage began have an unknown outcome.
-Errors are classified by gRPC's status code, and by two messages that etcd defines for its clients.
+Errors are classified by gRPC's status code, and by a few messages that etcd defines for its clients.
 """
 
 from __future__ import annotations
@@ -34,6 +34,8 @@ NO_LEADER = "etcdserver: no leader"
 """A member without a leader answers this to every call that has REQUIRE_LEADER, before it executes anything."""
 REQUIRE_LEADER = ("hasleader", "true")
 OLD_AUTH_REVISION = "etcdserver: revision of auth store is old"
+AUTHENTICATION_OFF = "etcdserver: authentication is not enabled"
+NO_USER = "etcdserver: user name is empty"
 
 AUTHENTICATION_SECONDS_MAX = 16.0
 """etcd computes bcrypt for each authentication. On a busy machine that takes longer than a call's timeout."""
@@ -78,6 +80,11 @@ class EtcdConnection:
         """For log and error messages."""
         return f"{self.target.host}:{self.target.port}"
 
+    def authenticate(self, settings: EtcdSettings) -> Any:
+        """Begins a call, for ``token_of``."""
+        request = etcdrpc.AuthenticateRequest(name=settings.user, password=settings.password)
+        return etcdrpc.AuthStub(self.client.channel).Authenticate.future(request, AUTHENTICATION_SECONDS_MAX)
+
     def end_streams(self) -> None:
         for close in list(self.streams):
             close()
@@ -106,6 +113,7 @@ class EtcdConnections:
         self._retired: list[EtcdConnection] = []
         self._closed = False
         self._token: str | None = None
+        """Empty while etcd's authentication is off. None: etcd has to be asked."""
 
     def set_targets(self, targets: list[Endpoint]) -> None:
         """Sets etcd's endpoints, in the order in which to try them. Those that are unchanged stay connected.
@@ -225,7 +233,7 @@ class EtcdConnections:
             return (REQUIRE_LEADER,)
         if self._token is None:
             self._token = await self._authenticate(self.current())
-        return (REQUIRE_LEADER, ("token", self._token))
+        return metadata_with(self._token)
 
     def forget_token(self) -> None:
         """Authenticates again before the next call. Tokens expire, or end when their etcd restarts."""
@@ -235,9 +243,7 @@ class EtcdConnections:
         """Waits for half of a call's time, then suspects the member. Its check goes on, for a later caller there."""
         call = connection.authentication
         if call is None or (call.done() and call.code() in UNANSWERED):
-            request = etcdrpc.AuthenticateRequest(name=self.settings.user, password=self.settings.password)
-            authenticate = etcdrpc.AuthStub(connection.client.channel).Authenticate
-            call = connection.authentication = authenticate.future(request, AUTHENTICATION_SECONDS_MAX)
+            call = connection.authentication = connection.authenticate(self.settings)
         await asyncio.wait([_end_of(call)], timeout=self.settings.call_timeout_s / 2)
         if not call.done():
             self.healthy = False
@@ -246,7 +252,7 @@ class EtcdConnections:
         if connection.authentication is call and call.code() not in UNANSWERED:  # or another member may yet answer
             self._forget_authentications()
         try:
-            return str(_result_of(call).token)
+            return await token_of(call)
         except grpc.RpcError as error:
             failure = self._classified(connection, error, changes=False)
             self.healthy = False  # etcd may have answered, but it serves us nothing
@@ -285,7 +291,8 @@ class EtcdConnections:
         try:
             response = await answer_of(method(connection.client).future(request, timeout_s, metadata=metadata))
         except grpc.RpcError as error:
-            raise self._classified(connection, error, changes=changes) from error
+            anonymous = bool(self.settings.user) and metadata == metadata_with("")
+            raise self._classified(connection, error, changes=changes, anonymous=anonymous) from error
         except ValueError as error:  # gRPC raises this if the channel is closed
             raise CoordinationUnavailable("coordination is closed") from error
         self.answered(connection)
@@ -350,8 +357,14 @@ class EtcdConnections:
             self.doubted.clear()
         self.counters.last_success_s = time.monotonic()
 
-    def _classified(self, connection: EtcdConnection, error: Any, *, changes: bool) -> Exception:
-        """The exception that says whether the call was executed."""
+    def _classified(
+        self, connection: EtcdConnection, error: Any, *, changes: bool, anonymous: bool = False
+    ) -> Exception:
+        """The exception that says whether the call was executed.
+
+        ``anonymous``: it had no token, since authentication was off. If that is on by now, etcd misses a user, or takes
+        the name in our certificate for one.
+        """
         code, details = error.code(), error.details() or ""
         text = f"etcd at {connection.endpoint}: {code.name}: {details}"
         if code is grpc.StatusCode.PERMISSION_DENIED:
@@ -359,8 +372,10 @@ class EtcdConnections:
                 f" (user {self.settings.user} has to read and write all keys that begin with {self.settings.prefix})"
             )
         self.counters.errors += 1
-        if code is grpc.StatusCode.UNAUTHENTICATED or details == OLD_AUTH_REVISION:
-            self.forget_token()
+        needs_token = anonymous and (details == NO_USER or code is grpc.StatusCode.PERMISSION_DENIED)
+        if needs_token or code is grpc.StatusCode.UNAUTHENTICATED or details == OLD_AUTH_REVISION:
+            if connection is self._used:  # any other may belong to another cluster, which refuses every token of ours
+                self.forget_token()
             return CoordinationUnavailable(text)
         if code in UNANSWERED:
             self.healthy &= connection is not self._used
@@ -375,6 +390,20 @@ class EtcdConnections:
         if code is grpc.StatusCode.OUT_OF_RANGE:
             return CompactedError(text)
         return RejectedError(text)
+
+
+def metadata_with(token: str) -> tuple[tuple[str, str], ...]:
+    return (REQUIRE_LEADER, ("token", token)) if token else (REQUIRE_LEADER,)
+
+
+async def token_of(authentication: Any) -> str:
+    """Empty if authentication is off, so that credentials can be rolled out before it is on. Raises grpc.RpcError."""
+    try:
+        return str((_result_of(authentication) if authentication.done() else await answer_of(authentication)).token)
+    except grpc.RpcError as error:
+        if error.details() == AUTHENTICATION_OFF:
+            return ""
+        raise
 
 
 def key_bytes(key: str) -> bytes:

@@ -164,6 +164,36 @@ async def test_passwords_and_expired_tokens(bench: Bench, monkeypatch: pytest.Mo
     assert coordination.session == session
 
 
+@pytest.mark.parametrize("certificates", [False, True])
+async def test_authentication_is_turned_on_and_off_without_a_failed_call(bench: Bench, certificates: bool) -> None:
+    """With client certificates, etcd takes their name for the user of a call without a token."""
+    folder, arguments, tls = bench.folder, ["--bcrypt-cost=4"], {}
+    if certificates:
+        make_certificates(folder)
+        arguments += [f"--cert-file={folder}/server.pem", f"--key-file={folder}/server.key"]
+        arguments += [f"--trusted-ca-file={folder}/ca.pem", "--client-cert-auth"]
+        tls = {"ca": folder / "ca.pem", "cert": folder / "client.pem", "key": folder / "client.key"}
+        tls["server_name"] = "etcd.test"
+    etcd = bench.etcd(client_scheme="https" if certificates else "http", arguments=arguments)
+    await etcd.start()
+    root = {"user": "root", "password": "secret"}
+    coordination = await bench.connect(etcd.endpoint, session_ttl_s=30, call_timeout_s=10, **root, **tls)
+    follower = await bench.follow(coordination)
+    await coordination.transact(PUT)
+    auth = etcdrpc.AuthStub(coordination._connections.current().client.channel)
+    auth.UserAdd(etcdrpc.AuthUserAddRequest(name="root", password="secret"))
+    auth.RoleAdd(etcdrpc.AuthRoleAddRequest(name="root"))
+    auth.UserGrantRole(etcdrpc.AuthUserGrantRoleRequest(user="root", role="root"))
+    for _ in range(2):
+        auth.AuthEnable(etcdrpc.AuthEnableRequest())
+        await coordination.transact(PUT)
+        token = auth.Authenticate(etcdrpc.AuthenticateRequest(name="root", password="secret")).token
+        auth.AuthDisable(etcdrpc.AuthDisableRequest(), metadata=[("token", token)])
+        revision = (await coordination.transact(PUT)).revision
+    await follower.until(lambda: follower.revision == revision)
+    assert (len(follower.changes), follower.snapshots, coordination.counters.sessions) == (5, 1, 1)
+
+
 async def test_wrong_passwords_are_refused(bench: Bench) -> None:
     etcd = bench.etcd()
     await etcd.start()
