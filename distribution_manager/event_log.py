@@ -6,6 +6,7 @@ import logging
 
 from distribution_manager.core.cluster.directory import Unreadable
 from distribution_manager.core.events import (
+    EtcdSplitChanged,
     Event,
     LayoutChanged,
     MoveStage,
@@ -19,6 +20,7 @@ from distribution_manager.core.events import (
     RecoveryNoticed,
     ReplicaMove,
     ReplicasMissing,
+    RevocationCopied,
     Serving,
     ShardLost,
     StoreSetBack,
@@ -77,7 +79,11 @@ def log_event(event: Event, key_prefix: str) -> None:  # noqa: PLR0912 (one case
                 "shadowq restored lists them, and puts back those that you choose"
             )
             log.warning(text, count)
-        case RecoveryNoticed(text):
+        case EtcdSplitChanged(""):
+            log.info("no manager with another etcd cluster is heard any more")
+        case RevocationCopied(key, manager):
+            log.warning("removed %s: it was revoked in the etcd cluster of %s", key, manager)
+        case RecoveryNoticed(text) | EtcdSplitChanged(text):
             log.error("%s", text)
         case LayoutChanged(queue):
             shards = (f"{number} {place.state} in {place.region}" for number, place in enumerate(queue.layout))

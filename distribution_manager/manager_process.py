@@ -159,6 +159,7 @@ class Manager:
         stale_names = lambda: resolver.stale + self.coordination.stale_names  # noqa: E731 - as short as it can be
         self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
         self.metrics.add_gauge("shadowq_etcd_up", "1: etcd is reachable", lambda: self.coordination.healthy)
+        self.metrics.add_gauge("shadowq_etcd_split", "1: a second etcd cluster is detected", self._sees_two_etcds)
         self.metrics.registry.register(self.certificates)
         self.metrics.registry.register(self.files)
         self.health = ManagerHealth(self.driver.core, len(config.nodes))
@@ -472,6 +473,9 @@ class Manager:
                 )
                 log.warning(text, self.config.name)
                 await self._register(lease)
+
+    def _sees_two_etcds(self) -> bool:
+        return bool(self.driver.core.etcd_split.rivals or self.coordination.foreign_endpoints)
 
     def _etcd_state(self) -> EtcdState:
         healthy = self.coordination.healthy

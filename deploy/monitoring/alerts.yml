@@ -121,6 +121,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot reach etcd'
           runbook: docs/alerts.md#shadowqetcddown
+      - alert: ShadowQEtcdSplit
+        expr: shadowq_etcd_split == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} has detected a second etcd cluster'
+          runbook: docs/alerts.md#shadowqetcdsplit
       - alert: ShadowQUsageUnsaved
         expr: shadowq_usage_unsaved == 1 and shadowq_etcd_up == 1
         for: 10m

@@ -269,6 +269,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'shadowq_etcd_split{instance="m1"}', values: 1x15 0x15}
+    alert_rule_test:
+      - alertname: ShadowQEtcdSplit
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: m1}
+            exp_annotations:
+              summary: 'm1 has detected a second etcd cluster'
+              runbook: docs/alerts.md#shadowqetcdsplit
+      - {alertname: ShadowQEtcdSplit, eval_time: 25m}
+
+  - interval: 1m
+    input_series:
       - series: 'shadowq_bridge_lag{instance="b1", direction="in", topic="t", queue="q"}'
         values: 0x9 5000x15 0x20
       - series: 'shadowq_bridge_route_up{instance="b1", direction="in", topic="t", queue="q"}'

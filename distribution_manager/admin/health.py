@@ -18,8 +18,10 @@ START_SECONDS = 30.0
 """How long a manager that starts waits for links to a majority of the nodes."""
 NEAR_NODES_SECONDS = 5.0
 """How long it waits for the nodes of its own region. Without them, a new queue could not have its primary there."""
+STRANGERS_SECONDS = 10.0
+"""How long it waits while nodes hear a manager that its etcd lacks. It may have been started with the wrong etcd."""
 
-assert NEAR_NODES_SECONDS <= START_SECONDS
+assert max(NEAR_NODES_SECONDS, STRANGERS_SECONDS) <= START_SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -64,11 +66,17 @@ class ManagerHealth:
         if outdated := self._core.recoveries.outdated_etcd:
             return outdated
         if not self._started:
-            missing = self._missing_links()
+            missing = self._missing_links() or self._strangers()
             if missing:
                 return missing
             self._started = True
         return ""
+
+    def _strangers(self) -> str:
+        names = sorted(self._core.etcd_split.strangers().values())
+        if not names or self._now_s() - self._began_s >= STRANGERS_SECONDS:
+            return ""
+        return f"this manager is starting: its etcd lacks {', '.join(names)}"
 
     def _missing_links(self) -> str:
         """What a manager that starts still waits for."""

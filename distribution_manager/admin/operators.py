@@ -52,6 +52,7 @@ AUDITED_CHARACTERS_MAX: Final = 65 * 1024
 """Of a request's body in the log: more than any request that is carried out can grant."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 _NO_OPERATORS: Final = " (its etcd has no operators, so no token works: only the cluster's secret, with --secret-file)"
+_NO_ETCD: Final = " (it cannot reach etcd, so it does not know of new operators)"
 _NO_ANSWER: Final = "etcd did not answer: retry the command"
 
 log = logging.getLogger(__name__)
@@ -110,10 +111,9 @@ class Operators:
         if not self._directory.synchronized:
             return refusal(503, "this manager has not read etcd yet: try again, or see in its log what is wrong")
         caller = self._find(request)
-        if caller is None and self._directory.age_ms:
-            return _unknown_caller(request, " (it cannot reach etcd, so it does not know of new operators)")
         if caller is None:
-            return _unknown_caller(request, "" if self._directory.operators else _NO_OPERATORS)
+            hint = _NO_ETCD if self._directory.age_ms else "" if self._directory.operators else _NO_OPERATORS
+            return _unknown_caller(request, hint)
         route = find_route(request.method, request.path)
         needed = _needed_role(route, request)
         if ROLES.index(caller.role) < ROLES.index(needed):
@@ -123,6 +123,8 @@ class Operators:
         body = await request.read()
         if self._find(request) != caller:  # a caller can hold the body back until after its removal
             return _unknown_caller(request)
+        if needed != "look" and (outdated := self._outdated_for(route)):
+            return refusal(503, outdated)
         if needed != "look" and not (route and self._is_routine(route, request, caller)):
             _audit(request, caller, body)
         watching = asyncio.create_task(self._cut_off_when_removed(request, caller))
@@ -130,6 +132,16 @@ class Operators:
             return await _answer(request, handler)
         finally:
             watching.cancel()
+
+    def _outdated_for(self, route: AnyRoute | None) -> str:
+        """With the wrong etcd, the token may be revoked, and a change would be lost. Only a recovery may go on.
+
+        That needs nodes to join an etcd that has replaced the cluster's. During a split they must join the other side.
+        """
+        core = self._driver.core
+        if route is routes.RECOVER:
+            return ""
+        return core.etcd_split.fenced if route is routes.JOIN else core.recoveries.outdated_etcd
 
     def _is_routine(self, route: AnyRoute, request: web.Request, caller: Caller) -> bool:
         if route.audit != "each minute":

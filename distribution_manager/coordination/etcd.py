@@ -92,6 +92,11 @@ class EtcdCoordination:
         """How many DNS answers are used although they have expired."""
         return self._names.stale
 
+    @property
+    def foreign_endpoints(self) -> list[str]:
+        """Those at which another cluster than the one in use answers."""
+        return [one.endpoint for one in self._connections.all if self._connections.foreign.get(one.endpoint)]
+
     def on_session(self, callback: Callable[[int], None]) -> None:
         self._session.on_session(callback)
 

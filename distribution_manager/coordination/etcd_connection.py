@@ -74,6 +74,8 @@ class EtcdConnection:
     """The ``close`` of each watch stream on this connection."""
     authentication: Any = None
     """The call of Authenticate whose answer nobody has taken yet."""
+    own_token: str | None = None
+    """For etcd_comparison.py: a member of another cluster would refuse the common one."""
 
     @property
     def endpoint(self) -> str:
@@ -106,6 +108,10 @@ class EtcdConnections:
         self.doubted.set()
         self.problem = "etcd: no member has answered yet"
         """Why no connection is trusted."""
+        self.foreign: dict[str, bool] = {}
+        """The endpoints of another cluster than the one in use (etcd_comparison.py), and whether each still answers."""
+        self.may_leave: Callable[[], bool] = lambda: False
+        """Whether the cluster in use is known to be the wrong one. Only then may a failover lead to another."""
         self._beginning = asyncio.Semaphore(CHANGES_BEGUN_MAX)
         self._on_suspect = on_suspect
         self._all: list[EtcdConnection] = []
@@ -126,7 +132,7 @@ class EtcdConnections:
         wanted = dict.fromkeys(targets)
         self._all = [known.pop(target) if target in known else self._open(target) for target in wanted]
         if self._used not in self._all:
-            self._used = self._all[0] if self._all else None
+            self._use(min(self._all, key=lambda one: one.endpoint in self.foreign, default=None))
             self.doubt(self._used)
         for connection in known.values():
             connection.end_streams()
@@ -214,17 +220,26 @@ class EtcdConnections:
         """Call this when an answer did not come. Watches move to the next member, if there is one."""
         if connection is self._used:
             self.doubt(connection)
-            self._leave(connection, self._all[(self._all.index(connection) + 1) % len(self._all)])
+            place = self._all.index(connection) + 1
+            self._leave(connection, next(filter(self._is_eligible, self._all[place:] + self._all[:place])))
 
     def offer(self, connection: EtcdConnection) -> None:
         """The member has just answered a probe. It is used, unless another one is trusted."""
-        if self._used is not None and not self.trusted.is_set() and connection in self._all:
+        if self._used is not None and not self.trusted.is_set() and self._is_eligible(connection):
             self._leave(self._used, connection)
             self.answered(connection)
 
+    def _is_eligible(self, connection: EtcdConnection) -> bool:
+        return connection in self._all and (connection.endpoint not in self.foreign or self.may_leave())
+
+    def _use(self, connection: EtcdConnection | None) -> None:
+        if connection is not None and connection.endpoint in self.foreign:
+            self.foreign.clear()  # it was relative to the cluster that we leave
+        self._used = connection
+
     def _leave(self, used: EtcdConnection, other: EtcdConnection) -> None:
         self._on_suspect(used.target)
-        self._used = other
+        self._use(other)
         if other is not used:
             used.end_streams()
 

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from distribution_manager.coordination.etcd3_protobuf import etcdrpc
+from distribution_manager.coordination.etcd_comparison import keep_comparing
 from distribution_manager.coordination.etcd_connection import EtcdConnection, EtcdConnections, kv_range
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.records import RECOVERY_KEY, RecoveryRecord, decode_record
@@ -32,24 +33,27 @@ SEARCH_INTERVAL_S = 0.2
 
 
 class EtcdProbe:
-    """``is_outdated``: whether nodes know a later recovery than the member in use. All members are probed then."""
+    """``is_outdated``: whether the member in use is known to be of the wrong etcd. All members are probed then."""
 
     def __init__(
         self, connections: EtcdConnections, is_idle: Callable[[], bool], is_outdated: Callable[[], bool] = lambda: False
     ) -> None:
-        self._is_outdated = is_outdated
+        self._is_outdated = connections.may_leave = is_outdated
         self._recoveries: dict[str, tuple[int, int]] = {}
         """By endpoint: the rank of the last recovery, when it last answered."""
         self._is_idle = is_idle
         self._connections = connections
         self._probes: dict[EtcdConnection, asyncio.Task[None]] = {}
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._run(), name="coordination probe")
+        self._tasks = [
+            asyncio.create_task(self._run(), name="coordination probe"),
+            asyncio.create_task(keep_comparing(self._connections), name="coordination comparison"),
+        ]
 
     async def close(self) -> None:
-        tasks = [task for task in (self._task, *self._probes.values()) if task is not None]
+        tasks = [*self._tasks, *self._probes.values()]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -92,6 +96,7 @@ class EtcdProbe:
         outdated = [one for one, rank in ranks.items() if rank < max(ranks.values())]
         if outdated and (used := connections.current()) in outdated and connection in {used, *ranks.keys() - outdated}:
             connections.healthy, connections.problem = False, f"etcd at {used.endpoint} lacks the last recovery"
+            connections.foreign.clear()
             connections.suspect(used)
         if connection not in outdated:
             connections.offer(connection)

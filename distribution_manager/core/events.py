@@ -150,6 +150,19 @@ class LayoutChanged(msgspec.Struct, frozen=True):
     queue: QueueMetadata
 
 
+class EtcdSplitChanged(msgspec.Struct, frozen=True):
+    """``text``: which managers use another etcd (restored/etcd_split.py); "" if none is heard any more."""
+
+    text: str
+
+
+class RevocationCopied(msgspec.Struct, frozen=True):
+    """The access key or operator under ``key`` was removed here, as it had been in the etcd of ``manager``."""
+
+    key: str
+    manager: str
+
+
 class ReachChanged(msgspec.Struct, frozen=True):
     """``cut_off``: why this manager is cut off (reach.py); "" if it no longer is."""
 
@@ -178,6 +191,8 @@ Event = (
     | QueueRecordRestored
     | QueuesUnlisted
     | RecoveryNoticed
+    | EtcdSplitChanged
+    | RevocationCopied
     | LayoutChanged
     | ReachChanged
 )

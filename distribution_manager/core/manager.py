@@ -157,6 +157,7 @@ class ManagerCore:
         self._dispatchers = Dispatchers(env, self.router)
         self.upgrade = Upgrade(env)
         self.recoveries = Recoveries(env)
+        self.etcd_split = self.recoveries.split
         self.store_ages = StoreAges(env)
         self._shard_lists = ShardLists(env)
         self.unlisted = UnlistedQueues(env)
@@ -173,7 +174,7 @@ class ManagerCore:
             "cluster": self._version_changed,
             "recovery": lambda _: self.recoveries.drop_former_if_due(),
             "ages": self.store_ages.learn_from_etcd,
-            "snapshot": lambda _: self._suspect_restore(),
+            "snapshot": self._snapshot_read,
             "unreadable": self._readability_changed,
         }
         self._latency_report = LatencyReport(config.manager, config.region, self.directory, env.links)
@@ -244,6 +245,8 @@ class ManagerCore:
         now_ms, links = self.env.now.monotonic_ms, self.env.links
         late = self._ticked_ms is not None and now_ms - self._ticked_ms > 2 * HEARTBEAT_INTERVAL_MS
         self._ticked_ms = now_ms
+        self.etcd_split.tick()
+        self._follow_recovery()
         for node, link in list(links.nodes.items()):
             if late:
                 link.heard_ms = max(link.heard_ms, now_ms - SILENCE_BOUND_MS // 2)
@@ -252,7 +255,7 @@ class ManagerCore:
                 self.env.work.silent_nodes.append(node)
                 continue
             link.round_trip.under_way += 1
-            self.env.send(node, Ping(now_ms))
+            self.env.send(node, Ping(now_ms, self.etcd_split.report))
         for manager, other in links.managers.items():
             other.round_trip.under_way += 1
             self.env.send_to_manager(manager, ManagerPing(now_ms))
@@ -325,7 +328,7 @@ class ManagerCore:
         self._deleted_queues.node_up(node)
 
     def _follow_recovery(self) -> None:
-        """No link and no owner outlives a recovery. Their requests are retried."""
+        """No link and no owner outlives a recovery, or the fence of a split. Their requests are retried."""
         if self.recoveries.has_changed():
             self.reach.refuses_all = bool(self.recoveries.outdated_etcd)
             for node in [*self.env.links.nodes, *self.recoveries.parked]:
@@ -363,7 +366,7 @@ class ManagerCore:
                 link.round_trip.add(env.now.monotonic_ms - message.sent_at)
                 env.hear_clock(node, message.clock_ms, message.sent_at)
                 env.links.hear_load(node, message.load)
-                link.faults = message.faults
+                link.faults, link.etcd_reports = message.faults, message.etcd_reports
                 if not self.store_ages.hear(node, link.welcome.incarnation, message):
                     self.node_down(node)
                     return
@@ -586,6 +589,10 @@ class ManagerCore:
             self._suspect_restore()
         self.ownership.record_changed(shard)
         self._in_question.add(shard)
+
+    def _snapshot_read(self, _: str) -> None:
+        self.etcd_split.snapshot_read()
+        self._suspect_restore()
 
     def _suspect_restore(self) -> None:
         self._shard_lists.ask_again()

@@ -46,7 +46,7 @@ class Reach:
         self.doubt = ""
         """The same, but early and without hysteresis: for clients that change their manager at no cost."""
         self.refuses_all = False
-        """Its etcd is from before a recovery: it may admit clients by keys and policies that are long revoked."""
+        """Its etcd is not the cluster's: it may admit clients by keys and policies that are long revoked."""
         self._env = env
         self._set_of: dict[ShardKey, NodeSet] = {}
         self._shards = Counter[NodeSet]()

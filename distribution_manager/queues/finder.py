@@ -36,10 +36,12 @@ class QueueFinder(ShardCalls):
     def check_ready(self) -> None:
         """To be called before a request is authenticated.
 
-        Raises UnavailableError until this manager knows which queues and access keys there are.
+        Raises UnavailableError unless this manager knows which queues and access keys there are.
         """
         if not self._directory.synchronized:
             raise UnavailableError("This manager has not read etcd yet; retry the request.")
+        if self._driver.core.reach.refuses_all:
+            raise UnavailableError(self._driver.core.recoveries.outdated_etcd)
 
     def open_known_queue(
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]

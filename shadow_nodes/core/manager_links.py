@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from shadow_nodes.core.pending import LinkId, Pending
 from shadowq.now import Now
+from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
 from shadowq.protocol.node_messages import Echo, Hello, LinkState, Sighting, Sightings, Welcome
 from shadowq.protocol.versions import check_peer
@@ -25,6 +26,7 @@ class _Link:
         self.heard_ms = now.monotonic_ms
         self.bound_ms: int | None = None
         """That of its last Pulse."""
+        self.etcd_report: EtcdReport | None = None
         self.superseded = False
         """The same manager process has connected again. Messages that still arrive over this link are older, and
         ignored."""
@@ -74,6 +76,12 @@ class ManagerLinks:
     def process(self, link: LinkId) -> tuple[str, int]:
         known = self._links[link]
         return known.manager, known.process_id
+
+    def exchange_reports(self, link: LinkId, report: EtcdReport | None) -> tuple[EtcdReport, ...]:
+        """Keeps this manager's report, and returns those of the others."""
+        self._links[link].etcd_report = report
+        others = (known for other, known in self._links.items() if other != link and not known.superseded)
+        return tuple(known.etcd_report for known in others if known.etcd_report is not None)
 
     def echo(self, link: LinkId) -> None:
         """Shows a manager that sends pulses that it is heard."""

@@ -250,9 +250,9 @@ class NodeCore:
         identity = self._aging.identity
         write_stalled = self.out_of_room or (self._writing_ms or 0) >= NO_PROGRESS_MS
         faults = Faults(write_stalled, tuple(self.census.quarantined[:TROUBLED_SHARDS_MAX]))
-        self._pending.sends.append(
-            (link, Pong(message.sent_at, now.clock_ms, self.room.load, identity.age, identity.written_ms, faults))
-        )
+        reports = self._links.exchange_reports(link, message.etcd_report)
+        pong = Pong(message.sent_at, now.clock_ms, self.room.load, identity.age, identity.written_ms, faults, reports)
+        self._pending.sends.append((link, pong))
 
     def _pulse(self, link: LinkId, message: Pulse, now: Now) -> None:
         self._links.pulsed(link, message.bound_ms, now)

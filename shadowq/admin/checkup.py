@@ -62,12 +62,17 @@ class Checkup(ProcessCheckup):
     """``etcd``: whether each endpoint has a leader. ``certificates``: when each file expires, in Unix seconds.
 
     ``clock_off_ms``: how far its clock is ahead of most others. ``full_queues``: sends refused in the last minute.
+    ``foreign_etcd``, ``foreign_managers``: its endpoints that belong to another etcd cluster, and the managers that use
+    one. ``unregistered_managers``: those that nodes hear, and that its etcd lacks.
     """
 
     manager: str
     version: str
     etcd: dict[str, bool]
     etcd_full: bool | None
+    foreign_etcd: NotRequired[list[str]]
+    foreign_managers: NotRequired[list[str]]
+    unregistered_managers: NotRequired[list[str]]
     not_serving: NotRequired[str]
     refused: list[RefusedClient]
     full_queues: NotRequired[dict[str, int]]

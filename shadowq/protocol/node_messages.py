@@ -22,6 +22,7 @@ from shadowq.protocol.commands import (
     Value,
 )
 from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.recovery import FIRST_STANDING, Recovery, Standing
 
 
@@ -76,6 +77,8 @@ class Ping(Value, frozen=True, tag=2):
     """A heartbeat. ``sent_at`` is the sender's clock; the Pong returns it."""
 
     sent_at: int
+    etcd_report: EtcdReport | None = None
+    """Until my next Ping, put this into your Pongs to other managers."""
 
 
 class Fence(Value, frozen=True, tag=3):
@@ -348,6 +351,7 @@ class Pong(Value, frozen=True, tag=41):
     age: int = 0
     written_ms: int = 0
     faults: Faults = NO_FAULTS
+    etcd_reports: tuple[EtcdReport, ...] = ()
 
 
 class Fenced(Value, frozen=True, tag=42):

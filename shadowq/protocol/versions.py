@@ -31,6 +31,7 @@ an upgrade is finished, the former release can read everything.
        Recoveries from a minority (recovery.py); a recovered shard's outbox gets a new id.
     4  release 0.4
        Policies may have set operators and placeholders, and may name sessions and paths (WIDER_POLICIES).
+       Managers on different etcd clusters find each other through nodes (ETCD_REPORTS).
 
 docs/design/versions.md has the rules for changes.
 """
@@ -43,6 +44,8 @@ OLDEST = 1
 NEWEST = 4
 
 WIDER_POLICIES = 4
+ETCD_REPORTS = 3
+"""Release 0.4 sends them before its upgrade is finished, too: nothing stores them, and release 0.3 ignores them."""
 
 
 class WrongReleaseError(ProtocolError):

@@ -107,6 +107,37 @@ def _etcd(look: Look) -> Iterator[Finding]:
         yield Finding("etcd-member", endpoint, f"this etcd member does not answer {first_names(managers)}", remedy)
 
 
+def _split_etcd(look: Look) -> Iterator[Finding]:
+    """Managers cannot prove a split if they share no node, or run release 0.3. Their registries still show it."""
+    remedy = 'Keep one etcd cluster: see "Two etcd clusters" in docs/disasters.md.'
+    checkups = sorted(look.checkups.items())
+    pairs = {(name, other) for name, checkup in checkups for other in checkup.get("foreign_managers", ())}
+    if pairs:
+        name = min(pairs)[0]
+        others = first_names(sorted(other for one, other in pairs if one == name))
+        yield Finding("etcd-split", "etcd", f"{name} uses another etcd cluster than {others}", remedy)
+    for name, checkup in checkups:
+        if foreign := checkup.get("foreign_etcd"):
+            problem = f"its etcd endpoints span two clusters: it does not use {first_names(foreign)}"
+            yield Finding("etcd-endpoints", name, problem, remedy)
+    if not pairs:
+        yield from _unregistered_managers(look)
+
+
+def _unregistered_managers(look: Look) -> Iterator[Finding]:
+    """A manager that reports the loss of etcd has a finding of its own."""
+    with_etcd = {name: checkup for name, checkup in sorted(look.checkups.items()) if any(checkup["etcd"].values())}
+    lacking = defaultdict(list)
+    for name, checkup in with_etcd.items():
+        running = {*with_etcd, *(one for one in checkup.get("unregistered_managers", ()) if one not in look.checkups)}
+        for other in sorted(running - {name, *(one["name"] for one in checkup["managers"])}):
+            lacking[other].append(name)
+    for name, others in lacking.items():
+        problem = f"this manager runs, but is not in the etcd of {first_names(others)}, so it misses their revocations"
+        remedy = 'Check its log and its --etcd. If it reaches an etcd, see "Two etcd clusters" in docs/disasters.md.'
+        yield Finding("unregistered", name, problem, remedy)
+
+
 def _full_etcd(look: Look) -> Iterator[Finding]:
     if any(checkup["etcd_full"] for checkup in look.checkups.values()):
         problem = "it has reached its quota and rejects writes: no queue can be created, and not all can fail over"
@@ -156,6 +187,8 @@ def _links(look: Look) -> Iterator[Finding]:
     """Links that are down though both ends work: most often a firewall or a route between two regions."""
     down = defaultdict(list)
     for manager, checkup in sorted(look.checkups.items()):
+        if checkup.get("foreign_managers") and checkup.get("not_serving"):
+            continue  # it is fenced, and has given up its links
         for node in checkup["nodes"]:
             if not node["linked"] and any(row["linked"] for row in look.nodes[node["name"]]):
                 down[_pair(checkup["region"], node["region"])].append(f"{manager} to {node['name']}")
@@ -387,7 +420,7 @@ def _queues(names: list[str]) -> str:
 
 
 CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
-    *(_verdicts, _cut_off_managers),
+    *(_split_etcd, _verdicts, _cut_off_managers),
     *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
     *(_room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
     *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),

@@ -26,6 +26,10 @@ idle queue shows an early time. After that time:
 - messages that were received, deleted, purged or forwarded may be redelivered, and schedules may run again.
 An asynchronous queue may also lack sends that an earlier failover has lost.
 MESSAGES counts only proven changes. Later ones that have reached the survivor are kept, too."""
+FENCE_FIRST: Final = (
+    "Fence the lost machines first, with their managers and etcd members, and keep them down. This command cannot\n"
+    "tell whether they still serve behind a partition. If they do, or if they return, you get a split brain."
+)
 ETCD_FIRST: Final = (
     "etcd has no quorum, so this plan is from the manager's cache. Before you act, give etcd a quorum: restore its\n"
     "surviving member's database as a new etcd of one member, or start an empty one. docs/disasters.md has the\n"
@@ -116,8 +120,8 @@ def _is_resumed(plan: Plan) -> bool:
 def _plan_text(plan: Plan) -> Iterator[str]:
     if plan.outdated_etcd:
         yield (
-            f"The etcd of {plan.manager} is from before the last recovery, so the nodes refuse it.\n"
-            "If you have restored or replaced etcd, let them accept it. If it is that of lost regions, stop it instead."
+            f"The etcd of {plan.manager} is from before the last recovery, or other managers have used another one.\n"
+            "If you have restored or replaced etcd, let the nodes accept it. If it is that of lost regions, stop it."
         )
     yield from _tables(plan.queues)
     if plan.gives_up:
@@ -139,6 +143,8 @@ def _plan_text(plan: Plan) -> Iterator[str]:
         return
     if plan.lost and not _is_resumed(plan):
         yield "If those nodes can be brought back, do that instead: then nothing is lost."
+    if plan.lost or not plan.etcd_serves:
+        yield FENCE_FIRST
     if not plan.etcd_serves:
         yield ETCD_FIRST
     without = f" --without {' '.join(plan.lost)}" if plan.lost else ""

@@ -267,6 +267,51 @@ def test_an_interrupted_recovery_and_the_return_of_the_old_majority(site: Site) 
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("kept", ["old", "rebuilt"])
+def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> None:
+    choose, drop = PAGE["Two etcd clusters"]
+    (replace,) = PAGE["Some members are left"]
+    shop, (frankfurt, paris, london) = Shop(site), site.machines[:3]
+    site.run("shadowq keys create leaked --json > leaked.json")
+    (leaked,) = (key["access_key_id"] for key in site.json("keys list") if key["user"] == "leaked")
+    shop.work()
+    for machine in (frankfurt, paris):
+        machine.power_off()
+    wait_for(lambda: "Fence the lost machines first" in site.attempt(PLAN)[1], WAIT_S, "a plan that warns")
+    site.run(RENEW_ETCD)
+    wait_for(lambda: len(site.records("managers/")) == 1, WAIT_S, "the copied leases end")
+    site.run(f"shadowq keys revoke {leaked}")
+
+    london.signal(signal.SIGSTOP, "etcd")  # or the old managers would find the rebuilt etcd
+    for machine in (frankfurt, paris):
+        machine.boot()
+    site.run(
+        "for n in 1 2; do until curl -fs --cacert ca.crt --cert me.crt --key me.key https://127.0.$n.1:9424/readyz\n"
+        "do sleep 1; done; done"
+    )
+    london.signal(signal.SIGCONT, "etcd")
+    wait_for(lambda: "uses another etcd cluster" in london.log("manager"), WAIT_S, "london is fenced")
+    wait_for(lambda: "it was revoked in" in frankfurt.log("manager") + paris.log("manager"), WAIT_S)
+    assert site.json("doctor", ATTENTION)["findings"][0]["kind"] == "etcd-split"
+    with pytest.raises(ClientError, match="ServiceUnavailable"):
+        url_of(site.client(london, attempts=1), "orders")
+    shop.sqs = site.client(frankfurt)
+    shop.work()
+
+    if kept == "old":
+        site.run(choose + drop + replace.replace("q1.", "q3."))
+    else:
+        site.run("DROP=(q1.example.org q2.example.org)\n" + drop + replace + replace.replace("q1.", "q2."))
+    site.wait_until_complete()
+    for machine in (frankfurt, paris, london):
+        with pytest.raises(ClientError, match="InvalidClientTokenId"):
+            url_of(site.client(machine, "leaked.json"), "orders")
+    shop.sqs = site.client(london)
+    shop.check_nothing_is_lost()
+    assert "etcd" not in site.attempt("shadowq doctor")[1]
+
+
+@pytest.mark.long
 def test_the_survivor_has_lost_its_etcd_too(site: Site) -> None:
     stop, _, start, plan, _, _ = PAGE["No member is left"]
     shop = Shop(site)

@@ -52,6 +52,8 @@ from distribution_manager.core.cluster.redrive_tasks import RedriveTasks, decode
 from distribution_manager.core.cluster.transactions import Change, KeyValue, Outcome, Snapshot
 from shadowq.protocol.commands import ShardKey
 
+REVOCATIONS_KEPT_MAX = 100
+
 
 class Unreadable(msgspec.Struct, frozen=True):
     """An unreadable value, identified by its mod_revision. ``reason``: a sentence that names the key."""
@@ -98,7 +100,7 @@ _KINDS = {
 
 
 class Directory:
-    def __init__(self) -> None:
+    def __init__(self) -> None:  # noqa: PLR0915 (each table has a docstring)
         self.managers: dict[str, ManagerRecord] = {}
         self.nodes: dict[str, NodeRecord] = {}
         self.queues: dict[str, QueueMetadata] = {}
@@ -118,6 +120,8 @@ class Directory:
         self.access_keys: dict[str, AccessKeyRecord] = {}
         self.operators: dict[str, OperatorRecord] = {}
         """By name."""
+        self.revocations: dict[str, int] = {}
+        """The last access keys and operators whose removal the watch has brought: ``created_ms`` by key in etcd."""
         self.redrives: dict[str, RedriveTasks] = {}
         """By queue id."""
         self.latencies: dict[str, LatencyRecord] = {}
@@ -185,6 +189,7 @@ class Directory:
         for item in snapshot.items:
             # after a restore the same revision can belong to another value
             self._revisions.pop(item.key, None)
+            self.revocations.pop(item.key, None)
             self.learn(item)
         self.synchronized = True
         self.changed.append(("snapshot", ""))
@@ -192,10 +197,18 @@ class Directory:
     def changes(self, changes: list[Change]) -> None:
         for change in changes:
             if change.value is None:
+                self._note_revocation(change.key)
                 self._forget(change.key, change.mod_revision)
                 self._removal_revision = change.mod_revision
             else:
+                self.revocations.pop(change.key, None)
                 self.learn(KeyValue(change.key, change.value, change.mod_revision))
+
+    def _note_revocation(self, key: str) -> None:
+        if (created_ms := self.credential_created_ms(key)) is not None:
+            self.revocations[key] = created_ms
+            if len(self.revocations) > REVOCATIONS_KEPT_MAX:
+                del self.revocations[next(iter(self.revocations))]
 
     def outcome(self, outcome: Outcome) -> None:
         """Takes over the values that one of our own transactions has read.
@@ -376,6 +389,16 @@ class Directory:
             if self.age_ms:
                 raise UnreadableValueError("This manager does not know the access key, and cannot reach etcd.")
         return record
+
+    def credential_created_ms(self, key: str) -> int | None:
+        """None unless this key in etcd holds an access key or an operator."""
+        prefix, _, name = key.partition("/")
+        record = self._tables[prefix].get(name) if prefix in {"keys", "operators"} else None
+        return None if record is None else int(record.created_ms)
+
+    def revision(self, key: str) -> int:
+        """The mod_revision of a key that this copy has."""
+        return self._revisions[key]
 
     def metadata(self, shard: ShardKey) -> QueueMetadata | None:
         return self.queues.get(queue_id_of(shard))

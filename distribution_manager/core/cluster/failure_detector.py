@@ -15,6 +15,7 @@ from distribution_manager.core.cluster.manager_messages import Greeting, Manager
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.limits import FIRST_LINKS_MS, LAPSE_COUNTS_MS, UNSEEN_GRACE_MS, WELL_AFTER_MS
+from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import NO_FAULTS, LinkState, Load, Sighting, Welcome
 
@@ -81,6 +82,7 @@ class NodeLink:
         self.round_trip = round_trip
         self.load = Load()
         self.faults = NO_FAULTS
+        self.etcd_reports: tuple[EtcdReport, ...] = ()
         self.sightings: dict[str, Sighting] = {}
         """What the node reports of each manager."""
         self.lapses_ended_ms: dict[str, int] = {}
@@ -219,6 +221,11 @@ class FailureDetector:
         """Whether we are linked with this process, and not with an earlier or later one of the same manager."""
         link = self.managers.get(process.manager)
         return link is not None and link.process_id == process.process_id
+
+    def seen_running(self) -> dict[int, str]:
+        """The managers with which some node reports a working link, by process id."""
+        sightings = (one for link in self.nodes.values() for one in link.sightings.values())
+        return {one.process_id: one.manager for one in sightings if one.state in _RUNNING}
 
     def is_seen_running(self, process: ManagerProcess) -> bool:
         """Whether some node reports a working link with this process."""

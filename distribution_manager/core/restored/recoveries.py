@@ -2,7 +2,8 @@
 
 Model: the manager passes the newest recovery that it knows on to every node. A link whose store or etcd does not fit is
 *parked*: it stays open, and counts as down. So a lost region that returns stops as soon as it meets a survivor.
-Invariant: a manager whose etcd lacks the newest recovery has no node, and so commits and erases nothing.
+Invariant: a manager whose etcd lacks the newest recovery, or has lost a split (etcd_split.py), has no node, and so
+commits and erases nothing.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from distribution_manager.core.cluster.records import RECOVERY_KEY, RecoveryReco
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Snapshot, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecoveryNoticed
+from distribution_manager.core.restored.etcd_split import EtcdSplit
 from shadowq.now import utc_text
 from shadowq.protocol.node_messages import LinkState, Ping, Recovered, Sightings, ToManager, Welcome
 from shadowq.protocol.recovery import NO_RECOVERY, given_up_text
@@ -33,7 +35,8 @@ class Recoveries:
         self._sighted: dict[str, dict[str, LinkState]] = {}
         """By parked node: the state of each manager's link to it."""
         self._env = env
-        self._acted_on = 0, 0
+        self.split = EtcdSplit(env)
+        self._acted_on = (0, 0), ""
         self._former: tuple[Directory, int] | None = None
 
     @property
@@ -46,7 +49,7 @@ class Recoveries:
     def outdated_etcd(self) -> str:
         """Why this manager must not use its etcd; "" if it may."""
         if self.recorded.recovery.rank >= self.newest.rank:
-            return ""
+            return self.split.fenced
         return (
             f"this manager's etcd lacks the recovery of {utc_text(self.newest.number)}: give it the members of the "
             "recovered etcd. If etcd was restored or replaced since, run shadowq recover"
@@ -63,6 +66,8 @@ class Recoveries:
         elif not self.outdated_etcd:
             self.parked.pop(node, None)
             return True
+        elif self.split.fenced:
+            self._ping(node)
         self.parked[node] = welcome
         self._unanswered.discard(node)
         self._sighted[node] = {}
@@ -85,8 +90,12 @@ class Recoveries:
                 del self.parked[node]
                 work.silent_nodes.append(node)
             else:
-                work.to_nodes.setdefault(node, []).append(Ping(now_ms))
+                self._ping(node)
         self._pinged_ms, self._unanswered = now_ms, set(self.parked)
+
+    def _ping(self, node: str) -> None:
+        report = self.split.report if self.split.fenced else None
+        self._env.work.to_nodes.setdefault(node, []).append(Ping(self._env.now.monotonic_ms, report))
 
     def foreign_managers(self) -> list[str]:
         """Those that reach a kept store, and are not in this etcd. They may be serving with the recovered one."""
@@ -95,10 +104,13 @@ class Recoveries:
         return sorted(alive - {self._env.me.manager, *self._env.directory.managers})
 
     def has_changed(self) -> bool:
-        """Whether etcd or a node has told of another recovery since the last call. All links must begin anew then."""
+        """Whether the last recovery or the fence has changed since the last call. All links must begin anew then."""
         recorded = self.recorded.recovery
         self.newest = max(self.newest, recorded, key=lambda one: one.rank)
-        before, self._acted_on = self._acted_on, (recorded.number, self.newest.number)
+        numbers = recorded.number, self.newest.number
+        if numbers != self._acted_on[0]:
+            self.split.lift()
+        before, self._acted_on = self._acted_on, (numbers, self.split.fenced)
         if before == self._acted_on:
             return False
         if self.outdated_etcd and self._env.directory.synchronized:

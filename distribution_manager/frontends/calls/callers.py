@@ -104,6 +104,7 @@ class Caller:
         call = Call(self, action)
         before = ORIGIN.set(call.origin)
         try:
+            self.gate.queues.check_ready()
             if isinstance(self.gate.keys, KeyRing):
                 key = self._look_up_key(self.gate.keys)
                 if limited:

@@ -267,3 +267,21 @@ def test_refusals_of_all_managers_count_together(look: Look) -> None:
         report["refused"] = [{"client": "10.0.0.1", "code": code, "requests": count} for code, count in counts.items()]
     assert found(look) == [("refused", "InvalidClientTokenId"), ("refused", "RequestThrottled")]
     assert [limit.where for limit in limits(look)] == ["RequestThrottled"]
+
+
+def test_two_etcds_are_not_blamed_on_the_network(look: Look) -> None:
+    look.checkups["m-a"] |= {"foreign_managers": ["m-c"], "foreign_etcd": ["e3"]}
+    look.checkups["m-c"] |= {"foreign_managers": ["m-a", "m-b"], "not_serving": "fenced", "managers": []}
+    for node in look.checkups["m-c"]["nodes"]:
+        node["linked"] = False
+    assert found(look) == [("etcd-split", "etcd"), ("etcd-endpoints", "m-a"), ("cut-off", "m-c")]
+
+
+def test_a_split_that_no_manager_has_proven(look: Look) -> None:
+    for name in "m-a", "m-b":
+        del look.checkups[name]["managers"][-1]
+    assert found(look) == [("unregistered", "m-c")]
+    del look.checkups["m-c"]
+    assert found(look) == []
+    look.checkups["m-a"]["unregistered_managers"] = ["m-c"]
+    assert found(look) == [("unregistered", "m-c")]
