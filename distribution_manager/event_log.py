@@ -82,7 +82,7 @@ def log_event(event: Event, key_prefix: str) -> None:  # noqa: PLR0912 (one case
         case EtcdSplitChanged(""):
             log.info("no manager with another etcd cluster is heard any more")
         case RevocationCopied(key, manager):
-            log.warning("removed %s: it was revoked in the etcd cluster of %s", key, manager)
+            log.warning("removed %s: it was revoked in another etcd cluster, which %s has used", key, manager)
         case RecoveryNoticed(text) | EtcdSplitChanged(text):
             log.error("%s", text)
         case LayoutChanged(queue):

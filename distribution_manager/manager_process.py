@@ -150,6 +150,7 @@ class Manager:
             self.coordination,
             self.links,
         )
+        self.driver.core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
         self.peers = PeerHttp(resolver, secret, link_settings.client_tls)
         self._heard_peers = HeardPeers(self.driver.core, resolver, secret, link_settings.client_tls)
         self.nodes = Nodes(self.driver, self.coordination, self.peers, config.cluster)

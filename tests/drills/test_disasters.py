@@ -16,7 +16,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.drills.disasters.ledger import Belongings, Ledger, create, drain, load, url_of, wait_for_more
-from tests.drills.disasters.site import PAGE, PRODUCTION, UNITS, WAIT_S, Site, empty_site
+from tests.drills.disasters.site import PAGE, PRODUCTION, UNITS, WAIT_S, Machine, Site, empty_site
 from tests.postgres_server import PostgresServer, options_for
 from tests.waiting import wait_for
 
@@ -266,6 +266,12 @@ def test_an_interrupted_recovery_and_the_return_of_the_old_majority(site: Site) 
     shop.check_shadows("frankfurt paris london")
 
 
+def wait_until_ready(site: Site, *machines: Machine) -> None:
+    for machine in machines:
+        ask = f"curl -fs --cacert ca.crt --cert me.crt --key me.key https://{machine.address}:9424/readyz"
+        site.run(f"until {ask}; do sleep 1; done")
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("kept", ["old", "rebuilt"])
 def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> None:
@@ -279,16 +285,15 @@ def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> N
         machine.power_off()
     wait_for(lambda: "Fence the lost machines first" in site.attempt(PLAN)[1], WAIT_S, "a plan that warns")
     site.run(RENEW_ETCD)
+    site.run("""setting $GOOD manager.toml 'etcd = "q3.example.org:2379"'""")  # or it would find the old etcd
+    site.run("ssh root@$GOOD systemctl restart shadowq-manager; until shadowq keys list; do sleep 1; done")
     wait_for(lambda: len(site.records("managers/")) == 1, WAIT_S, "the copied leases end")
     site.run(f"shadowq keys revoke {leaked}")
 
     london.signal(signal.SIGSTOP, "etcd")  # or the old managers would find the rebuilt etcd
     for machine in (frankfurt, paris):
         machine.boot()
-    site.run(
-        "for n in 1 2; do until curl -fs --cacert ca.crt --cert me.crt --key me.key https://127.0.$n.1:9424/readyz\n"
-        "do sleep 1; done; done"
-    )
+    wait_until_ready(site, frankfurt, paris)
     london.signal(signal.SIGCONT, "etcd")
     wait_for(lambda: "uses another etcd cluster" in london.log("manager"), WAIT_S, "london is fenced")
     wait_for(lambda: "it was revoked in" in frankfurt.log("manager") + paris.log("manager"), WAIT_S)

@@ -189,15 +189,16 @@ class Directory:
         for item in snapshot.items:
             # after a restore the same revision can belong to another value
             self._revisions.pop(item.key, None)
-            self.revocations.pop(item.key, None)
             self.learn(item)
         self.synchronized = True
         self.changed.append(("snapshot", ""))
 
     def changes(self, changes: list[Change]) -> None:
+        removals = Counter(change.mod_revision for change in changes if change.value is None)
         for change in changes:
             if change.value is None:
-                self._note_revocation(change.key)
+                if removals[change.mod_revision] == 1:  # whoever wipes a range of etcd revokes nothing
+                    self._note_revocation(change.key)
                 self._forget(change.key, change.mod_revision)
                 self._removal_revision = change.mod_revision
             else:

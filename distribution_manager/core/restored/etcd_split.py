@@ -11,6 +11,7 @@ The fence outlasts the other side's silence. docs/design/restored-etcd.md has th
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -46,6 +47,8 @@ class EtcdSplit:
         """Why this manager must not use its etcd; "" if it may."""
         self.rivals: dict[int, str] = {}
         """The managers that are known to use another etcd, by process id."""
+        self.has_foreign_endpoint: Callable[[], bool] = lambda: False
+        """Whether a second cluster answers this manager. It may have come from there before it knew."""
         self._env = env
         self._since_ms = 0
         self._revision = ABSENT
@@ -86,7 +89,9 @@ class EtcdSplit:
             return
         self.report = self._own_report(reports) if self.strangers() else None
         for rival in rivals:
-            self._copy_revocations(rival)
+            self._copy_revocations(rival.manager, rival.revocations)
+        if self.has_foreign_endpoint():
+            self._copy_revocations(self._env.me.manager, self._env.directory.revocations)
         serving = [one for one in foreign.values() if not one.fenced]
         if self.report is not None and serving and not self._reading:
             self._read(self.report, serving[: READS_MAX - 1])
@@ -160,7 +165,7 @@ class EtcdSplit:
             self._proofs[one.process_id] = proof
 
     def _decide(self, own: EtcdReport, rival: EtcdReport) -> None:
-        self._copy_revocations(rival)
+        self._copy_revocations(rival.manager, rival.revocations)
         if own.side.rank > rival.side.rank:
             self._set_rivals(self.rivals | {rival.process_id: rival.manager})
             return
@@ -180,16 +185,16 @@ class EtcdSplit:
             self._env.log(EtcdSplitChanged(text if rivals else ""))
         self.rivals = rivals
 
-    def _copy_revocations(self, rival: EtcdReport) -> None:
+    def _copy_revocations(self, manager: str, revocations: dict[str, int]) -> None:
         """A revocation was acknowledged, whichever etcd took it."""
 
         def removed(key: str, outcome: Outcome | None) -> None:
             self._removing.discard(key)
             if outcome is not None and outcome.succeeded:
-                self._env.log(RevocationCopied(key, rival.manager))
+                self._env.log(RevocationCopied(key, manager))
 
         directory = self._env.directory
-        for key, created_ms in rival.revocations.items():
+        for key, created_ms in revocations.items():
             if directory.credential_created_ms(key) == created_ms and key not in self._removing:
                 self._removing.add(key)
                 removal = Transaction([Compare(key, directory.revision(key))], [Remove(key)])

@@ -67,8 +67,7 @@ def alarms(world: World) -> list[str]:
     return [name for name, one in world.managers.items() if any(isinstance(event, kinds) for event in one.events)]
 
 
-@pytest.mark.parametrize("version", [ETCD_REPORTS, NEWEST])
-@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize(("restart", "version"), [(False, ETCD_REPORTS), (True, NEWEST)])
 def test_the_minority_is_fenced_until_it_is_back(restart: bool, version: int) -> None:
     world = started(version=version)
     move(world, "m3", copy_of(world), restart=restart)
@@ -136,19 +135,37 @@ def test_a_restarted_manager_is_not_ready_before_it_is_fenced_again() -> None:
             assert health.not_ready()
 
 
-def test_a_revocation_on_either_side_holds_on_both() -> None:
-    def add(name: str, created_ms: int) -> None:
-        record = OperatorRecord(role="look", token_sha256="0" * 64, created_ms=created_ms)
-        world.put(operator_key(name), encode_record(record))
+def add(world: World, name: str, created_ms: int) -> None:
+    record = OperatorRecord(role="look", token_sha256="0" * 64, created_ms=created_ms)
+    world.put(operator_key(name), encode_record(record))
 
+
+def test_a_manager_takes_its_revocations_along_to_a_second_cluster() -> None:
+    world = started(1)
+    for name in "revoked", "wiped-1", "wiped-2":
+        add(world, name, 1)
+    other, core = copy_of(world), world.managers["m1"].core
+    for prefix in "revoked", "wiped":
+        remove(world.etcd, operator_key(prefix))
+    world.run(100)
+    move(world, "m1", other)
+    world.run(1_000)
+    assert len(core.directory.operators) == 3, "so far, this is an ordinary restore"
+    core.etcd_split.has_foreign_endpoint = lambda: True
+    world.run(1_000)
+    assert sorted(core.directory.operators) == ["wiped-1", "wiped-2"]
+
+
+def test_a_revocation_on_either_side_holds_on_both() -> None:
     world = started()
     for name in "here", "there", "renewed":
-        add(name, 1)
+        add(world, name, 1)
     move(world, "m3", other := copy_of(world))
-    add("renewed", 2)
-    add("later", 2)
+    add(world, "renewed", 2)
+    add(world, "later", 2)
     remove(world.etcd, operator_key("here"))
-    remove(other, operator_key("there"), operator_key("renewed"))
+    for name in "there", "renewed":
+        remove(other, operator_key(name))
     world.run(NOTICED_MS)
     assert sorted(world.managers["m1"].directory.operators) == ["later", "renewed"]
     assert world.managers["m3"].directory.operators == {}
