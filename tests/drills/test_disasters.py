@@ -5,6 +5,7 @@ Each test unpacks all blocks of its sections, so a block that is added to the pa
 
 from __future__ import annotations
 
+import json
 import signal
 import sys
 import time
@@ -279,18 +280,19 @@ def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> N
     (replace,) = PAGE["Some members are left"]
     shop, (frankfurt, paris, london) = Shop(site), site.machines[:3]
     site.run("shadowq keys create leaked --json > leaked.json")
-    (leaked,) = (key["access_key_id"] for key in site.json("keys list") if key["user"] == "leaked")
+    leaked = json.loads((site.desk / "leaked.json").read_text())["AccessKeyId"]
+    for machine in (frankfurt, paris, london):  # or a slow member could send a manager to the other side
+        site.run(f"""setting {machine.address} manager.toml 'etcd = "{machine.address}:2379"'""")
     shop.work()
     for machine in (frankfurt, paris):
         machine.power_off()
     wait_for(lambda: "Fence the lost machines first" in site.attempt(PLAN)[1], WAIT_S, "a plan that warns")
     site.run(RENEW_ETCD)
-    site.run("""setting $GOOD manager.toml 'etcd = "q3.example.org:2379"'""")  # or it would find the old etcd
     site.run("ssh root@$GOOD systemctl restart shadowq-manager; until shadowq keys list; do sleep 1; done")
     wait_for(lambda: len(site.records("managers/")) == 1, WAIT_S, "the copied leases end")
     site.run(f"shadowq keys revoke {leaked}")
 
-    london.signal(signal.SIGSTOP, "etcd")  # or the old managers would find the rebuilt etcd
+    london.signal(signal.SIGSTOP, "etcd")  # until the old side has both its managers
     for machine in (frankfurt, paris):
         machine.boot()
     wait_until_ready(site, frankfurt, paris)
@@ -299,7 +301,7 @@ def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> N
     wait_for(lambda: "it was revoked in" in frankfurt.log("manager") + paris.log("manager"), WAIT_S)
     assert site.json("doctor", ATTENTION)["findings"][0]["kind"] == "etcd-split"
     with pytest.raises(ClientError, match="ServiceUnavailable"):
-        url_of(site.client(london, attempts=1), "orders")
+        site.client(london, attempts=1).get_queue_url(QueueName="orders")
     shop.sqs = site.client(frankfurt)
     shop.work()
 
@@ -310,7 +312,7 @@ def test_the_lost_regions_return_before_the_recovery(site: Site, kept: str) -> N
     site.wait_until_complete()
     for machine in (frankfurt, paris, london):
         with pytest.raises(ClientError, match="InvalidClientTokenId"):
-            url_of(site.client(machine, "leaked.json"), "orders")
+            site.client(machine, "leaked.json").get_queue_url(QueueName="orders")
     shop.sqs = site.client(london)
     shop.check_nothing_is_lost()
     assert "etcd" not in site.attempt("shadowq doctor")[1]

@@ -13,12 +13,13 @@ from aiohttp.test_utils import TestServer
 from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
+from distribution_manager.queues.errors import UnavailableError
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
 from shadowq.terminal import FAILED
 from shadowq_tools import cli
-from tests.unit.distribution_manager.memory_manager import start_memory_manager
+from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 SECRET = "correct horse battery staple"
 
@@ -42,9 +43,15 @@ class Shell:
 
 
 @pytest.fixture
-async def shell(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> AsyncIterator[Shell]:
-    manager = await start_memory_manager()
-    manager.start()
+async def manager() -> AsyncIterator[MemoryManager]:
+    made = await start_memory_manager()
+    made.start()
+    yield made
+    await made.close()
+
+
+@pytest.fixture
+async def shell(manager: MemoryManager, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> AsyncIterator[Shell]:
     await manager.queues.create_queue("orders", {}, {})
     app = web.Application()
     secret = ClusterSecret(SECRET)
@@ -53,7 +60,6 @@ async def shell(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> AsyncIter
     AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health).mount(app)
     async with TestServer(app) as server:
         yield Shell(f"{server.host}:{server.port}", tmp_path, capsys)
-    await manager.close()
 
 
 async def added(shell: Shell, name: str, role: str) -> str:
@@ -80,6 +86,18 @@ async def test_each_role_includes_those_before_it(shell: Shell, arguments: list[
         _, _, error = await shell.run(await added(shell, role, role), *arguments)
         refused = f"operator {role} has the role {role}, and this needs {needed}" in error
         assert refused == (roles.index(role) < roles.index(needed)), error
+
+
+async def test_a_manager_with_the_wrong_etcd_can_only_be_looked_at(manager: MemoryManager, shell: Shell) -> None:
+    token = await added(shell, "ann", "administer")
+    manager.core.etcd_split.fenced = "another etcd"
+    manager.enter()
+    manager.core.tick()
+    for arguments in (["operators", "remove", "ann"], ["log", "orders", "--bodies"], ["drain", "n1"]):
+        assert "another etcd" in (await shell.run(token, *arguments))[2]
+    assert (await shell.run(token, "operators", "list"))[0] == 0
+    with pytest.raises(UnavailableError, match="another etcd"):
+        manager.queues.check_ready()
 
 
 async def test_the_log_says_who_changed_what(shell: Shell, caplog: pytest.LogCaptureFixture) -> None:
