@@ -29,7 +29,11 @@ SEEDS = {
     "files": (3, 30),
 }
 """By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
-QUICK_SEEDS = {"swarm": 6, "all": 2, **dict.fromkeys(("tasks", "outages", "single", "shards", "async", "repairs", "files"), 1)}
+QUICK_SEEDS = {
+    "swarm": 6,
+    "all": 2,
+    **dict.fromkeys(("tasks", "outages", "single", "shards", "async", "repairs", "files"), 1),
+}
 """How many of them ``make test`` runs."""
 QUICK_REGRESSIONS, SHORT_REGRESSIONS = 3, 13
 """``make test`` and CI run the newest seeds of seeds.txt. Changes of the plan make other runs of older ones."""
