@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import get_args
 
 import pytest
 
+from shadowq.protocol.commands import Command, decode_entry
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.integration.test_releases import needs_history
 from tests.recorded_logs import compute, load, replay
@@ -19,6 +21,12 @@ def test_recorded_logs_lead_to_the_same_states(version: int) -> None:
     """If the rules of a version that no release has yet were changed on purpose: python -m tests.recorded_logs."""
     for number, log in enumerate(load(version)):
         assert replay(log) == log.digests, f"log {number}"
+
+
+def test_the_newest_logs_have_every_command() -> None:
+    """Otherwise a release would leave the rules of the missing ones unguarded."""
+    entries = [decode_entry(data) for log in load(NEWEST) for data in log.entries]
+    assert {type(one.command) for entry in entries for one in entry.operations} == set(get_args(Command))
 
 
 @needs_history
