@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from shadowq.client.attempts import Attempt, Attempts
-from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S
+from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S, is_ready
 from shadowq.contrib.http_messages import encode_request, read_response
 
 CONNECT_S_MAX: Final = 5.0
@@ -120,15 +120,15 @@ class Connections:
             time.sleep(TICK_S)
 
     def _probe(self, index: int) -> None:
-        """Release 0.2 answers with a 4xx, which is a sign of life. The connection is then ready for a failover."""
+        """The connection is then ready for a failover."""
         problem = "the probe has failed"
         try:
             request = _Request("GET", "/readyz", b"", {"host": authority_of(*self._hosts[index])})
             try:
-                status, _ = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
+                status, body = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
             except ConnectionError:  # perhaps only an idle connection was closed
-                status, _ = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
-            problem = "" if status < 500 else f"not ready: HTTP {status}"
+                status, body = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
+            problem = "" if is_ready(status, body) else f"not ready: HTTP {status}"
         except OSError as error:
             problem = str(error) or problem
         finally:

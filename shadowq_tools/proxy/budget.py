@@ -37,9 +37,13 @@ class Share:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._budget.free += self._held
+        self.release()
         if self._overdraws:
             self._budget.overdraft.release()
+
+    def release(self) -> None:
+        self._budget.free += self._held
+        self._held = 0
 
     def take(self, size: int) -> bool:
         """Returns whether it fits."""

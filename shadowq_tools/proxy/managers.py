@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final
 
 from shadowq.background_tasks import BackgroundTasks
-from shadowq.client.failover import PROBE_TIMEOUT_S, SILENCE_S_MIN, TICK_S, Failover
+from shadowq.client.failover import PROBE_TIMEOUT_S, SILENCE_S_MIN, TICK_S, Failover, is_ready
 from shadowq.logs import printable
 from shadowq_tools.proxy.budget import Share
 from shadowq_tools.proxy.connections import Connections, NoAnswerError, Request
@@ -192,8 +192,8 @@ class Managers:
 
 
 def _problem_in(answer: Answer) -> str:
-    """Of a probe. Release 0.2.0 has no /readyz at this port, and answers with a 4xx if it serves."""
-    if answer.status < 500:
+    """Of a probe."""
+    if is_ready(answer.status, answer.body):
         return ""
     return f"HTTP status {answer.status}: {printable(answer.body[:REASON_BYTES_MAX].decode(errors='replace').strip())}"
 

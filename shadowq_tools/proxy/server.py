@@ -24,6 +24,7 @@ from shadowq_tools.proxy import sqs
 from shadowq_tools.proxy.budget import CALL_BYTES, Budget, Share
 from shadowq_tools.proxy.config import ProxyConfig
 from shadowq_tools.proxy.connections import PIECE_BYTES, Connections, Request, end_to_end
+from shadowq_tools.proxy.heads import HeadGuard
 from shadowq_tools.proxy.managers import Managers, UnansweredError
 
 CONNECTIONS_MAX: Final = 4096
@@ -115,11 +116,16 @@ class Proxy:
         server = self._runner.server
         assert server is not None, "setup() runs before the socket listens"
         if len(server.connections) < CONNECTIONS_MAX:
-            return server()
+            return HeadGuard(server(), self._budget)
         log.warning("%d connections are open: a further one is closed", CONNECTIONS_MAX)
         return _Closer()
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
+        guard = request.transport and request.transport.get_protocol()
+        with guard.handling(request.content) if isinstance(guard, HeadGuard) else contextlib.nullcontext():
+            return await self._serve(request)
+
+    async def _serve(self, request: web.Request) -> web.StreamResponse:
         match request.method, request.raw_path:  # with a query, these are paths of queues
             case "GET" | "HEAD", "/healthz":
                 return health_answer("alive", self.not_alive())

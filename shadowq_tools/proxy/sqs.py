@@ -16,6 +16,7 @@ REQUEST_BYTES_MAX: Final = 8 * MIB
 """A manager's default."""
 WITH_QUEUE_URLS: Final = frozenset({"CreateQueue", "GetQueueUrl", "ListDeadLetterSourceQueues", "ListQueues"})
 IDEMPOTENT: Final = WITH_QUEUE_URLS | {
+    "AssumeRoleWithWebIdentity",
     "ChangeMessageVisibility",
     "ChangeMessageVisibilityBatch",
     "DeleteMessage",
@@ -27,8 +28,8 @@ IDEMPOTENT: Final = WITH_QUEUE_URLS | {
     "SendMessage",
     "SendMessageBatch",
 }
-"""Sends and receives are so by their invocation id. The others are not among them because an abandoned attempt may run
-after its retry was answered: a late PurgeQueue deletes newer messages, a late SetQueueAttributes undoes a newer one."""
+"""Those that change something are so by their invocation id. The others are left to the SDK's own retries: a cluster
+before version 4 would run them twice, and a second PurgeQueue deletes newer messages."""
 
 _ACTION: Final = re.compile(rb"(?:^|&)Action=([^&]{0,64})")
 _URL_BASE: Final = re.compile(rb'(?<=[">])https?://[^"<]*(?=/\d{12}/[^/"<]+["<])')

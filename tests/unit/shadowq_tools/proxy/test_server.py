@@ -8,6 +8,7 @@ import json
 import logging
 import socket
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 import pytest
@@ -16,8 +17,8 @@ from aiohttp import web
 from shadowq.client import failover
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.limits import MIB
-from shadowq_tools.proxy import managers, server, sqs
-from shadowq_tools.proxy.budget import Budget
+from shadowq_tools.proxy import heads, managers, server, sqs
+from shadowq_tools.proxy.budget import Budget, Share
 from shadowq_tools.proxy.config import ProxyConfig
 from shadowq_tools.proxy.server import Proxy
 
@@ -40,6 +41,7 @@ class Fake:
     calls: str = "answer"
     dark: bool = False
     url: str = ""
+    probes: tuple[int, str] = (200, "ready")
     seen: list[tuple[str, dict[str, str], bytes]] = field(default_factory=list)
     hung_up: int = 0
     release: asyncio.Event = field(default_factory=asyncio.Event)
@@ -48,7 +50,8 @@ class Fake:
         if request.raw_path == "/readyz":
             if self.dark:
                 await self.release.wait()
-            return web.Response(status=503, text="cut off") if self.calls == "cut off" else web.Response()
+            status, text = (503, "cut off") if self.calls == "cut off" else self.probes
+            return web.Response(status=status, text=text)
         headers = {name.lower(): value for name, value in request.headers.items()}
         self.seen.append((request.raw_path, headers, await request.content.read()))
         self.dark = self.dark or self.calls == "dark"
@@ -282,6 +285,47 @@ async def test_answers_that_do_not_fit_take_turns(site: Site) -> None:
 async def test_bad_requests_stay_here(site: Site, line: str, more: str, status: int) -> None:
     assert (await site.ask(line, b"", more))[0] == status
     assert site.a.seen == []
+
+
+@pytest.mark.parametrize(
+    ("probes", "chosen"), [((404, "no route"), b"b"), ((301, ""), b"b"), ((403, "<ErrorResponse>of 0.2"), b"a")]
+)
+async def test_only_a_manager_passes_a_probe(site: Site, probes: tuple[int, str], chosen: bytes) -> None:
+    site.a.probes = probes
+    assert await site.call("PurgeQueue") == (200, chosen)
+
+
+async def test_a_request_for_credentials_fails_over(site: Site) -> None:
+    site.a.calls = "drop"
+    assert await site.ask("POST /", b"Action=AssumeRoleWithWebIdentity", FORM) == (200, b"b")
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+async def test_an_unfinished_head_has_a_deadline(site: Site, is_first: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if is_first:
+        monkeypatch.setattr(heads, "HEAD_S_MAX", 0.01)
+        reader, writer = await asyncio.open_connection(*site.address)
+    else:
+        site.a.calls = "hold"
+        reader, writer = await site.send("POST /", b"{}", *json_fields("ListQueues"))
+        await until(lambda: site.a.seen)
+        monkeypatch.setattr(heads, "HEAD_S_MAX", 0.01)
+        site.a.release.set()
+    writer.write(b"POST / HTTP/1.1\r\nHost")
+    with suppress(ConnectionError):
+        await reader.read()
+    writer.transport.abort()
+
+
+async def test_an_unfinished_head_counts_against_the_budget(site: Site) -> None:
+    reader, writer = await asyncio.open_connection(*site.address)
+    writer.write(head := b"POST / HTTP/1.1\r\na: " + b"x" * 5_000)
+    await until(lambda: site.budget.free == BUDGET_BYTES - len(head))
+    with Share(site.budget) as others, suppress(ConnectionError):
+        others.take(site.budget.free)
+        writer.write(b"x")
+        assert await reader.read() == b""
+    writer.transport.abort()
 
 
 async def test_connections_are_bounded(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
