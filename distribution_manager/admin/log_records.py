@@ -115,7 +115,8 @@ def _described(  # noqa: PLR0911, PLR0912 - a table
             return {"operation": "send", "messages": _joined(ids, contents)}
         case commands.Receive():
             fields = msgspec.structs.asdict(command).items()
-            return {"operation": "receive"} | {name: one for name, one in fields if name not in ("calls", "attempt")}
+            hidden = commands.Attempted.__struct_fields__
+            return {"operation": "receive"} | {name: one for name, one in fields if name not in hidden}
         case commands.Recall():
             return {"operation": "retry"}
         case commands.ListBars() | commands.Bars():

@@ -23,6 +23,7 @@ from distribution_manager.core.events import Event, OwnerEvent
 from distribution_manager.core.idleness import Idleness
 from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
 from distribution_manager.core.news import News
+from distribution_manager.core.recent_calls import RecentCalls
 from distribution_manager.core.timers import Timers
 from shadowq.now import Now
 from shadowq.protocol.commands import ShardKey
@@ -72,6 +73,7 @@ class Environment:
         self.links = FailureDetector()
         self.news = News()
         self.idleness = Idleness(directory, self.links)
+        self.sequenced_calls = RecentCalls()
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
         self.away_windows_bytes = 0

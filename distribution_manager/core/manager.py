@@ -83,7 +83,7 @@ from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.core.upgrade import Upgrade
 from distribution_manager.core.views import Views
 from shadowq.now import Now
-from shadowq.protocol.commands import Command, Receive, Send, ShardKey, Submit
+from shadowq.protocol.commands import UNNUMBERED, Command, Receive, Send, ShardKey, Submit
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
     Appended,
@@ -479,6 +479,8 @@ class ManagerCore:
             self.router.send(shard, command, answered, key=key, origin=origin)
         elif command.attempt > 1:
             self._near_shards.retry(shard, command, answered, key, origin)
+        elif command.attempt == UNNUMBERED:
+            self._near_shards.send_unnumbered(shard, command, answered, key, origin)
         elif (queue := self.directory.metadata(shard)) and may_refuse(queue):
             self._near_shards.send(queue, command, answered, key, origin)
         else:

@@ -10,34 +10,35 @@ import re
 from collections.abc import Mapping
 from hashlib import blake2b
 
-from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT
+from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT, NO_FINGERPRINT, UNNUMBERED
 
 Invocation = tuple[bytes, int]
 """(``calls``, ``attempt``) of a command: see ``commands.Attempted``."""
 NO_INVOCATION: Invocation = (b"", FIRST_ATTEMPT)
-NO_FINGERPRINT = bytes(FINGERPRINT_BYTES)
-"""In a bundle, for a call without an id."""
 
 _REPEATS_MAX = 999
 """Of one attempt of an SDK, by a proxy. Further ones share a number."""
+_RESEND_AS_FIRST = ("aws-sdk-php", "aws-sdk-ruby")
+"""User agents whose "attempt=1" may be a resend. PHP's libcurl resends by itself when a kept-alive connection dies, and
+some of Ruby's releases count from 0."""
 _ATTEMPT = re.compile(r"attempt=([0-9]{1,6})")
 _COUNT = re.compile(r"[0-9]{1,3}")
 
 
 def invocation_of(headers: Mapping[str, str], access_key_id: str, content: str) -> Invocation:
     """``content``: a short text that differs if the requests differ."""
-    name = (
-        headers.get("amz-sdk-invocation-id")
-        or headers.get("aws-sdk-invocation-id")
-        or headers.get("shadowq-invocation-id")
-    )
+    sdk_name = headers.get("amz-sdk-invocation-id") or headers.get("aws-sdk-invocation-id")
+    name = sdk_name or headers.get("shadowq-invocation-id")
     if not name:
         return NO_INVOCATION
     call = blake2b(f"{access_key_id}\n{name}\n{content}".encode("utf-8", "surrogatepass")).digest()[:FINGERPRINT_BYTES]
     sdk = headers.get("amz-sdk-request", "")
-    if (sdk == "attempt=1" or "attempt=1;" in sdk) and "shadowq-retry" not in headers:
-        return call, FIRST_ATTEMPT
-    return call, _attempt(headers)
+    if "shadowq-retry" in headers:
+        return call, _attempt(headers)
+    if sdk == "attempt=1" or "attempt=1;" in sdk:
+        return call, UNNUMBERED if headers.get("user-agent", "").startswith(_RESEND_AS_FIRST) else FIRST_ATTEMPT
+    attempt = _attempt(headers)
+    return call, UNNUMBERED if sdk_name and attempt == FIRST_ATTEMPT else attempt
 
 
 def _attempt(headers: Mapping[str, str]) -> int:
@@ -54,17 +55,16 @@ def _attempt(headers: Mapping[str, str]) -> int:
 
 
 def first_attempts(invocations: list[Invocation]) -> Invocation | None:
-    """For a bundle of these calls. None: one of them is a retry."""
+    """For a bundle of these calls. None: one of them is a retry, or repeats another."""
     calls, attempts = zip(*invocations, strict=True)
-    if max(attempts) > FIRST_ATTEMPT:
+    if max(attempts) > FIRST_ATTEMPT or len({b"", *calls}) - 1 < len(calls) - calls.count(b""):
         return None
-    return (b"".join([call or NO_FINGERPRINT for call in calls]), FIRST_ATTEMPT) if any(calls) else NO_INVOCATION
+    return (b"".join([call or NO_FINGERPRINT for call in calls]), min(attempts)) if any(calls) else NO_INVOCATION
 
 
-def without(invocation: Invocation, failed: list[bool]) -> Invocation:
-    """For the valid messages of a call or bundle. Which are valid may change between attempts, with the queue."""
-    calls, attempt = invocation
+def without(calls: bytes, failed: list[bool]) -> bytes:
+    """For the valid messages of a bundle. At version 3 also for those of a batch, which become a call of their own."""
     if len(calls) == FINGERPRINT_BYTES:
-        return blake2b(calls + bytes(failed)).digest()[:FINGERPRINT_BYTES], attempt
+        return blake2b(calls + bytes(failed)).digest()[:FINGERPRINT_BYTES]
     starts = (place * FINGERPRINT_BYTES for place, has_failed in enumerate(failed) if not has_failed)
-    return b"".join(calls[start : start + FINGERPRINT_BYTES] for start in starts), attempt
+    return b"".join(calls[start : start + FINGERPRINT_BYTES] for start in starts)

@@ -22,6 +22,7 @@ from distribution_manager.core.cluster.shard_layout import (
     shard_of_group,
 )
 from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION
+from distribution_manager.core.recent_calls import RecentCalls
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.later import Later, OrCoroutine
 from distribution_manager.queues.errors import (
@@ -44,6 +45,9 @@ from distribution_manager.queues.results import REASONS, Counts, Message, Refusa
 from distribution_manager.queues.shards import references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
 from shadowq.protocol.commands import (
+    FINGERPRINT_BYTES,
+    FIRST_ATTEMPT,
+    UNNUMBERED,
     Accept,
     Batch,
     Cancel,
@@ -55,6 +59,7 @@ from shadowq.protocol.commands import (
     Items,
     OutboxMessage,
     Purge,
+    Recall,
     Receive,
     Received,
     Refusal,
@@ -69,6 +74,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, message_id, message_ids
 from shadowq.protocol.tasks import Status, WorkReport
+from shadowq.protocol.versions import CALLS_RUN_ONCE
 
 NO_CONDITIONS: Mapping[str, str] = {}
 SEQUENCE_NUMBERS_PER_SHARD = 10**17
@@ -85,6 +91,7 @@ class MessageCalls(QueueFinder):
         super().__init__(driver, coordination, access)
         self._core = driver.core
         self._task_checks = TaskChecks(driver, access, self.find_queue)
+        self._recent_sends = RecentCalls()
 
     def send(
         self,
@@ -130,10 +137,15 @@ class MessageCalls(QueueFinder):
     def _send_command(
         self, kind: type[Send], queue: QueueMetadata, messages: list[Content], invocation: Invocation
     ) -> Send:
-        """A FIFO queue knows a retry by its deduplication ids."""
-        calls, attempt = invocation
-        if not calls or queue.fifo or self._core.env.version < 3:
+        """A FIFO queue knows a retry by its deduplication ids. Raises OperationRefusedError to split a bundle up."""
+        (calls, attempt), version = invocation, self._core.env.version
+        if not calls or queue.fifo or version < 3:
             return kind(messages)
+        if queue.shards > 1 or version < CALLS_RUN_ONCE:  # no single shard would notice a resend
+            if self._recent_sends.add(calls) or (attempt == UNNUMBERED and version < CALLS_RUN_ONCE):
+                attempt = max(attempt, FIRST_ATTEMPT + 1)
+            if attempt > FIRST_ATTEMPT and len(calls) > FINGERPRINT_BYTES:
+                raise OperationRefusedError(RefusalReason.RETRIED)
         return kind(messages, calls=calls, attempt=attempt)
 
     async def _sort_and_send(
@@ -152,22 +164,41 @@ class MessageCalls(QueueFinder):
             command = Submit if any(content.task for content in valid) else Send
         if any(errors):
             valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
-            if not valid:
-                return [error for error in errors if error is not None]
-        of_valid = without(invocation, [error is not None for error in errors]) if any(errors) else invocation
         try:
             if queue.shards > 1 and queue.fifo:
                 sent = await self._send_by_group(queue, command(valid), principal)
             else:
-                whole = self._send_command(command, queue, valid, of_valid)
-                session, counter, result = await self.execute(queue, queue.home, whole, principal)
-                sent = sent_messages(session, counter, len(valid), result, queue.home, fifo=queue.fifo)
+                whole = self._send_command(command, queue, valid, invocation)
+                sent = await self._send_valid(queue, whole, [error is not None for error in errors], principal)
         except NoSuchQueueError:
             return await self.send(await self._successor(queue), messages, principal, conditions, invocation)
-        if valid is messages:
-            return sent
+        if len(sent) == len(messages):
+            pairs = zip(sent, errors, strict=True)
+            return [(error or one) if one is RefusalReason.SKIPPED else one for one, error in pairs]
         outcomes = iter(sent)
         return [next(outcomes) if error is None else error for error in errors]
+
+    async def _send_valid(
+        self, queue: QueueMetadata, command: Send, failed: list[bool], principal: Principal
+    ) -> SendOutcomes:
+        """The outcomes of the command's messages; or, from an earlier attempt, also of the entries that ``failed``.
+
+        Which entries are valid changes with the time and with the queue.
+        """
+        is_one_call = len(command.calls) == FINGERPRINT_BYTES
+        if any(failed) and is_one_call and command.attempt != FIRST_ATTEMPT:
+            lookup = Send([], calls=command.calls, attempt=FIRST_ATTEMPT + 1, skipped=tuple(range(len(failed))))
+            _, _, earlier = await self.execute(queue, queue.home, lookup, principal)
+            if isinstance(earlier, Sent):
+                return sent_messages(0, 0, len(failed), earlier, queue.home, fifo=False)
+        if not command.messages:
+            return []
+        if any(failed) and is_one_call and self._core.env.version >= CALLS_RUN_ONCE:
+            command = replace(command, skipped=tuple(place for place, has_failed in enumerate(failed) if has_failed))
+        elif any(failed):
+            command = replace(command, calls=without(command.calls, failed))
+        session, counter, result = await self.execute(queue, queue.home, command, principal)
+        return sent_messages(session, counter, len(command.messages), result, queue.home, fifo=queue.fifo)
 
     async def _send_by_group(self, queue: QueueMetadata, command: Send, principal: Principal) -> SendOutcomes:
         """If one of several shards refuses, its messages fail alone."""
@@ -216,6 +247,8 @@ class MessageCalls(QueueFinder):
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         call, attempt = invocation if self._core.env.version > 2 else NO_INVOCATION
+        if attempt == UNNUMBERED and self._core.env.version < CALLS_RUN_ONCE:
+            attempt = FIRST_ATTEMPT
         wanted = 0 if only_again else max_messages
         command = Receive(wanted, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt)
         if not self.access.enforced or principal is INTERNAL:
@@ -291,14 +324,37 @@ class MessageCalls(QueueFinder):
         timeouts_ms: Sequence[int],
         principal: Principal,
         progress: Sequence[str] = (),
+        *,
+        invocation: Invocation = NO_INVOCATION,
     ) -> Later[list[RefusalReason | None]]:
         """Makes each message visible again after its timeout, counted from now. Otherwise like ``delete``."""
+        call = self._recorded(invocation)
 
         def command(places: list[int], handles: list[Handle]) -> ChangeVisibility:
             changes = [(*handle, timeouts_ms[place]) for place, handle in zip(places, handles, strict=True)]
-            return ChangeVisibility(changes, self._texts_at(places, progress) if progress else ())
+            return ChangeVisibility(changes, self._texts_at(places, progress) if progress else (), call)
 
+        async def fence_and_change() -> list[RefusalReason | None]:
+            shards = handles_by_shard(queue, receipts)[1]
+            await together(self._fence(queue, shard, invocation, principal) for shard in shards)
+            return await self._use_receipts(queue, receipts, command, principal)
+
+        if invocation[0] and self._core.env.version == 3:
+            return Later.of(fence_and_change())
         return self._use_receipts(queue, receipts, command, principal)
+
+    def _recorded(self, invocation: Invocation) -> bytes:
+        """The fingerprint under which a change is recorded, so that it is made once. Empty: it is not recorded."""
+        return invocation[0] if self._core.env.version >= CALLS_RUN_ONCE else b""
+
+    async def _fence(self, queue: QueueMetadata, shard: ShardKey, invocation: Invocation, principal: Principal) -> None:
+        """Version 3 records no changes, but can refuse an attempt that begins after a later one.
+
+        Raises OperationRefusedError.
+        """
+        call, attempt = invocation
+        if call and self._core.env.version == 3:
+            await self.execute(queue, shard, Recall(call, attempt or FIRST_ATTEMPT), principal)
 
     def _use_receipts(
         self,
@@ -371,15 +427,22 @@ class MessageCalls(QueueFinder):
             raise InvalidMessageError(NEEDS_UPGRADE)
 
     async def cancel(
-        self, queue: QueueMetadata, references: list[tuple[str, str]], principal: Principal, *, running: bool = False
+        self,
+        queue: QueueMetadata,
+        references: list[tuple[str, str]],
+        principal: Principal,
+        *,
+        running: bool = False,
+        invocation: Invocation = NO_INVOCATION,
     ) -> list[RefusalReason | None]:
         """Ends messages that wait; with ``running``, those in flight, too.
 
         ``references``: (id or name, group id) of each. Raises InvalidMessageError.
         """
-        cancel = partial(Cancel, running=running and self._core.env.version > 2)
+        cancel = partial(Cancel, running=running and self._core.env.version > 2, call=self._recorded(invocation))
         self.check_upgraded()
         check_references(references)
+        await self._fence(queue, queue.home, invocation, principal)
         outcomes: list[RefusalReason | None] = [RefusalReason.UNKNOWN_MESSAGE] * len(references)
         for places, result in await self._refer(queue, cancel, references, principal):
             refusals = result.outcomes if isinstance(result, Items) else [None] * len(places)
@@ -422,13 +485,25 @@ class MessageCalls(QueueFinder):
         places = [place for place in _unknown_places(answers[0][1]) if not references[place][1]]
         return answers + await together(ask(shard, places) for shard in others if places)
 
-    async def purge(self, queue: QueueMetadata, principal: Principal) -> QueueMetadata:
-        """Deletes all messages that were sent before. Returns the queue that was purged: it may be a successor."""
+    async def purge(
+        self, queue: QueueMetadata, principal: Principal, invocation: Invocation = NO_INVOCATION
+    ) -> QueueMetadata:
+        """Deletes all messages that were sent before. Returns the queue that was purged: it may be a successor.
+
+        The home shard is the last, so its record keeps a late attempt from the shards that have opened since.
+        """
+        command = Purge(self._recorded(invocation))
         try:
-            shards, _ = await self.live_shards(queue)
-            await together(self.execute(queue, shard, Purge(), principal) for shard in shards)
+            (home, *others), _ = await self.live_shards(queue)
+            await self._fence(queue, home, invocation, principal)
+            if others and command.call:
+                _, _, earlier = await self.execute(queue, home, Recall(command.call, FIRST_ATTEMPT), principal)
+                if isinstance(earlier, Sent):
+                    return queue
+            await together(self.execute(queue, shard, command, principal) for shard in others)
+            await self.execute(queue, home, command, principal)
         except NoSuchQueueError:
-            return await self.purge(await self._successor(queue), principal)
+            return await self.purge(await self._successor(queue), principal, invocation)
         return queue
 
     async def counts(self, queue: QueueMetadata) -> Counts:

@@ -38,6 +38,7 @@ class RefusalReason(enum.Enum):
         "again later."
     )
     RETRIED = "Another attempt of this call, with the same invocation id, has superseded it. Try again."
+    SKIPPED = "The entry was invalid when an earlier attempt stored the rest of its batch. Send it in a new call."
 
 
 REASONS = {
@@ -54,6 +55,7 @@ REASONS = {
     Refusal.OUTBOX_FULL: RefusalReason.OUTBOX_FULL,
     Refusal.ADOPTING: RefusalReason.ADOPTING,
     Refusal.RETRIED: RefusalReason.RETRIED,
+    Refusal.SKIPPED: RefusalReason.SKIPPED,
 }
 """What the refusals of shards mean. For the others, see ``errors.refusal_error``."""
 

@@ -4,18 +4,21 @@ Model: a front end authenticates its client, which gives it a Principal (``acces
 ``open_queue``, which checks the permission for one action, and passes that queue to the method for the action.
 Arguments and results are plain values (``results.py``, ``Content``); errors are in ``errors.py``.
 This file changes queues. The service inherits the rest from ``message_calls.py``, ``finder.py`` and ``shards.py``.
-Invariant: an operation happens at most once, however often it is repeated inside.
+Invariant: an operation happens at most once, however often it is repeated inside. With an ``invocation``, that holds
+for its client's attempts, too (docs/design/retries.md).
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from uuid import UUID
 
 from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.principals import Principal
-from distribution_manager.core.cluster import queue_transactions, redrive_tasks
+from distribution_manager.core.cluster import done_calls, queue_transactions, redrive_tasks
+from distribution_manager.core.cluster.done_calls import DoneAlreadyError
 from distribution_manager.core.cluster.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
@@ -51,6 +54,7 @@ from distribution_manager.queues.errors import (
     NoSuchRedriveError,
     UnavailableError,
 )
+from distribution_manager.queues.invocations import NO_INVOCATION, Invocation
 from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCalls
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.procedures import Procedure
@@ -65,9 +69,12 @@ from distribution_manager.queues.tags import (
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.texts import is_queue_name
 from shadowq.protocol.commands import (
+    FIRST_ATTEMPT,
     Configure,
     Seal,
 )
+
+DELETION_LOOKUP_S_MAX = 1.0
 
 
 class QueueService(MessageCalls):
@@ -79,7 +86,12 @@ class QueueService(MessageCalls):
     # --- changing queues -------------------------------------------------------------------------------------------
 
     async def create_queue(
-        self, name: str, attributes: Mapping[str, str], tags: Mapping[str, str], asker: Asker | None = None
+        self,
+        name: str,
+        attributes: Mapping[str, str],
+        tags: Mapping[str, str],
+        asker: Asker | None = None,
+        invocation: Invocation = NO_INVOCATION,
     ) -> QueueMetadata:
         """Creates the queue. If it exists and no given attribute differs, returns the existing one.
 
@@ -123,20 +135,39 @@ class QueueService(MessageCalls):
             raise InvalidAttributeError("", reason)
         try:
             created = await self._etcd.run(
-                lambda: queue_transactions.create_queue(
-                    wanted, best.replicas, owner, attempt, shadow_factor, others=others
+                lambda: done_calls.once(
+                    self._recorded(invocation),
+                    queue_transactions.create_queue(
+                        wanted, best.replicas, owner, attempt, shadow_factor, others=others
+                    ),
                 )
             )
+        except DoneAlreadyError:
+            if (found := await self.read_queue(name)) is None:
+                return wanted  # it was deleted since, and stays so
+            created = queue_transactions.CreatedQueue(found, None)
         except queue_transactions.AttributesDifferError:
             found = await self.read_queue(name)
             if found is not None and found.version < await self._logged_version(found):
                 raise UnavailableError(queue_transactions.FORMER_RECORD.format(name)) from None
             raise
-        if created.record is not None and owner == self._core.env.me:
+        if created.record is None:
+            await self._record_unchanged(invocation)
+        elif owner == self._core.env.me:
             self._core.ownership.granted(wanted.home, created.record.token)
         if others or schedules_of(wanted_attributes):  # a shard gets its owner and its log at its first use
             await self.summarize_all(created.metadata)
         return created.metadata
+
+    async def is_done(self, invocation: Invocation) -> bool:
+        """Whether another attempt of this call has created, changed or deleted its queue."""
+        call = self._recorded(invocation)
+        return bool(call) and await self._etcd.run(lambda: done_calls.is_done(call))
+
+    async def _record_unchanged(self, invocation: Invocation) -> None:
+        """A first attempt has left no other behind. So programs that declare their queues cost no write."""
+        if (call := self._recorded(invocation)) and invocation[1] != FIRST_ATTEMPT:
+            await self._etcd.run(lambda: done_calls.record(call))
 
     def check_may_tag(self, name: str, queue: QueueMetadata | None, keys: Iterable[str], asker: Asker | None) -> None:
         """ShadowQ's own tags set attributes, and need the permission for that. Raises AccessDeniedError."""
@@ -180,6 +211,7 @@ class QueueService(MessageCalls):
         *,
         expected: Mapping[str, str | None] | None = None,
         conditions: Mapping[str, str] = NO_CONDITIONS,
+        invocation: Invocation = NO_INVOCATION,
     ) -> None:
         """Sets attributes and tags. "" removes an attribute, None removes a tag. In force when this returns.
 
@@ -197,7 +229,9 @@ class QueueService(MessageCalls):
         given = attributes_in(set_tags) | given
         removed_tags = [key for key, value in tags.items() if value is None]
         changes = {**attributes_without(removed_tags, queue.tags), **given, **implied_by(given, queue.attributes)}
+        await self._fence(queue, queue.home, invocation, principal)
         if not changes and not tags:
+            await self._record_unchanged(invocation)
             return
         check_growth(queue, queue_transactions.changed(queue, changes, tags))  # before the checks that cost more
         if attributes:
@@ -220,8 +254,8 @@ class QueueService(MessageCalls):
                 check_throughput(after.attributes)
                 self._task_checks.combination(queue.name, after.attributes)
 
-        after = await self._etcd.run(
-            lambda: queue_transactions.change_queue(
+        def change() -> Procedure[QueueMetadata]:
+            return queue_transactions.change_queue(
                 queue.queue_id,
                 changes,
                 tags,
@@ -232,7 +266,11 @@ class QueueService(MessageCalls):
                 provided=expected or {},
                 check=check,
             )
-        )
+
+        try:
+            after = await self._etcd.run(lambda: done_calls.once(self._recorded(invocation), change()))
+        except DoneAlreadyError:  # that attempt may not have reached the shards
+            after = await self._read_again(queue)
         if changes or factor is not None:
             configures = {shard: Configure(settings_of(after, shard)) for shard in after.live_shards}
             await together(self.execute(after, shard, one, principal) for shard, one in configures.items())
@@ -265,7 +303,9 @@ class QueueService(MessageCalls):
         if reason:
             raise InvalidRedriveError("RedrivePolicy", policy, reason)
 
-    async def delete_queue(self, queue: QueueMetadata, principal: Principal) -> None:
+    async def delete_queue(
+        self, queue: QueueMetadata, principal: Principal, invocation: Invocation = NO_INVOCATION
+    ) -> None:
         """Seals the queue's shards, which then refuse everything, and takes the queue out of etcd.
 
         A shard without a quorum cannot be sealed, and is deleted all the same. If another manager can still reach
@@ -275,6 +315,8 @@ class QueueService(MessageCalls):
             raise UnavailableError(outdated)
         for shard in queue.shard_keys:
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
+        if await self._has_deleted(invocation):
+            return  # this may be a new queue of the same name
         with suppress(NoQuorumError):
             await self.execute(queue, queue.home, Seal(), principal)
             await self._seal_further_shards(queue, principal)  # at once: etcd may be down
@@ -286,14 +328,23 @@ class QueueService(MessageCalls):
         def delete() -> Procedure[None]:
             nonlocal attempts
             attempts += 1
-            return queue_transactions.delete_queue(queue, now_ms)
+            return done_calls.once(self._recorded(invocation), queue_transactions.delete_queue(queue, now_ms))
 
         try:
-            await self._etcd.run(delete)
+            with suppress(DoneAlreadyError):
+                await self._etcd.run(delete)
         except NoSuchQueueError:
             if attempts == 1:
                 raise
             # an earlier attempt, whose outcome was unknown, has deleted it
+
+    async def _has_deleted(self, invocation: Invocation) -> bool:
+        """A deletion begins even without etcd. The watch has then brought the call's record before any newer queue."""
+        try:
+            async with asyncio.timeout(DELETION_LOOKUP_S_MAX):
+                return await self.is_done(invocation)
+        except (TimeoutError, UnavailableError):
+            return any(invocation[0].hex() in done.calls for done in self._directory.done_calls.values())
 
     async def _seal_further_shards(self, queue: QueueMetadata, principal: Principal) -> None:
         """A shard whose record a restored etcd has lost has no owner. It gets none once the home shard is sealed."""
@@ -302,15 +353,20 @@ class QueueService(MessageCalls):
 
     # --- redriving: SQS calls it message move tasks ----------------------------------------------------------------
 
-    async def start_redrive(self, queue: QueueMetadata, destination: str, rate: int) -> RedriveTask:
+    async def start_redrive(
+        self, queue: QueueMetadata, destination: str, rate: int, invocation: Invocation = NO_INVOCATION
+    ) -> RedriveTask:
         """Starts moving the queue's messages to another queue.
 
         ``destination``: a queue's name; "" sends each message back to the queue it was dead-lettered from.
         ``rate``: messages per second; 0 for no limit. Raises RedriveRunningError.
+        All attempts of a call give the task the same id, so it starts once.
         """
         summaries = await self.summarize_all(queue)
+        call, random_bits = invocation[0], self._driver.random_bits
+        bits = int.from_bytes((2 * call)[:16]) if call else random_bits() << 64 | random_bits()
         task = RedriveTask(
-            task=str(UUID(int=self._driver.random_bits() << 64 | self._driver.random_bits(), version=4)),
+            task=str(UUID(int=bits, version=4)),
             destination=destination,
             rate=rate,
             started_ms=self._driver.now().clock_ms,

@@ -456,7 +456,8 @@ class Replica:
             room_bytes -= result_bytes(result)
             answers.append((session, counter, AnswerState.DONE if known else AnswerState.PENDING, result))
         waiting = first_that_fit(self.machine.read_outbox(0, message.outbox_max)) if may_read else []
-        return Answered(self.shard, message.token, answers, self.machine.summary(self.shard_ms(now)), waiting)
+        fenced = self.machine.fenced_calls() if message.wants_fences and may_read else None
+        return Answered(self.shard, message.token, answers, self.machine.summary(self.shard_ms(now)), waiting, fenced)
 
     # --- copying ---------------------------------------------------------------------------------------------------
 

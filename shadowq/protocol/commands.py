@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import enum
 import re
+from collections.abc import Callable
 from typing import Literal
 
 import msgspec
@@ -202,7 +203,14 @@ class Configure(Value, frozen=True, tag=2):
 
 
 FINGERPRINT_BYTES = 12
+NO_FINGERPRINT = bytes(FINGERPRINT_BYTES)
+"""In a bundle, for a call without an id."""
 FIRST_ATTEMPT = 1
+UNNUMBERED = 0
+"""An attempt that may be the first, or may repeat one. It is looked up, and barred like the first. Since version 4."""
+
+fingerprints: Callable[[bytes], list[bytes]] = re.compile(b".{%d}" % FINGERPRINT_BYTES, re.DOTALL).findall
+"""Splits ``Attempted.calls``."""
 
 
 class Attempted(Value, frozen=True, kw_only=True):
@@ -210,11 +218,13 @@ class Attempted(Value, frozen=True, kw_only=True):
 
     ``calls``: the fingerprint of the client's call; in a bundle, one for each message. Empty: retries are not known.
     ``attempt``: it does nothing if a Recall has named a higher one.
+    ``skipped``: the places of a batch's invalid entries, which the command lacks; ascending. Since version 4.
     These fields are encoded after those of a subclass, so no subclass can get another.
     """
 
     calls: bytes = b""
     attempt: int = FIRST_ATTEMPT
+    skipped: tuple[int, ...] = ()
 
 
 class Send(Attempted, frozen=True, tag=3):
@@ -298,10 +308,15 @@ class ChangeVisibility(Value, frozen=True, tag=6):
     changes: list[tuple[int, int, int]]
     progress: tuple[str, ...] = ()
     """None at all, or one for each change. An empty one changes nothing."""
+    call: bytes = b""
+    """The fingerprint of the client's call. Further attempts get the first result, and do nothing. Since version 4."""
 
 
 class Purge(Value, frozen=True, tag=7):
     """Deletes all messages of the queue, also those in flight."""
+
+    call: bytes = b""
+    """See ChangeVisibility."""
 
 
 class Tick(Value, frozen=True, tag=8):
@@ -422,6 +437,8 @@ class Cancel(Value, frozen=True, tag=16):
     references: list[tuple[str, str]]
     running: bool = False
     """Those in flight, too. Since version 3."""
+    call: bytes = b""
+    """See ChangeVisibility."""
 
 
 class Describe(Value, frozen=True, tag=17):
@@ -515,7 +532,7 @@ Command = (
 )
 
 ANSWERED_BY_COMMIT: frozenset[type[Command]] = frozenset({Delete, Send})
-"""On standard queues the commit itself answers these. Nobody waits until they are applied."""
+"""On standard queues the commit itself answers these. Only a send that may be barred waits until it is applied."""
 PLAIN_SENDS: frozenset[type[Command]] = frozenset({Offer, Send})
 """A standard queue that takes these has no result for them."""
 
@@ -634,6 +651,8 @@ class Refusal(enum.IntEnum):
     """Too many bytes wait in the client's own manager for their commit. It is never sent to another process."""
     RETRIED = 60
     """The client has retried this call, and the retry was here first."""
+    SKIPPED = 61
+    """The entry was invalid when another attempt stored the rest of its batch. Since version 4."""
 
 
 class Refused(Value, frozen=True, tag=20):
@@ -786,7 +805,7 @@ class Summary(Value, frozen=True):
     held_bytes: int = 0
     """What the ``held`` messages count against a size in bytes."""
     has_bars: bool = False
-    """With a layout: ListBars may find some."""
+    """ListBars may find some. Release 0.3 says so only with a layout."""
 
     @property
     def blocked(self) -> int:

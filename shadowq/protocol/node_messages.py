@@ -136,6 +136,7 @@ class Ask(Value, frozen=True, tag=5):
     token: Token
     operations: list[tuple[int, int]]
     outbox_max: int = 0
+    wants_fences: bool = False
 
 
 class Confirm(Value, frozen=True, tag=6):
@@ -460,6 +461,8 @@ class Answered(Value, frozen=True, tag=48):
     answers: list[tuple[int, int, AnswerState, Result | None]]
     summary: Summary
     outbox: list[OutboxMessage] = []
+    fenced_calls: list[bytes] | None = None
+    """The fingerprints of the sends that have a bar. None: not asked for, or the node runs release 0.3."""
 
 
 class Confirmed(Value, frozen=True, tag=49):

@@ -32,6 +32,9 @@ an upgrade is finished, the former release can read everything.
     4  release 0.4
        Policies may have set operators and placeholders, and may name sessions and paths (WIDER_POLICIES).
        Managers on different etcd clusters find each other through nodes (ETCD_REPORTS).
+       CALLS_RUN_ONCE: unnumbered attempts are looked up (UNNUMBERED), and so are batches with invalid entries
+       (Attempted.skipped), changes of visibility, purges and cancellations (their ``call``), and changes of queues
+       (calls/ in etcd). A late heartbeat does not hide a task that was given back.
 
 docs/design/versions.md has the rules for changes.
 """
@@ -46,6 +49,7 @@ NEWEST = 4
 WIDER_POLICIES = 4
 ETCD_REPORTS = 3
 """Release 0.4 sends them before its upgrade is finished, too: nothing stores them, and release 0.3 ignores them."""
+CALLS_RUN_ONCE = 4
 
 
 class WrongReleaseError(ProtocolError):

@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from shadow_nodes.core.machine import Machine
 from shadowq.protocol import commands
 from shadowq.protocol.commands import FINGERPRINT_BYTES, Configure, Entry, Receive, Send, Settle, Submit, TaskOffer
+from shadowq.protocol.versions import CALLS_RUN_ONCE
 from tests.recorded_logs.further_histories import FurtherHistories
 
 CALLS = 6
+ENTRIES = 3
 SEALED_FROM_SEQ = 55
 
 
@@ -39,6 +41,8 @@ class RetryHistories(FurtherHistories):
         command, choice = super().command(drawn), self.chance.choice
         if type(command) is Submit and choice([True, False]):
             command = TaskOffer(command.messages, may_evict=choice([True, False]))
+        if self.machine.version >= CALLS_RUN_ONCE and choice([True, False]):
+            return self.looked_up(command)
         match command:
             case Send():
                 count = 1 if isinstance(command, Submit) else choice([1, len(command.messages)])
@@ -52,6 +56,17 @@ class RetryHistories(FurtherHistories):
                 return replace(command, queue=record)
             case Settle() if choice([True, False]):
                 return replace(command, missing="dlq", instead="another")
+        return command
+
+    def looked_up(self, command: Any) -> Any:
+        match command:
+            case Send():
+                skipped = tuple(range(ENTRIES - len(command.messages)))
+                return replace(command, calls=self.calls(b"u"), attempt=commands.UNNUMBERED, skipped=skipped)
+            case Receive():
+                return replace(command, calls=self.calls(b"r"), attempt=commands.UNNUMBERED)
+            case commands.ChangeVisibility() | commands.Cancel() | commands.Purge():
+                return replace(command, call=self.calls(b"c"))
         return command
 
     def further_command(self) -> commands.Command:

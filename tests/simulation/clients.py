@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
     FIRST_ATTEMPT,
+    UNNUMBERED,
     Batch,
     ChangeVisibility,
     Command,
@@ -25,6 +26,7 @@ from shadowq.protocol.commands import (
     Sent,
 )
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
+from shadowq.protocol.versions import CALLS_RUN_ONCE
 from tests.cluster.loop import MS
 from tests.simulation.backend import ETCD_SILENT, Backend
 from tests.simulation.history import GotMessage, Op, SentMessage
@@ -40,6 +42,8 @@ ATTEMPTS_MAX = 3
 BUNDLES = (BATCH_MESSAGES_MAX + 1, 33, BUNDLE_MESSAGES_MAX, BUNDLE_MESSAGES_MAX)
 LATE_MS = (0, 0, 0, 100, 500, 2_000, 6_000)
 """How long an attempt that its client abandons is on its way; and how long a client waits before it retries a send."""
+NUMBERINGS = ((1, 2, 3), (1, 2, 3), (2, 1, 2), (UNNUMBERED,), (UNNUMBERED, 2, UNNUMBERED))
+"""How a client numbers the attempts of a send; the last number repeats. A proxy's retry may precede a first attempt."""
 Work = Callable[[Backend, Op, Callable[[str, Any], None]], None]
 
 
@@ -60,6 +64,8 @@ class Client:
         self.held: list[tuple[str, str, int, int]] = []
         """(queue name, queue id, key, delivery) of each message that it has received and not deleted."""
         self._bodies = 0
+        numberings = [one for one in NUMBERINGS if UNNUMBERED not in one or world.plan.version >= CALLS_RUN_ONCE]
+        self._numbering = numberings[_fingerprint(f"{world.plan.seed} {name}")[0] % len(numberings)]
         self._again: list[tuple[str, list[SentMessage], int]] = []
         """(queue name, messages, attempt) of sends to repeat. Attempt 0: without an invocation id."""
         self._attempt_again: tuple[str, str] | None = None
@@ -162,14 +168,17 @@ class Client:
         command = self._send_command(contents)
         if attempt:
             op.call = b"".join(_fingerprint(call[0].body) for call in calls)
-            command = replace(command, calls=op.call, attempt=attempt)
+            if is_bundle and self._numbering[0] > FIRST_ATTEMPT:  # no retry is bundled
+                attempt += 1
+            command = replace(command, calls=op.call, attempt=self._numbering[:attempt][-1])
 
         def work(backend: Backend, op: Op, answer: Callable[[str, Any], None]) -> None:
             backend.execute(name, op, command, 0, answer)
 
         def ended(op: Op, value: Any) -> None:
             outcomes = value[2].messages if op.status == "ok" and isinstance(value[2], Sent) else []
-            if attempt > FIRST_ATTEMPT + 1 and (Refusal.RETRIED in outcomes or value == Refused(Refusal.RETRIED)):
+            may_be_barred = attempt > FIRST_ATTEMPT or command.attempt == UNNUMBERED
+            if may_be_barred and (Refusal.RETRIED in outcomes or value == Refused(Refusal.RETRIED)):
                 op.status, op.abandoned = "unknown", True  # an earlier retry has come late
             if op.status == "ok":
                 session, counter, result = value
@@ -337,13 +346,25 @@ class Client:
         op.handles = handles
         op.visible_ms = self.random.choice((0, 500, 4_000))
         command = self._change_command(op)
+        if self.world.plan.version >= CALLS_RUN_ONCE and self._identifies():
+            op.call = _fingerprint(f"change {op.number}")
+            command = replace(command, call=op.call)
+        self._attempt_change(name, queue, op, command, FIRST_ATTEMPT)
+
+    def _attempt_change(self, name: str, queue: str, op: Op, command: Command, attempt: int) -> None:
+        def work(backend: Backend, op: Op, answer: Callable[[str, Any], None]) -> None:
+            backend.execute(name, op, command, 0, answer, queue_id=queue)
 
         def ended(op: Op, value: Any) -> None:
             if op.status == "ok":
-                op.done = _done_each(value[2], len(handles))
-            self._think()
+                op.done = _done_each(value[2], len(op.handles))
+            if op.call and op.status == "unknown" and self.world.working and attempt < ATTEMPTS_MAX:
+                retry = replace(op, number=self.world.number(), completed_us=None, abandoned=False)
+                self._attempt_change(name, queue, retry, command, attempt + 1)
+            else:
+                self._think()
 
-        self.ask(op, lambda backend, op, answer: backend.execute(name, op, command, 0, answer, queue_id=queue), ended)
+        self.ask(op, self._perhaps_abandoned(work, 3) if op.call else work, ended)
 
     def _change_command(self, op: Op) -> Command:
         return ChangeVisibility([(*handle, op.visible_ms) for handle in op.handles], self._texts(len(op.handles)))

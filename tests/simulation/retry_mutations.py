@@ -14,8 +14,8 @@ RETRY_MUTATIONS = (
     Mutation(
         "retries: a first attempt that comes after its retry is stored",
         f"{NODE}/machine/sending.py",
-        "if barred := retries.barred_messages(state, command):",
-        "if barred := []:",
+        "if settled := retries.settled_messages(state, command):",
+        "if settled := []:",
         "none",
     ),
     Mutation(
@@ -73,5 +73,26 @@ RETRY_MUTATIONS = (
         "if is_bundle(self.calls) else",
         "if False else",
         "bundles",
+    ),
+    Mutation(
+        "retries: the commit acknowledges a send that is left out",
+        f"{MANAGER}/shard/leader.py",
+        " and not request.needs_result:",
+        ":",
+        "none",
+    ),
+    Mutation(
+        "retries: an unnumbered send is not looked up",
+        _RETRIES,
+        "if is_looked_up and (",
+        "if False and (",
+        "none",
+    ),
+    Mutation(
+        "retries: an abandoned change of visibility runs after its retry",
+        _RETRIES,
+        "if call and (found := ",
+        "if False and (found := ",
+        "none",
     ),
 )

@@ -12,6 +12,7 @@ import pytest
 
 from distribution_manager.queues.invocations import invocation_of
 from shadowq import Client, NewTask
+from shadowq.v1 import SERVICE
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq_dev.testing import ShadowQ
 
@@ -135,3 +136,14 @@ async def test_a_recall_takes_no_new_task_and_bars_the_former_stream(client: Cli
     with pytest.raises(grpc.aio.AioRpcError, match="Another attempt"):
         await former.read()
     assert (await client.counts("q")).waiting == 1
+
+
+@pytest.mark.usefixtures("client")
+async def test_a_late_grpc_change_of_attributes_undoes_nothing(shadowq: ShadowQ) -> None:
+    async with grpc.aio.insecure_channel(shadowq.grpc) as channel:
+        for seconds in "121":
+            request = pb.SetQueueAttributesRequest(queue="dead", attributes={"DelaySeconds": seconds})
+            change = channel.unary_unary(f"/{SERVICE}/SetQueueAttributes")
+            await change(request.SerializeToString(), metadata=[("shadowq-invocation-id", seconds)])
+    found = await call(shadowq, "GetQueueAttributes", {}, AttributeNames=["DelaySeconds"])
+    assert found["Attributes"] == {"DelaySeconds": "2"}

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from distribution_manager.core.cluster.done_calls import DoneCalls, decode_calls
 from distribution_manager.core.cluster.queue_attributes import decode_queue
 from distribution_manager.core.cluster.records import (
     AccessKeyRecord,
@@ -91,6 +92,7 @@ _KINDS = {
     "keys": _RecordKind(_record(AccessKeyRecord)),
     "operators": _RecordKind(_record(OperatorRecord)),
     "moves": _RecordKind(decode_redrives),
+    "calls": _RecordKind(decode_calls),
     "drains": _RecordKind(_record(Drain), whole_key=True),
     "promotions": _RecordKind(_record(MoveSlot), whole_key=True, with_revision=True),
     "ages": _RecordKind(_record(StoreAgeRecord), with_revision=True, notice=True),
@@ -123,6 +125,7 @@ class Directory:
         self.revocations: dict[str, int] = {}
         """The last access keys and operators whose removal the watch has brought: ``created_ms`` by key in etcd."""
         self.redrives: dict[str, RedriveTasks] = {}
+        self.done_calls: dict[str, DoneCalls] = {}
         """By queue id."""
         self.latencies: dict[str, LatencyRecord] = {}
         """By the manager that has measured them."""
@@ -160,6 +163,7 @@ class Directory:
             "keys": self.access_keys,
             "operators": self.operators,
             "moves": self.redrives,
+            "calls": self.done_calls,
             "drains": self.drains,
             "promotions": self.move_slots,
             "cluster": self.versions,

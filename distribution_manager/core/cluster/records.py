@@ -10,6 +10,7 @@
     latency/<manager>      -> LatencyRecord, under a lease
     keys/<access key id>   -> AccessKeyRecord
     moves/<queue id>       -> RedriveTasks (redrive_tasks.py)
+    calls/<byte>           -> DoneCalls (done_calls.py)
     drains/node/<id>, drains/region/<name> -> Drain
     promotions/<n>         -> MoveSlot, under a lease (placement/move_slots.py)
     promotions/balance     -> the same, for replicas that move (placement/node_balance.py)

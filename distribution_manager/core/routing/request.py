@@ -47,6 +47,8 @@ class Request(msgspec.Struct, eq=False):
     """See waiting_bytes.py."""
     unreached_ms: float = inf
     """Since when it has found no way to the owner, on the monotonic clock."""
+    needs_result: bool = False
+    """Replicas may leave this send out: see shard/attempt_fences.py."""
 
     @property
     def arrived_ms(self) -> int:

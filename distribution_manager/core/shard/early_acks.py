@@ -18,12 +18,10 @@ from distribution_manager.core.limits import AHEAD_MESSAGES_MAX, AHEAD_MS_MAX, Q
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.replication import Replication
 from shadowq.protocol.commands import (
-    FIRST_ATTEMPT,
     PLAIN_SENDS,
     Configure,
     Operation,
     Seal,
-    Send,
     Summary,
     plain_messages,
 )
@@ -66,7 +64,7 @@ class EarlyAcks:
         sends = [request for request in requests if type(request.command) in PLAIN_SENDS]
         if not sends or any(request.repeated for request in sends):  # the log may have refused its first attempt
             return ""
-        if any(isinstance(one.command, Send) and one.command.attempt > FIRST_ATTEMPT for one in sends):
+        if any(request.needs_result for request in sends):
             return ""  # the log may bar it
         messages = plain_messages(operations)
         if lag_ms > AHEAD_MS_MAX or self._ahead_messages + messages > AHEAD_MESSAGES_MAX:

@@ -79,6 +79,7 @@ from shadowq.protocol.node_messages import (
     Answered,
     Appended,
     Applied,
+    Ask,
     ClockRefused,
     Fenced,
     FromReplica,
@@ -150,6 +151,7 @@ class Leader:
         if not self.queue_record_is_outdated:
             sequencer.add(Configure(self._settings, self._queue_to_log(metadata)))
         seq, commands = sequencer.append(self.replication, [])
+        self._opening_seq = seq
         self._receives.sequenced(seq, commands)
         for node in takeover.still_fenced:
             self.replication.follow(node, fenced=True)
@@ -467,6 +469,8 @@ class Leader:
     def _answered(self, node: str, message: Answered) -> None:
         self._receives.learn(message.summary)
         self._results.on_answered(message)
+        if message.fenced_calls is not None and message.summary.seq >= self._opening_seq:
+            self._sequencer.fences.inherit(message.fenced_calls)
         if message.outbox:
             self._housekeeping.outbox_begins_at(message.outbox[0].number)
             outbox = outbox_name(self.shard, message.summary.outbox_id)
@@ -484,6 +488,7 @@ class Leader:
             self._sequencer.early_acks = EarlyAcks(self._env, self.replication, summary)
         if not self.serving and summary.seq >= self.replication.commit_seq > 0:
             self.serving = True
+            self._inherit_fences(node, summary)
             took_ms = self._env.now.monotonic_ms - self._began_ms
             self._env.report(Serving(self.shard, self.record, took_ms))
             self.configure()
@@ -492,6 +497,13 @@ class Leader:
         if summary.sealed and not self._sequencer.sealed:
             self._sequencer.seal()
         self._env.flush_soon(self.shard)
+
+    def _inherit_fences(self, node: str, summary: Summary) -> None:
+        """The node has applied the opening entry. If it does not answer, sends are slower until its fences end."""
+        if not summary.has_bars and self._env.version != 3:  # a node of release 0.3 may not say so
+            self._sequencer.fences.inherit(())
+        else:
+            self._env.send(node, Ask(self.shard, self.token, [], wants_fences=True))
 
     # --- commits ---------------------------------------------------------------------------------------------------
 
@@ -509,7 +521,7 @@ class Leader:
                 self.ack_latencies.add(now_ms - _began_ms(item), len(item.requests), now_ms)
             awaited = []
             for index, request in enumerate(item.requests):
-                if type(request.command) in without_result:
+                if type(request.command) in without_result and not request.needs_result:
                     request.finish(_DONE)
                 else:
                     awaited.append((index, request))

@@ -26,11 +26,13 @@ from distribution_manager.core.limits import (
     SWEEP_INTERVAL_MS,
 )
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.shard.attempt_fences import AttemptFences
 from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication import Replication
 from shadowq.protocol.commands import (
     Accept,
+    Bars,
     Cancel,
     ChangeVisibility,
     Command,
@@ -38,6 +40,7 @@ from shadowq.protocol.commands import (
     Describe,
     Entry,
     Operation,
+    Recall,
     Receive,
     Report,
     Seal,
@@ -73,6 +76,7 @@ class Sequencer:
         """The shard's time is the monotonic clock plus this."""
         self.early_acks: EarlyAcks | None = None
         """None unless the queue is, or has been, asynchronous."""
+        self.fences = AttemptFences(env)
         self.offered_until_ms = 0
         """Until then, another manager is expected to take the shard over."""
         self.only_sends_after = 0
@@ -95,6 +99,7 @@ class Sequencer:
         """Sets the shard's clock. No entry will be stamped earlier than ``floor_ms``."""
         self.clock_offset_ms = offset_ms
         self._time_ms = floor_ms
+        self.fences.take_over(max(floor_ms, self.now_ms()))
         self.unix_offset_ms = unix_offset_ms
 
     def now_ms(self) -> int:
@@ -242,7 +247,11 @@ class Sequencer:
                 sessions[index] = Session(request.session, request.answered_below)
             if origin.trace:
                 self._env.on_traced(replication.shard, replication.token, seq, origin.trace)
-            if type(command) is not Send:
+            if isinstance(command, Send) and command.calls:
+                command = self.fences.admit(request, command, self._time_ms)
+            elif type(command) is Recall or type(command) is Bars:
+                self.fences.note(command, self._time_ms)
+            if type(command) is not Send or request.needs_result:
                 self.only_sends_after = seq
             caller = self._callers.number(request.key, request.region, seq, origin)
             operations.append(Operation(index, request.counter, command, caller, origin.number, origin.bundled))

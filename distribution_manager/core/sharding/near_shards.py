@@ -20,12 +20,14 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.sharding.recalling import recall_send
 from shadowq.protocol.commands import (
+    FINGERPRINT_BYTES,
     FIRST_ATTEMPT,
     Offer,
     Refusal,
     Refused,
     Result,
     Send,
+    Sent,
     ShardKey,
     Submit,
     Summary,
@@ -63,7 +65,7 @@ def _unknown_open_shards(queue: QueueMetadata, home: Summary) -> list[ShardKey]:
 
 def _as_offer(command: Send, *, may_evict: bool) -> Offer | TaskOffer:
     kind = TaskOffer if type(command) is Submit else Offer
-    return kind(command.messages, may_evict, calls=command.calls, attempt=command.attempt)
+    return kind(command.messages, may_evict, calls=command.calls, attempt=command.attempt, skipped=command.skipped)
 
 
 class NearShards:
@@ -78,7 +80,7 @@ class NearShards:
         self._orders.clear()
 
     def send(self, queue: QueueMetadata, command: Send, answered: OnAnswer, key: str, origin: Origin) -> None:
-        stays_home = need_home_shard(command.messages)
+        stays_home = need_home_shard(command.messages) or bool(command.skipped)  # a skipped entry may need it
         if type(command) is Submit and (stays_home or self._env.version < 3):
             self._router.send(queue.home, command, answered, key=key, origin=origin)
             return
@@ -103,6 +105,23 @@ class NearShards:
                 self._router.send(home, _as_offer(numbered, may_evict=True), answered, key=key, origin=origin)
 
         recall_send(self._router, home, command, (key, origin), answered=answered, missing=missing)
+
+    def send_unnumbered(self, home: ShardKey, command: Send, answered: OnAnswer, key: str, origin: Origin) -> None:
+        """All such attempts go to the home shard, which looks them up. What it does not take goes on as a retry."""
+
+        def ended(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
+            is_refused = type(result) is Refused and result.refusal in _TRY_ANOTHER
+            if len(command.calls) > FINGERPRINT_BYTES:  # the calls of a refused bundle come again, one by one
+                answered(request, verdict, Refused(Refusal.RETRIED) if is_refused else result, summary)
+            elif is_refused or (type(result) is Sent and Refusal.RETRIED in result.messages):
+                self.retry(home, command, answered, key, origin)
+            else:
+                answered(request, verdict, result, summary)
+
+        queue = self._env.directory.metadata(home)
+        stays_home = need_home_shard(command.messages) or queue is None or most_shards(queue) == 1
+        offer = command if stays_home and type(command) is Submit else _as_offer(command, may_evict=stays_home)
+        self._router.send(home, offer, ended, key=key, origin=origin)
 
     def _in_order(self, queue: QueueMetadata) -> list[ShardKey]:
         if queue.queue_id in self._orders:

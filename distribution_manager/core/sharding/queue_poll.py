@@ -48,7 +48,7 @@ class QueuePoll(Consumer):
         self.until_ms = self._env.now.monotonic_ms + wait_ms
 
     def begin(self) -> None:
-        if self._command.attempt > FIRST_ATTEMPT:
+        if self._command.attempt != FIRST_ATTEMPT:
             self._recall()
         else:
             self._seek()
@@ -131,7 +131,7 @@ class QueuePoll(Consumer):
             awaited.discard(request.shard)
 
         for shard in shards:
-            recall = Recall(self._command.calls, self._command.attempt)
+            recall = Recall(self._command.calls, self._command.attempt or FIRST_ATTEMPT)
             sent = self._dispatchers.router.send(shard, recall, back, key=key, origin=origin)
         if queue is not None:
             self._env.later(SHARD_SILENT_MS, lambda: go_on(sent))

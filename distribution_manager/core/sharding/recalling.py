@@ -26,12 +26,16 @@ def recall_send(
     answered: OnAnswer,
     missing: Callable[[int], None],
 ) -> None:
-    """Calls ``answered`` with the first attempt's result, or a failure; or else ``missing`` with the attempt number."""
+    """Calls ``answered`` with the first attempt's result, or a failure; or else ``missing`` with the attempt number.
+
+    That result has the ``skipped`` entries, too. If all are skipped and were never stored, the result is Recalled.
+    """
+    entries = len(command.messages) + len(command.skipped)
     awaited = {home}
     is_for_home = need_home_shard(command.messages)
 
     def ask(shard: ShardKey, attempt: int) -> None:
-        router.send(shard, Recall(command.calls, attempt, len(command.messages)), back, key=caller[0], origin=caller[1])
+        router.send(shard, Recall(command.calls, attempt, entries), back, key=caller[0], origin=caller[1])
 
     def back(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
         if not awaited:
@@ -43,8 +47,10 @@ def recall_send(
         others = [] if is_for_home else [shard_key(int(queue_id_of(home), 16), number) for number in result.shards]
         awaited.update(others)
         awaited.remove(request.shard)
-        if not awaited:
+        if not awaited and command.messages:
             missing(result.attempt)
+        elif not awaited:
+            answered(request, verdict, result, summary)
         for shard in others:
             ask(shard, result.attempt)
 

@@ -27,6 +27,7 @@ from distribution_manager.frontends.grpc.submitting import submit
 from distribution_manager.frontends.grpc.work_stream import WorkStream
 from distribution_manager.frontends.trace_parents import from_w3c
 from distribution_manager.queues.errors import drop_tracebacks
+from distribution_manager.queues.invocations import Invocation, invocation_of
 from distribution_manager.queues.results import RefusalReason
 from shadowq.v1 import GRPC_AUDIENCE, SERVICE
 from shadowq.v1 import tasks_pb2 as pb
@@ -90,39 +91,57 @@ class TasksService:
         await context.abort(grpc.StatusCode[refusal.code.name], status.message, (*trailers, details))
         return None
 
-    async def _create_queue(self, caller: Caller, request: pb.CreateQueueRequest, _: object) -> Message:
+    async def _create_queue(self, caller: Caller, request: pb.CreateQueueRequest, context: Any) -> Message:
         check_range("attributes", len(request.attributes), 0, QUEUE_ATTRIBUTES_MAX, "entries")
         queues, attributes = self._gate.queues, dict(request.attributes)
         if request.queue.endswith(".fifo"):
             attributes.setdefault("FifoQueue", "true")
         with caller.call("CreateQueue"):
             queues.access.check(caller.principal, "CreateQueue", request.queue, None, caller.conditions)
-            await queues.create_queue(request.queue, attributes, {}, (caller.principal, caller.conditions))
+            await queues.create_queue(
+                request.queue,
+                attributes,
+                {},
+                (caller.principal, caller.conditions),
+                _invocation(caller, request, context),
+            )
         return pb.CreateQueueResponse()
 
     async def _get_queue_attributes(self, caller: Caller, request: pb.GetQueueAttributesRequest, _: object) -> Message:
         with caller.call("GetQueueAttributes") as call:
             return pb.QueueAttributes(attributes=(await call.queue(request.queue)).attributes)
 
-    async def _set_queue_attributes(self, caller: Caller, request: pb.SetQueueAttributesRequest, _: object) -> Message:
+    async def _set_queue_attributes(
+        self, caller: Caller, request: pb.SetQueueAttributesRequest, context: Any
+    ) -> Message:
         check_range("attributes", len(request.attributes), 0, QUEUE_ATTRIBUTES_MAX, "entries")
         with caller.call("SetQueueAttributes") as call:
             queue, attributes = await call.queue(request.queue), dict(request.attributes)
-            await self._gate.queues.change_queue(queue, caller.principal, attributes, conditions=caller.conditions)
+            await self._gate.queues.change_queue(
+                queue,
+                caller.principal,
+                attributes,
+                conditions=caller.conditions,
+                invocation=_invocation(caller, request, context),
+            )
         return pb.SetQueueAttributesResponse()
 
     async def _get_queue_status(self, caller: Caller, request: pb.GetQueueStatusRequest, _: object) -> Message:
         counts = await counts_of(caller, request.queue)
         return pb.QueueStatus(waiting=counts.waiting, in_flight=counts.in_flight, delayed=counts.delayed)
 
-    async def _cancel(self, caller: Caller, request: pb.CancelRequest, _: object) -> Message:
+    async def _cancel(self, caller: Caller, request: pb.CancelRequest, context: Any) -> Message:
         with caller.call("DeleteMessage") as call:
             queue = await call.queue(request.queue)
             check_name("task", request.task)
             if request.group:
                 check_name("group", request.group)
             (reason,) = await self._gate.queues.cancel(
-                queue, [(request.task, request.group)], caller.principal, running=request.running
+                queue,
+                [(request.task, request.group)],
+                caller.principal,
+                running=request.running,
+                invocation=_invocation(caller, request, context),
             )
             if reason is RefusalReason.NOT_WAITING and request.running and self._gate.queues.knows_retries:
                 raise CallError(Code.FAILED_PRECONDITION, "The task has ended already.")
@@ -143,6 +162,11 @@ class TasksService:
             await stream.run(first)
         finally:
             self.workers.remove(stream)
+
+
+def _invocation(caller: Caller, request: Message, context: Any) -> Invocation:
+    content = f"{type(request).__name__} {request.SerializeToString(deterministic=True).hex()}"
+    return invocation_of(dict(context.invocation_metadata()), caller.principal.access_key_id, content)
 
 
 async def _read_first(context: Any, kind: type[Message]) -> Message:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import select
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -117,6 +118,17 @@ class HttpConnection(asyncio.Protocol):
     @property
     def closed(self) -> bool:
         return self.transport is None
+
+    def has_hung_up(self) -> bool:
+        """Asks the kernel. After a stall, the event loop reports a request before the hang-up that follows it."""
+        if self.transport is None or self.transport.is_closing():
+            return True
+        connection = self.transport.get_extra_info("socket")
+        if connection is None:
+            return False
+        poll = select.poll()
+        poll.register(connection.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
+        return bool(poll.poll(0))
 
     @property
     def waiting(self) -> int:

@@ -142,6 +142,12 @@ class Call(msgspec.Struct, eq=False):
     def invocation(self, content: str) -> Invocation:
         return invocation_of(self.request.headers, self.principal.access_key_id, content)
 
+    def begin_change(self) -> Invocation:
+        """For an operation that could undo a later one. Raises SqsError if its client has given it up."""
+        if self.request.connection is not None and self.request.connection.has_hung_up():
+            raise SqsError(errors.SERVICE_UNAVAILABLE, "The client has disconnected, so the request was not executed.")
+        return self.invocation(f"{self.action} {self.asked!r}")
+
     def cancel(self) -> None:
         """The client has hung up. A bundle goes on for its other clients."""
         if self.work_alone is not None:
@@ -262,7 +268,7 @@ def refusal_error(reason: RefusalReason, receipt: str = "") -> SqsError:  # noqa
             return SqsError(errors.SERVICE_UNAVAILABLE, reason.value)
         case RefusalReason.GROUP_ID_MISSING:
             return missing_parameter("MessageGroupId")
-        case RefusalReason.DEDUPLICATION_ID_MISSING:
+        case RefusalReason.DEDUPLICATION_ID_MISSING | RefusalReason.SKIPPED:
             return invalid_parameter(reason.value)
         case RefusalReason.RECEIPT_INVALID:
             text = f'The input receipt handle "{receipt}" is not a valid receipt handle.'

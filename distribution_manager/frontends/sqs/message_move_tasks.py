@@ -68,7 +68,7 @@ async def start_message_move_task(call: Call, request: StartMessageMoveTaskReque
         call.check_permission(destination.name, destination, "SendMessage")
     try:
         destination_name = destinations[0].name if request.destination_arn else ""
-        task = await call.queues.start_redrive(source, destination_name, rate or 0)
+        task = await call.queues.start_redrive(source, destination_name, rate or 0, call.begin_change())
     except RedriveRunningError as error:
         raise invalid_parameter(
             "There is already a task running. Only one active task is allowed for a source queue arn at a given time."

@@ -57,7 +57,9 @@ async def create_queue(call: Call, request: CreateQueueRequest) -> QueueUrlResul
             f"You must wait {seconds} seconds after deleting a queue before you can create another with the same name.",
         )
     try:
-        queue = await call.queues.create_queue(name, given, tags, (call.principal, call.conditions))
+        queue = await call.queues.create_queue(
+            name, given, tags, (call.principal, call.conditions), call.begin_change()
+        )
     except AttributesDifferError as error:
         raise SqsError(
             errors.QUEUE_NAME_EXISTS,
@@ -96,7 +98,7 @@ async def get_queue_url(call: Call, request: GetQueueUrlRequest) -> QueueUrlResu
 
 async def delete_queue(call: Call, request: QueueRequest) -> None:
     queue = await call.queue(request.queue_url)
-    await call.queues.delete_queue(queue, call.principal)
+    await call.queues.delete_queue(queue, call.principal, call.begin_change())
     call.shared.deleted.note(queue.name, call.shared.now_ms())
 
 
@@ -134,7 +136,9 @@ async def set_queue_attributes(call: Call, request: SetQueueAttributesRequest) -
         raise missing_parameter("Attributes")
     attributes = _texts(request.attributes)
     if attributes:
-        await call.queues.change_queue(queue, call.principal, attributes, conditions=call.conditions)
+        await call.queues.change_queue(
+            queue, call.principal, attributes, conditions=call.conditions, invocation=call.begin_change()
+        )
 
 
 # --- lists ---------------------------------------------------------------------------------------------------------

@@ -104,7 +104,9 @@ def change_message_visibility(call: Call, queue: QueueMetadata, request: ChangeM
                 raise invalid_value(seconds, "VisibilityTimeout", TOTAL_TOO_LONG)
             raise refusal_error(refusal, receipt)
 
-    return call.queues.change_visibility(queue, [receipt], [seconds * 1000], call.principal, progress).then(answer)
+    return call.queues.change_visibility(
+        queue, [receipt], [seconds * 1000], call.principal, progress, invocation=call.begin_change()
+    ).then(answer)
 
 
 def change_message_visibility_batch(
@@ -134,7 +136,9 @@ def change_message_visibility_batch(
     def answer(refusals: list[RefusalReason | None]) -> BatchResult:
         return _batch_result(ids, receipts, refusals, failed, refusal_error if queue.fifo else _gone_error)
 
-    return call.queues.change_visibility(queue, receipts, timeouts_ms, call.principal, progress).then(answer)
+    return call.queues.change_visibility(
+        queue, receipts, timeouts_ms, call.principal, progress, invocation=call.begin_change()
+    ).then(answer)
 
 
 async def purge_queue(call: Call, request: QueueRequest) -> None:
@@ -146,7 +150,7 @@ async def purge_queue(call: Call, request: QueueRequest) -> None:
             errors.PURGE_IN_PROGRESS,
             f"Only one PurgeQueue operation on {queue.name} is allowed every {seconds} seconds.",
         )
-    purged = await call.queues.purge(queue, call.principal)
+    purged = await call.queues.purge(queue, call.principal, call.begin_change())
     call.shared.purged.note(purged.queue_id, now_ms)
 
 

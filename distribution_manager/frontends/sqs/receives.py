@@ -40,6 +40,7 @@ from distribution_manager.queues.message_rules import (
     unpack_attributes,
 )
 from distribution_manager.queues.results import Message
+from shadowq.protocol.commands import UNNUMBERED
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RECEIVE_MESSAGES_MAX
 
 SYSTEM_ATTRIBUTES = frozenset(
@@ -78,7 +79,7 @@ def _receive_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outco
         return None
     names, essence = _check(request), _essence(request)
     invocation = first_attempts([call.invocation(essence) for call in calls])
-    if invocation is None:
+    if invocation is None or invocation[1] == UNNUMBERED:
         return None
 
     def share_out(received: list[Message]) -> list[Outcome]:

@@ -49,7 +49,9 @@ async def tag_queue(call: Call, request: TagQueueRequest) -> None:
     queue = await call.queue(request.queue_url)
     if not request.tags:
         raise missing_parameter("Tags")
-    await call.queues.change_queue(queue, call.principal, {}, request.tags, conditions=call.conditions)
+    await call.queues.change_queue(
+        queue, call.principal, {}, request.tags, conditions=call.conditions, invocation=call.begin_change()
+    )
 
 
 async def untag_queue(call: Call, request: UntagQueueRequest) -> None:
@@ -59,8 +61,9 @@ async def untag_queue(call: Call, request: UntagQueueRequest) -> None:
     check_count(request.tag_keys, NAMES_MAX, "TagKeys")
     call.queues.check_may_tag(queue.name, queue, request.tag_keys, (call.principal, call.conditions))
     gone: dict[str, str | None] = {key: None for key in request.tag_keys if key in queue.tags}
-    if gone:
-        await call.queues.change_queue(queue, call.principal, {}, gone, conditions=call.conditions)
+    await call.queues.change_queue(
+        queue, call.principal, {}, gone, conditions=call.conditions, invocation=call.begin_change()
+    )
 
 
 async def list_queue_tags(call: Call, request: QueueRequest) -> ListQueueTagsResult:
@@ -117,17 +120,25 @@ async def _change_policy(call: Call, queue: QueueMetadata, edit: Callable[[list[
 
     Writes the whole policy back, and only if it has not changed since it was read.
     """
+    invocation = call.begin_change()
     for attempt in range(POLICY_ATTEMPTS_MAX):
         latest = await call.queues.read_queue(queue.name)
         if latest is None or latest.queue_id != queue.queue_id:
             raise errors.queue_does_not_exist(query=call.query)
+        if await call.queues.is_done(invocation):
+            return
         policy = _policy(call, latest)
         statements = edit(policy["Statement"], attempt > 0)
         text = msgspec.json.encode({**policy, "Statement": statements}).decode() if statements else ""
         before = latest.attributes.get("Policy")
         try:
             await call.queues.change_queue(
-                latest, call.principal, {"Policy": text}, expected={"Policy": before}, conditions=call.conditions
+                latest,
+                call.principal,
+                {"Policy": text},
+                expected={"Policy": before},
+                conditions=call.conditions,
+                invocation=invocation,
             )
         except ChangedMeanwhileError:
             continue

@@ -40,7 +40,7 @@ def delete_or_cancel(call: Call, queue: QueueMetadata, handles: list[str]) -> La
         return call.queues.delete(queue, receipts, call.principal, results)
     if len(cancelled) != len(handles):
         raise invalid_parameter(f"In one batch, all receipt handles begin with {CANCEL} or none does.")
-    return Later.of(call.queues.cancel(queue, cancelled, call.principal))
+    return Later.of(call.queues.cancel(queue, cancelled, call.principal, invocation=call.begin_change()))
 
 
 async def statuses(call: Call, queue: QueueMetadata, names: list[str]) -> dict[str, str]:

@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import chain
 from operator import attrgetter
 
 import msgspec
@@ -17,14 +19,18 @@ import msgspec
 from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import Kind
 from shadow_nodes.core.store_interface import RowChanges
-from shadowq.protocol.commands import FINGERPRINT_BYTES, Sent, Value
+from shadowq.protocol.commands import FINGERPRINT_BYTES, Items, Refusal, Sent, Value, fingerprints
 from shadowq.protocol.limits import CALL_LOG_BYTES_MAX, KIB, RETRY_WINDOW_MS
 
 PAGE_BYTES = 64 * KIB
 PAGE_MS = 60_000
 """A page takes no more records when it has so many bytes, or is so old."""
+GROUP_PAGES = 16
+"""A search merges the marks of so many pages, and then skips them in one step. Some clients' calls all need one."""
 _EMPTY_PAGE = b"\xdd\0\0\0\0"
 """A msgpack array, with four bytes for its length."""
+
+SentItem = tuple[int, tuple[int, int, int]] | Refusal
 
 
 class Record(Value, frozen=True):
@@ -35,6 +41,13 @@ class Record(Value, frozen=True):
     counter: int
     sent: Sent | None = None
     handles: list[tuple[int, int]] = []
+    items: Items | None = None
+    """The result of a change of visibility, or of a cancellation."""
+
+    def sent_from(self, place: int, count: int) -> list[SentItem]:
+        if self.sent is None:
+            return [(0, (self.session, self.counter, place + index)) for index in range(count)]
+        return self.sent.messages[place : place + count]
 
     def handles_of(self, place: int) -> list[tuple[int, int]]:
         """A call of a bundle has got the message at its own place, or none."""
@@ -61,6 +74,7 @@ class CallLog:
         "_closes_ms",
         "_count",
         "_dropped_below",
+        "_group_marks",
         "_marks",
         "_open",
         "_rows",
@@ -82,6 +96,7 @@ class CallLog:
         self._unwritten: dict[int, bytes] = {}
         self._writing: dict[int, bytes] = {}
         self._marks: dict[int, array[int]] = {}
+        self._group_marks: dict[int, array[int]] = {}
 
     @property
     def last(self) -> int:
@@ -119,24 +134,36 @@ class CallLog:
     def find(self, call: bytes, now_ms: int) -> tuple[Record, int] | None:
         """The call's latest record, and its place among the calls of that."""
         self.forget(now_ms)
-        (mark,), last = array("I", call[:4]), self.last
-        for number in range(last, self.first - 1, -1):
-            if number < last:
-                if (marks := self._marks.get(number)) is None:
-                    marks = self._marks[number] = _marks_of(self.page(number))
-                if (at := bisect_left(marks, mark)) == len(marks) or marks[at] != mark:
-                    continue
+        for number in self._pages_to_search(call):
             if call in (data := self.page(number)):
                 for record in reversed(_decode(data)):
-                    if call in record.calls and call in (calls := split(record.calls)):
+                    if call in record.calls and call in (calls := fingerprints(record.calls)):
                         return record, calls.index(call)
         return None
+
+    def _pages_to_search(self, call: bytes) -> Iterator[int]:
+        """The newest first."""
+        (mark,), last = array("I", call[:4]), self.last
+        if self.began_ms and (self._open is None or call in self._open):
+            yield last
+        for group in range(last // GROUP_PAGES, self.first // GROUP_PAGES - 1, -1):
+            pages = range(max(group * GROUP_PAGES, self.first), min((group + 1) * GROUP_PAGES, last))
+            if len(pages) == GROUP_PAGES and group not in self._group_marks:
+                self._group_marks[group] = array("I", sorted(chain.from_iterable(map(self._page_marks, pages))))
+            if group not in self._group_marks or _has(self._group_marks[group], mark):
+                yield from (number for number in reversed(pages) if _has(self._page_marks(number), mark))
+
+    def _page_marks(self, number: int) -> array[int]:
+        if number not in self._marks:
+            self._marks[number] = _marks_of(self.page(number))
+        return self._marks[number]
 
     def forget(self, now_ms: int) -> None:
         """The pages that are too old, or too many."""
         while self.began_ms and (self.end_ms() <= now_ms or len(self.began_ms) * PAGE_BYTES > CALL_LOG_BYTES_MAX):
             del self.began_ms[0]
             self._marks.pop(self.first, None)
+            self._group_marks.pop(self.first // GROUP_PAGES, None)
             self._unwritten.pop(self.first, None)
             self.first += 1
         if not self.began_ms:
@@ -151,12 +178,13 @@ class CallLog:
     def memory_bytes(self) -> int:
         if not self.began_ms:
             return 0
-        marks_bytes = len(self._marks) * PAGE_BYTES * 4 // FINGERPRINT_BYTES
+        marks_bytes = (len(self._marks) + GROUP_PAGES * len(self._group_marks)) * PAGE_BYTES * 4 // FINGERPRINT_BYTES
         return len(self._open or b"") + len(self._unwritten) * PAGE_BYTES + marks_bytes
 
     def release(self) -> None:
         """What the store has leaves the memory. The next search reads every page."""
         self._marks.clear()
+        self._group_marks.clear()
         if not self._changed:
             self._open = None
 
@@ -180,8 +208,9 @@ def is_bundle(calls: bytes) -> bool:
     return len(calls) > FINGERPRINT_BYTES
 
 
-def split(calls: bytes) -> list[bytes]:
-    return [calls[start : start + FINGERPRINT_BYTES] for start in range(0, len(calls), FINGERPRINT_BYTES)]
+def _has(marks: array[int], mark: int) -> bool:
+    at = bisect_left(marks, mark)
+    return at < len(marks) and marks[at] == mark
 
 
 def _marks_of(page: bytes) -> array[int]:

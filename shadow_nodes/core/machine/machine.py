@@ -272,7 +272,7 @@ class Machine:
             case Delete():
                 return receipt_handles.delete(state, command)
             case ChangeVisibility():
-                return receipt_handles.change_visibility(state, command)
+                return retries.once(state, command.call, lambda: receipt_handles.change_visibility(state, command))
             case Tick():
                 maintenance.tick(state)
             case Recall() | ListBars() | Bars():
@@ -299,7 +299,7 @@ class Machine:
             case Cancel() | Describe() if not arriving.index_all_names(state):
                 return Refused(Refusal.ADOPTING)
             case Cancel():
-                return ending.cancel(state, command)
+                return retries.once(state, command.call, lambda: ending.cancel(state, command))
             case Repair():
                 return _SEALED if state.sealed else repairing.repair(state, command)
             case Report():
@@ -310,7 +310,7 @@ class Machine:
                 if state.sealed or not sending.recur(state, command, session, counter):
                     self.extra_outcomes.append((command, _REPEATED))
             case Purge():
-                maintenance.purge(state)
+                retries.once(state, command.call, lambda: maintenance.purge(state))
             case Configure():
                 maintenance.configure(state, command)
             case Restore():
@@ -363,14 +363,13 @@ class Machine:
             bool(settings.subscribers) or settings.evicts,
             tuple(state.schedules.items()) if state.schedules else (),
             held_bytes=state.table.held_bytes,
+            has_bars=state.has_bars,
         )
         if state.task_mode:
             summary = timers.with_tasks(state, summary, now_ms)
         if state.queue.layout:
             queue, head = state.queue, head_ms(state, summary)
             summary = replace(summary, layout=queue.layout, closed=queue.closed, states=queue.states, head_ms=head)
-            if state.has_bars:
-                summary = replace(summary, has_bars=True)
         if settings.acknowledges_first and state.version > 1:
             has_size = settings.messages_max or settings.bytes_max
             may_refuse = settings.fifo or has_size or state.queue.closed or state.sealed
@@ -398,6 +397,10 @@ class Machine:
         if session is None or counter < session.answered_below or counter not in session.results:
             return False, None
         return True, kept_results.with_contents(session.results[counter])
+
+    def fenced_calls(self) -> list[bytes]:
+        """The fingerprints of the sends that have a bar."""
+        return [call for call, _ in self._state.send_bars.listed(self.now_ms)]
 
     def outbox(self, after: int, limit: int) -> list[OutboxMessage]:
         """The first ``limit`` outbox messages with a number greater than ``after``, in order."""

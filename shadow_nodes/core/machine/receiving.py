@@ -172,7 +172,7 @@ def _give_again(state: State, command: Receive, until_ms: int) -> list[Received]
     for key, number in command.again:
         message = state.find(key)
         if message is not None and message.delivery.number == number and message.delivery.until_ms > state.now_ms:
-            is_retry = command.attempt > FIRST_ATTEMPT
+            is_retry = command.attempt != FIRST_ATTEMPT
             _extend(state, message, max(until_ms, message.delivery.until_ms) if is_retry else until_ms)
             renewed.append(_for_result(state, message))
         elif is_bundle(command.calls):

@@ -1,20 +1,24 @@
 """Clients' retries: a call is carried out once, however many of its attempts arrive. docs/design/retries.md has why.
 
 Model: an attempt appends what it has done to the call log. A retry begins with a Recall, which searches that log, and
-leaves a *bar*.
+leaves a *bar*. Unnumbered sends, changes of visibility, purges and cancellations search the log themselves.
 Invariant: after a Recall, no lower attempt of that call stores or takes a message here. So what the Recall has not
 found will not happen later.
 """
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine.call_log import split
+from collections.abc import Callable
+
+from shadow_nodes.core.machine.call_log import Record, SentItem, is_bundle
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import (
-    FINGERPRINT_BYTES,
     FIRST_ATTEMPT,
+    NO_FINGERPRINT,
+    UNNUMBERED,
     Attempted,
     Bars,
+    Items,
     ListBars,
     QueueRecord,
     Recall,
@@ -24,8 +28,10 @@ from shadowq.protocol.commands import (
     Refused,
     Send,
     Sent,
+    fingerprints,
 )
 from shadowq.protocol.limits import RETRY_WINDOW_MS
+from shadowq.protocol.versions import CALLS_RUN_ONCE
 
 _RETRIED = Refused(Refusal.RETRIED)
 
@@ -50,16 +56,25 @@ def _recall(state: State, command: Recall) -> Recalled | Sent | Refused:
         return _RETRIED
     record, place = state.call_log.find(command.call, state.now_ms) or (None, 0)
     if record is not None and not record.handles:
-        if record.sent is None:
-            return Sent([(0, (record.session, record.counter, place + index)) for index in range(command.messages)])
-        return Sent(record.sent.messages[place : place + command.messages])
-    bars.raise_to(command.call, attempt, state.now_ms)
+        return Sent(record.sent_from(place, command.messages))
+    if attempt > FIRST_ATTEMPT or state.version < CALLS_RUN_ONCE:  # it would bar nothing, and displace other bars
+        bars.raise_to(command.call, attempt, state.now_ms)
     handles = [
         (key, number)
         for key, number in (() if record is None else record.handles_of(place))
         if (message := state.find(key)) is not None and message.delivery.number == number
     ]
     return Recalled(attempt, _used_shards(state), handles)
+
+
+def once(state: State, call: bytes, run: Callable[[], Items | Refused | None]) -> Items | Refused | None:
+    """Runs the first attempt that arrives. The others get its result."""
+    if call and (found := state.call_log.find(call, state.now_ms)):
+        return found[0].items
+    result = run()
+    if call and not isinstance(result, Refused):
+        state.call_log.add((call, 0, 0, None, [], result), state.now_ms)
+    return result
 
 
 # --- bars ----------------------------------------------------------------------------------------------------------
@@ -70,21 +85,44 @@ def barred(state: State, command: Attempted) -> list[bool]:
     bars = state.receive_bars if type(command) is Receive else state.send_bars
     if not bars.count:
         return []
-    found = [bars.attempt_of(call, state.now_ms) > command.attempt for call in split(command.calls)]
+    attempt = command.attempt or FIRST_ATTEMPT
+    found = [bars.attempt_of(call, state.now_ms) > attempt for call in fingerprints(command.calls)]
     return found if any(found) else []
 
 
-def note_partly_barred(state: State, command: Send, sent: Sent) -> None:
-    """Logs the calls of a bundle that were not barred."""
-    for call, outcome in zip(split(command.calls), sent.messages, strict=False):
-        if outcome is not Refusal.RETRIED:
+# --- sends ---------------------------------------------------------------------------------------------------------
+
+
+def settled_messages(state: State, command: Send) -> list[SentItem | None]:
+    """For each message, its outcome if it must not be stored, or else None. Empty if all are to be stored."""
+    bars = barred(state, command)
+    if not bars and command.attempt != UNNUMBERED:
+        return []
+    count = 1 if is_bundle(command.calls) else len(command.messages)
+    outcomes: list[SentItem | None] = []
+    for index, call in enumerate(fingerprints(command.calls)):
+        is_looked_up = command.attempt == UNNUMBERED and call != NO_FINGERPRINT
+        if is_looked_up and (found := state.call_log.find(call, state.now_ms)):
+            whole = found[0].sent_from(found[1], count + len(command.skipped))
+            outcomes += [one for place, one in enumerate(whole) if place not in command.skipped]
+        else:
+            outcomes += [Refusal.RETRIED if bars and bars[index] else None] * count
+    return outcomes if any(outcomes) else []
+
+
+def note_partly_settled(state: State, command: Send, settled: list[SentItem | None], sent: Sent) -> None:
+    """Logs the calls of a bundle that it has stored."""
+    for call, before, outcome in zip(fingerprints(command.calls), settled, sent.messages, strict=False):
+        if before is None:
             state.call_log.add((call, 0, 0, Sent([outcome])), state.now_ms)
 
 
-def barred_messages(state: State, command: Send) -> list[bool]:
-    """As ``barred``, for each message."""
-    found = barred(state, command)
-    return found * len(command.messages) if len(command.calls) == FINGERPRINT_BYTES else found
+def with_skipped(command: Send, record: Record) -> Sent:
+    """An outcome for each entry of the client's batch. Other entries may be valid at its next attempt."""
+    outcomes = record.sent_from(0, len(command.messages))
+    for place in command.skipped:
+        outcomes.insert(place, Refusal.SKIPPED)
+    return Sent(outcomes)
 
 
 # --- the other shards of the queue ---------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from shadow_nodes.core.machine import sending, window
 from shadow_nodes.core.machine.state import State
-from shadowq.protocol.commands import Content, Entry, Send, memory_bytes
+from shadowq.protocol.commands import UNNUMBERED, Content, Entry, Send, memory_bytes
 from shadowq.protocol.limits import KIB, SESSION_IDLE_MS
 
 RUN_SENDS_MAX = 32
@@ -25,7 +25,7 @@ def plain_send(entry: Entry) -> Send | None:
     if len(entry.operations) != 1 or len(entry.sessions) != 1:
         return None
     command = entry.operations[0].command
-    if type(command) is not Send or len(command.messages) != 1:
+    if type(command) is not Send or len(command.messages) != 1 or command.attempt == UNNUMBERED or command.skipped:
         return None
     return command if sending.ask_for_nothing(command.messages) else None
 

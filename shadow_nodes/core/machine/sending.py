@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 
 from shadow_nodes.core.machine import passing_on, retries, window
+from shadow_nodes.core.machine.call_log import Record, SentItem
 from shadow_nodes.core.machine.dedup_window import Duplicate
 from shadow_nodes.core.machine.message import FRESH, Delivery, Past
 from shadow_nodes.core.machine.state import State
@@ -29,22 +30,23 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
         return send_fifo(state, command, session, counter)
     if not command.calls or state.version < 3:
         return _send_standard(state, command, session, counter)
-    if barred := retries.barred_messages(state, command):
-        return _send_unbarred(state, command, barred, (session, counter))
+    if settled := retries.settled_messages(state, command):
+        return _send_unsettled(state, command, settled, (session, counter))
     sent = _send_standard(state, command, session, counter)
     record = (command.calls, session, counter)
-    state.call_log.add(record if sent is None else (*record, sent), state.now_ms)
+    kept = retries.with_skipped(command, Record(*record, sent)) if command.skipped else sent
+    state.call_log.add(record if kept is None else (*record, kept), state.now_ms)
     return sent
 
 
-def _send_unbarred(state: State, command: Send, barred: list[bool], operation: tuple[int, int]) -> Sent:
-    """Only a bundle has some messages left. They keep their ids, which the commit may have given to their clients."""
-    outcomes: list[tuple[int, tuple[int, int, int]] | Refusal] = []
-    for index, (content, is_barred) in enumerate(zip(command.messages, barred, strict=True)):
+def _send_unsettled(state: State, command: Send, settled: list[SentItem | None], operation: tuple[int, int]) -> Sent:
+    """Only a bundle has some messages left. They keep the ids of their places."""
+    outcomes: list[SentItem] = []
+    for index, (content, outcome) in enumerate(zip(command.messages, settled, strict=False)):
         message_id = (*operation, index)
-        outcomes.append(Refusal.RETRIED if is_barred else (_add(state, content, message_id, []), message_id))
+        outcomes.append(outcome or (_add(state, content, message_id, []), message_id))
     sent = Sent(outcomes)
-    retries.note_partly_barred(state, command, sent)
+    retries.note_partly_settled(state, command, settled, sent)
     return sent
 
 

@@ -23,8 +23,9 @@ def check_holders(history: History) -> list[tuple[str, str]]:
     for op, got in receipts(history):
         deliveries.setdefault((op.queue, got.key), []).append((op, got))
     changes: dict[tuple[str, int, int], list[tuple[Op, bool]]] = {}
+    answered = {op.call: op for op in history.of("change") if op.call and op.status == "ok"}
     for op in history.of("change"):
-        if may_have_happened(op):
+        if may_have_happened(op) and answered.get(op.call, op) is op:  # it stands for all attempts of its call
             for index, (key, delivery) in enumerate(op.handles):
                 done = op.status == "ok" and op.done[index]
                 if op.status == "unknown" or done:

@@ -15,6 +15,7 @@ from shadow_nodes.core.machine.tasks import arriving, ending, failures, lanes, t
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol.commands import Items, Refusal, Refused, Report
 from shadowq.protocol.tasks import Action, Course, Phase, WorkReport
+from shadowq.protocol.versions import CALLS_RUN_ONCE
 
 
 def report(state: State, command: Report) -> Items | Refused:
@@ -28,7 +29,7 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
     if message is None or not 0 < number == message.delivery.number:
         return Refusal.HANDLE_EXPIRED
     if message.delivery.until_ms <= state.now_ms and (
-        state.settings.fifo or (isinstance(message, Task) and message.phase is Phase.DELAYED)
+        state.settings.fifo or (isinstance(message, Task) and _is_given_back(state, message, report))
     ):
         return Refusal.NOT_IN_FLIGHT  # or a heartbeat that comes late would end the wait for a retry
     if report.course is Course.FAIL:
@@ -53,6 +54,11 @@ def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refu
     if report.text:
         receipt_handles.save_progress(state, key, number, report.text)
     return None
+
+
+def _is_given_back(state: State, task: Task, report: WorkReport) -> bool:
+    is_late_heartbeat = report.course is Course.KEEP and task.reported == task.delivery.number
+    return task.phase is Phase.DELAYED or (is_late_heartbeat and state.version >= CALLS_RUN_ONCE)
 
 
 def _account_for(state: State, task: Task, report: WorkReport) -> None:

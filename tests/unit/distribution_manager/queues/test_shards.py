@@ -24,7 +24,19 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.queues.results import Counts, RefusalReason, SentMessage
-from shadowq.protocol.commands import Batch, Command, Content, Receive, Seal, Send, ShardKey, Submit, Upgrade
+from shadowq.protocol.commands import (
+    FINGERPRINT_BYTES,
+    Batch,
+    Command,
+    Content,
+    Purge,
+    Receive,
+    Seal,
+    Send,
+    ShardKey,
+    Submit,
+    Upgrade,
+)
 from shadowq.protocol.ids import encode_handle, message_id
 from shadowq.protocol.tasks import TaskOptions
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
@@ -250,3 +262,29 @@ async def test_a_queue_can_be_created_again_with_the_values_that_hold_by_default
 def test_no_release_may_move_a_group_to_another_shard() -> None:
     queue = QueueMetadata(queue_id="q", name="q.fifo", shards=31)
     assert [shard_of_group(queue, group) for group in "abc"] == ["q/21", "q/30", "q/12"]
+
+
+async def test_a_late_purge_spares_a_shard_that_has_opened_since(manager: MemoryManager, queue: QueueMetadata) -> None:
+    queues, call = manager.queues, b"c" * FINGERPRINT_BYTES
+    manager.core.env.version = 4
+    for command in Upgrade(4), Purge(call):  # as when the home shard was the only one
+        await queues.execute(queue, queue.home, command, INTERNAL)
+    await queues.purge(queue, INTERNAL, (call, 1))
+    assert (await queues.counts(queue)).waiting == 3
+    await queues.purge(queue, INTERNAL, (call.upper(), 1))
+    assert (await queues.counts(queue)).waiting == 0
+
+
+async def test_without_etcd_a_late_deletion_spares_a_new_queue(
+    manager: MemoryManager, queue: QueueMetadata, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queues, call = manager.queues, b"c" * FINGERPRINT_BYTES
+    manager.core.env.version = 4
+    await queues.delete_queue(queue, INTERNAL, (call, 2))
+    new = await queues.create_queue(queue.name, {}, {})
+    monkeypatch.setattr(procedures.Procedures, "run", is_down)
+    await queues.delete_queue(new, INTERNAL, (call, 1))
+    assert not manager.machine(new.home).sealed
+    with pytest.raises(UnavailableError):
+        await queues.delete_queue(new, INTERNAL, (call.upper(), 1))
+    assert manager.machine(new.home).sealed

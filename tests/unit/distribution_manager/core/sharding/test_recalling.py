@@ -2,10 +2,27 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from shadowq.protocol.commands import FINGERPRINT_BYTES, Batch, Content, Receive, Refusal, Refused, Send, Sent
+from distribution_manager.core.shard import attempt_fences
+from shadow_nodes.core.machine import Machine
+from shadowq.protocol.commands import (
+    FINGERPRINT_BYTES,
+    UNNUMBERED,
+    Batch,
+    Content,
+    Recall,
+    Receive,
+    Refusal,
+    Refused,
+    Send,
+    Sent,
+)
+from shadowq.protocol.node_messages import Answered, Applied
+from shadowq.protocol.versions import NEWEST
 from tests.cluster.sharded_world import ShardedWorld, bodies
 
 CALL = b"c" * FINGERPRINT_BYTES
@@ -123,3 +140,66 @@ def test_a_retried_receive_that_has_reached_no_shard_fails(shards: int) -> None:
     refusals = iter([True] * shards)
     world.managers["m2"].core.router.refuses = lambda shard: next(refusals, False)
     assert world.ask(Receive(10, 60_000, calls=CALL, attempt=2), manager="m2")[:2] == (Verdict.EXPIRED, None)
+
+
+@pytest.mark.parametrize("version", [3, NEWEST])
+@pytest.mark.parametrize("acknowledge", ["majority", "first"])
+@pytest.mark.parametrize("then", ["nothing", "takeover", "no list", "overflow"])
+def test_the_commit_does_not_acknowledge_a_fenced_send(
+    version: int, acknowledge: str, then: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if then == "overflow":
+        monkeypatch.setattr(attempt_fences, "FENCES_MAX", 0)
+    if then == "no list":  # as from a node of release 0.3
+        monkeypatch.setattr(Machine, "fenced_calls", lambda _: None)
+    world = ShardedWorld(1, version=version, Acknowledge=acknowledge)
+    world.ask(Recall(CALL, 0, 1))
+    if then in ("takeover", "no list"):
+        world.crash("m1")
+        world.ask(None, manager="m2", within_ms=15_000)
+    world.run(500)
+    assert send(world, "m2", 1) == (Verdict.DONE, Sent([Refusal.RETRIED]))
+
+
+@pytest.mark.parametrize("version", [3, NEWEST])
+def test_other_sends_need_no_result_beside_an_inherited_fence(version: int) -> None:
+    world = ShardedWorld(1, version=version)
+    world.ask(Recall(b"o" * FINGERPRINT_BYTES, 0, 1))
+    world.crash("m1")
+    world.ask(None, manager="m2", within_ms=15_000)
+    world.run(500)
+    world.loses = lambda source, target, message: isinstance(message, Applied | Answered)
+    assert send(world, "m2", 1) == STORED
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+@pytest.mark.parametrize("seed", range(4))
+def test_attempts_in_any_order_store_what_is_acknowledged_once(shards: int, seed: int) -> None:
+    """Some retries get no further than their Recall. In half of the runs, the home shard's owner dies."""
+    world, chance, crashes = ShardedWorld(shards), random.Random(seed), bool(seed % 2)
+    clients = [(1, 2, 3), (1, 2, 2), (UNNUMBERED,) * 3, (UNNUMBERED, UNNUMBERED, 2)]
+    if shards == 1 and not crashes:
+        clients += [(1, 1, 1), (1, UNNUMBERED, 2)]
+    managers, answers = ["m1", "m2", "m3"], []
+    for number in range(24):
+        call = bytes([1 + number]) * FINGERPRINT_BYTES
+        for place, attempt in enumerate(chance.sample(chance.choice(clients), 3)):
+            if crashes and (number, place) == (12, 1):
+                world.crash(managers.pop(0))
+            if attempt > 1 and chance.random() < 0.5:
+                world.submit(Recall(call, 0, 1), manager=chance.choice(managers))
+            else:
+                command = Send([Content(str(number))], calls=call, attempt=attempt)
+                answers.append((str(number), world.submit(command, manager=chance.choice(managers))))
+            world.run(chance.choice([0, 10, 50, 200]))
+    world.run(5_000)
+    replicas = world.nodes["a"].core.replicas
+    stored = [one.content.body for shard in world.stored.shard_keys for one in replicas[shard].machine.browse()]
+    acknowledged = {
+        body
+        for body, got in answers
+        for verdict, result, _ in got
+        if verdict is Verdict.DONE and result not in (Sent([Refusal.RETRIED]), Refused(Refusal.RETRIED))
+    }
+    assert set() < acknowledged <= set(stored)
+    assert len(stored) == len(set(stored))

@@ -7,10 +7,13 @@ from hashlib import blake2b
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from shadow_nodes.core.machine import Kind, bars, call_log
+from shadow_nodes.core.machine.row_reader import NoRows
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
+    UNNUMBERED,
     ChangeVisibility,
     Command,
     Content,
@@ -21,6 +24,7 @@ from shadowq.protocol.commands import (
     Receive,
     Refusal,
     Refused,
+    Report,
     Send,
     Sent,
     Submit,
@@ -28,7 +32,7 @@ from shadowq.protocol.commands import (
     Upgrade,
 )
 from shadowq.protocol.limits import BAR_BYTES, RETRY_WINDOW_MS
-from shadowq.protocol.tasks import TaskOptions
+from shadowq.protocol.tasks import Course, TaskOptions, WorkReport
 from tests.unit.shadow_nodes.core.machine.machine_driver import RowStore, Shard, bodies, handles
 
 
@@ -212,3 +216,33 @@ def test_retried_receives_displace_no_bar_of_a_send_here_or_in_a_shard_that_open
         assert shard.machine.messages() == 0
         assert shard.do(Receive(1, calls=call(119))) == Refused(Refusal.RETRIED)
         assert len(shard.do(ListBars()).of_receives) == 5
+
+
+def test_an_unnumbered_bundle_stores_only_its_new_calls() -> None:
+    shard = upgraded()
+    shard.do(Upgrade(4))
+    shard.do(bundle(1))
+    shard.do(replace(bundle(1), attempt=UNNUMBERED))
+    assert not is_known(shard, 2)
+    for _ in range(2):
+        assert shard.do(replace(bundle(1, 2, 3), attempt=UNNUMBERED)).messages[1] is Refusal.RETRIED
+    assert bodies(shard.do(Receive(10))) == ["1", "3"]
+
+
+def test_calls_are_found_while_groups_of_pages_come_and_go(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(call_log, "PAGE_BYTES", 10)
+    monkeypatch.setattr(call_log, "CALL_LOG_BYTES_MAX", 400)
+    log = call_log.CallLog(NoRows())
+    for newest in range(100):
+        log.add((call(newest), 0, 0), 1)
+        assert [one for one in range(100) if log.find(call(one), 1)] == list(range(newest + 1))[-40:]
+
+
+def test_a_late_heartbeat_does_not_hide_a_task_that_was_given_back() -> None:
+    shard = upgraded()
+    shard.do(Upgrade(4))
+    shard.do(bundle(1))
+    (handle,) = handles(shard.do(Receive(1)))
+    shard.do(Report([(*handle, WorkReport(Course.RETRY))]))
+    shard.do(Report([(*handle, WorkReport(Course.KEEP, 30_000))]))
+    assert bodies(shard.do(Receive(1))) == ["1"]

@@ -1,0 +1,214 @@
+"""The attempts of a call count as one, whatever their headers and their order. Over HTTP, with a real core."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import random
+import threading
+import time
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from distribution_manager.queues.invocations import first_attempts, invocation_of
+from shadowq.protocol.commands import FIRST_ATTEMPT, UNNUMBERED
+from shadowq.protocol.versions import NEWEST
+from shadowq_dev import cluster
+from shadowq_dev.testing import ShadowQ
+
+FIRST, SECOND = {"amz-sdk-request": "attempt=1; max=3"}, {"amz-sdk-request": "attempt=2; max=3"}
+LIBCURL = FIRST | {"user-agent": "aws-sdk-php/3"}
+MARKS = [
+    FIRST,
+    SECOND,
+    LIBCURL,
+    {},
+    {"shadowq-retry": "1"},
+    {"aws-sdk-retry": "1/20"},
+    {"amz-sdk-request": "attempt=0"},
+]
+ARN = "arn:aws:sqs:us-east-1:000000000000:"
+at_both_versions = pytest.mark.parametrize("server", [3, NEWEST], indirect=True)
+
+
+class Call:
+    def __init__(self, server: ShadowQ, action: str, **request: object) -> None:
+        self._address = server.url.removeprefix("http://")
+        self._body = json.dumps({"QueueUrl": "q"} | request)
+        self._headers = {
+            "content-type": "application/x-amz-json-1.0",
+            "x-amz-target": f"AmazonSQS.{action}",
+            "amz-sdk-invocation-id": str(uuid.uuid4()),
+        }
+
+    def begin(self, marks: dict[str, str]) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection(self._address)
+        connection.request("POST", "/", self._body, self._headers | marks)
+        return connection
+
+    def attempt(self, marks: dict[str, str]) -> tuple[int, Any]:
+        with contextlib.closing(self.begin(marks)) as connection:
+            response = connection.getresponse()
+            return response.status, json.loads(response.read() or "{}")
+
+    def ok(self, marks: dict[str, str] = FIRST) -> Any:
+        status, answer = self.attempt(marks)
+        assert status == 200, answer
+        return answer
+
+
+@pytest.fixture
+def server(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[ShadowQ]:
+    monkeypatch.setattr(cluster, "NEWEST", getattr(request, "param", NEWEST))
+    with ShadowQ() as started:
+        Call(started, "CreateQueue", QueueName="q").ok()
+        yield started
+
+
+def held(server: ShadowQ) -> str:
+    Call(server, "SendMessage", MessageBody="x").ok()
+    return str(Call(server, "ReceiveMessage", VisibilityTimeout=600).ok()["Messages"][0]["ReceiptHandle"])
+
+
+def state_of(server: ShadowQ) -> object:
+    if not Call(server, "ListQueues").ok().get("QueueUrls"):
+        return None
+    return Call(server, "GetQueueAttributes", AttributeNames=["All"]).ok(), Call(server, "ListQueueTags").ok()
+
+
+@pytest.mark.parametrize(
+    ("headers", "attempt"),
+    [
+        ({"amz-sdk-invocation-id": "a"} | FIRST, FIRST_ATTEMPT),
+        ({"shadowq-invocation-id": "a"}, FIRST_ATTEMPT),
+        ({"amz-sdk-invocation-id": "a", "shadowq-retry": "0"} | LIBCURL, FIRST_ATTEMPT),
+        ({"amz-sdk-invocation-id": "a"} | LIBCURL, UNNUMBERED),
+        ({"amz-sdk-invocation-id": "a"}, UNNUMBERED),
+        ({"aws-sdk-invocation-id": "a", "aws-sdk-retry": "0/0"}, UNNUMBERED),
+    ],
+)
+def test_only_some_clients_are_trusted_to_mark_each_resend(headers: dict[str, str], attempt: int) -> None:
+    invocation = invocation_of(headers, "key", "content")
+    assert invocation[1] == attempt
+    assert first_attempts([invocation, invocation]) is None
+
+
+@at_both_versions
+def test_a_send_is_stored_once_under_the_id_of_every_200(server: ShadowQ) -> None:
+    """While the queue is full, a retry stores nothing but leaves a fence."""
+    chance = random.Random(1)
+    calls = {str(number): Call(server, "SendMessage", MessageBody=str(number)) for number in range(40)}
+    Call(server, "SetQueueAttributes", Attributes={"MaxMessagesPerShard": "10"}).ok()
+    Call(server, "SendMessageBatch", Entries=[{"Id": one, "MessageBody": "x"} for one in "abcdefghij"]).ok()
+    for body in chance.sample(list(calls), 20):
+        assert calls[body].attempt(chance.choice(MARKS))[0] == 503
+    Call(server, "SetQueueAttributes", Attributes={"MaxMessagesPerShard": ""}).ok()
+    Call(server, "PurgeQueue").ok()
+    answers = [(body, *calls[body].attempt(chance.choice(MARKS))) for body in chance.choices(list(calls), k=120)]
+    acknowledged = {(body, answer["MessageId"]) for body, status, answer in answers if status == 200}
+    assert sorted((one["Body"], one["MessageId"]) for one in server.messages("q")) == sorted(acknowledged)
+    assert len(dict(acknowledged)) == len(acknowledged) > 30
+
+
+def expiring(name: str, seconds: int) -> dict[str, object]:
+    deadline = {"shadowq.expires-at": {"DataType": "Number", "StringValue": str(int(time.time()) + 600 + seconds)}}
+    return {"Id": name, "MessageBody": name, "DelaySeconds": 600, "MessageAttributes": deadline}
+
+
+@at_both_versions
+@pytest.mark.parametrize("others", ["", "ab"])
+def test_an_entry_that_has_become_invalid_is_still_reported_as_stored(server: ShadowQ, others: str) -> None:
+    entries = [expiring("soon", 100), *({"Id": one, "MessageBody": one} for one in others)]
+    call = Call(server, "SendMessageBatch", Entries=entries)
+    first = call.ok()
+    server.advance(200)
+    assert call.ok(SECOND) == call.ok({}) == first
+    assert len(server.messages("q")) == len(entries)
+
+
+@pytest.mark.parametrize("marks", [FIRST, SECOND, {}])
+@pytest.mark.parametrize("later_bytes_max", ["2500", "4000"])
+def test_entries_that_have_become_valid_store_nothing_twice(
+    server: ShadowQ, marks: dict[str, str], later_bytes_max: str
+) -> None:
+    call = Call(
+        server, "SendMessageBatch", Entries=[{"Id": f"e{n}", "MessageBody": "x" * n} for n in (2000, 1, 3000, 2)]
+    )
+    Call(server, "SetQueueAttributes", Attributes={"MaximumMessageSize": "1024"}).ok()
+    first = call.ok()
+    Call(server, "SetQueueAttributes", Attributes={"MaximumMessageSize": later_bytes_max}).ok()
+    again = call.ok(marks)
+    assert again["Successful"] == first["Successful"]
+    assert [one["Id"] for one in again["Failed"]] == ["e2000", "e3000"]
+    assert len(server.messages("q")) == 2
+
+
+@pytest.mark.parametrize("marks", [LIBCURL, {}])
+def test_an_unnumbered_resend_of_a_receive_gets_the_same_message(server: ShadowQ, marks: dict[str, str]) -> None:
+    Call(server, "SendMessage", MessageBody="x").ok()
+    call = Call(server, "ReceiveMessage", VisibilityTimeout=600)
+    assert call.ok(marks)["Messages"] == call.ok(marks)["Messages"]
+
+
+def opposites(server: ShadowQ) -> Iterator[tuple[Call, Call]]:
+    """(a call, a later one that it would undo)."""
+
+    def call(action: str, **request: object) -> Call:
+        return Call(server, action, **request)
+
+    short = {"ReceiptHandle": held(server), "VisibilityTimeout": 0}
+    long = short | {"VisibilityTimeout": 900}
+    yield call("ChangeMessageVisibility", **short), call("ChangeMessageVisibility", **long)
+    yield call("ChangeMessageVisibilityBatch", Entries=[short | {"Id": "a"}]), call("ChangeMessageVisibility", **long)
+    task = {"MessageBody": "x", "MessageAttributes": {"shadowq.name": {"DataType": "String", "StringValue": "t"}}}
+    yield call("PurgeQueue"), call("SendMessage", **task)
+    yield call("DeleteMessage", ReceiptHandle="cancel:t"), call("SendMessage", **task)
+    delayed, prompt = (call("SetQueueAttributes", Attributes={"DelaySeconds": one}) for one in "10")
+    yield delayed, prompt
+    yield call("TagQueue", Tags={"a": "1"}), call("UntagQueue", TagKeys=["a"])
+    yield call("UntagQueue", TagKeys=["a"]), call("TagQueue", Tags={"a": "2"})
+    permission = {"Label": "p", "AWSAccountIds": ["1" * 12], "Actions": ["SendMessage"]}
+    yield call("AddPermission", **permission), call("RemovePermission", Label="p")
+    call("AddPermission", **permission).ok()
+    yield call("RemovePermission", Label="p"), call("AddPermission", **permission)
+    if cluster.NEWEST > 3:
+        yield call("DeleteQueue"), call("CreateQueue", QueueName="q")
+        yield call("CreateQueue", QueueName="q"), call("DeleteQueue")  # it finds the queue
+        yield call("CreateQueue", QueueName="q"), call("DeleteQueue")
+
+
+@pytest.mark.parametrize(
+    ("server", "acknowledged", "late"),
+    [(3, SECOND, [FIRST, {}]), (NEWEST, SECOND, MARKS), (NEWEST, {}, MARKS), (NEWEST, LIBCURL, MARKS)],
+    indirect=["server"],
+)
+def test_a_late_attempt_undoes_nothing(server: ShadowQ, acknowledged: dict[str, str], late: list[Any]) -> None:
+    for place, (call, later) in enumerate(opposites(server)):
+        call.ok(acknowledged)
+        later.ok()
+        before = state_of(server)
+        for marks in late:
+            call.attempt(marks)
+        assert state_of(server) == before, place
+
+
+@at_both_versions
+def test_a_move_task_starts_once(server: ShadowQ) -> None:
+    policy = json.dumps({"deadLetterTargetArn": f"{ARN}q", "maxReceiveCount": 1})
+    Call(server, "CreateQueue", QueueName="source", Attributes={"RedrivePolicy": policy}).ok()
+    call = Call(server, "StartMessageMoveTask", SourceArn=f"{ARN}q")
+    assert call.ok(SECOND) == call.ok(FIRST)
+
+
+def test_a_stalled_manager_drops_a_change_whose_client_has_left(server: ShadowQ) -> None:
+    call = Call(server, "ChangeMessageVisibility", ReceiptHandle=held(server), VisibilityTimeout=0)
+    before, stall = state_of(server), threading.Barrier(2)
+    server._loop.call_soon_threadsafe(lambda: (stall.wait(), stall.wait()))
+    stall.wait()
+    call.begin(FIRST).close()
+    stall.wait()
+    assert state_of(server) == before
