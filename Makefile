@@ -97,7 +97,7 @@ release: .venv-release/.ready ## build and tag a release; uploads nothing (see C
 
 clean: ## remove virtual environments, caches and build output; data directories stay
 	rm -rf .venv .venv-bench .venv-release .venv-train .venv-celery .venv-django .venv-lowest .venv-docs
-	rm -rf .brokers .kubernetes .minio build dist *.egg-info client/build client/*.egg-info
+	rm -rf .aws-sdk-cpp .brokers .kubernetes .minio build dist *.egg-info client/build client/*.egg-info
 	rm -rf .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -120,6 +120,10 @@ test-drills: $(READY) ## failures under load
 # The clients are installed once, into .pytest_cache. Without a network, these tests are skipped.
 test-clients: $(READY) ## SQS clients from PyPI and npm
 	$(BIN)/pytest -m "clients and not slow" -rs tests/conformance/clients $(ARGS)
+
+test-resends: $(READY) ## Go, Ruby, PHP and C++ clients that lose answers; needs Debian and micromamba
+	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws
+	$(BIN)/pytest -rs tests/conformance/clients/test_resends.py $(ARGS)
 
 # One worker runs the drills, one at a time, while the other runs the rest: see tests/conftest.py.
 test-slow: $(READY) postgresql ## the tests marked "slow"

@@ -15,6 +15,13 @@ debian() {
     apt-get install --yes --quiet --no-install-recommends "$2"
 }
 
+# libraries PACKAGE...: Debian packages that have no program.
+libraries() {
+    for package in "$@"; do
+        dpkg --status "$package" >/dev/null 2>&1 || debian "$package" "$package" || return
+    done
+}
+
 # conda_forge DIRECTORY PROGRAM PACKAGE...: without micromamba, the program on the PATH is used.
 conda_forge() {
     directory=$1 program=$2
@@ -35,6 +42,10 @@ for name in "$@"; do
         postgresql) ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || debian initdb postgresql ;;
         rabbitmq) [ -d /usr/lib/rabbitmq ] || debian rabbitmq-server rabbitmq-server ;;
         kubernetes) conda_forge .kubernetes helm kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 ;;
+        aws-sdk-cpp) debian g++ g++ && conda_forge .aws-sdk-cpp curl-config aws-sdk-cpp=1.11 ;;
+        aws-sdk-go) debian go golang-go && libraries golang-github-aws-aws-sdk-go-v2-dev ;;
+        aws-sdk-ruby) debian ruby ruby && libraries ruby-aws-sdk-core ;;
+        async-aws) debian php php-cli && libraries php-curl php-xml php-async-aws-sqs ;;
         minio) conda_forge .minio mc minio-server minio-client ;;
         *) echo "$0: unknown program: $name" >&2; exit 2 ;;
     esac || echo "$name: not installed"
