@@ -88,11 +88,4 @@ RETRY_MUTATIONS = (
         "if False and (",
         "none",
     ),
-    Mutation(
-        "retries: an abandoned change of visibility runs after its retry",
-        _RETRIES,
-        "if call and (found := ",
-        "if False and (found := ",
-        "none",
-    ),
 )

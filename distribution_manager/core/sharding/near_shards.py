@@ -110,10 +110,10 @@ class NearShards:
         """All such attempts go to the home shard, which looks them up. What it does not take goes on as a retry."""
 
         def ended(request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
-            is_refused = type(result) is Refused and result.refusal in _TRY_ANOTHER
+            is_full = type(result) is Refused and result.refusal in _TRY_ANOTHER
             if len(command.calls) > FINGERPRINT_BYTES:  # the calls of a refused bundle come again, one by one
-                answered(request, verdict, Refused(Refusal.RETRIED) if is_refused else result, summary)
-            elif is_refused or (type(result) is Sent and Refusal.RETRIED in result.messages):
+                answered(request, verdict, Refused(Refusal.RETRIED) if is_full else result, summary)
+            elif is_full or (type(result) is Sent and Refusal.RETRIED in result.messages):
                 self.retry(home, command, answered, key, origin)
             else:
                 answered(request, verdict, result, summary)

@@ -17,8 +17,8 @@ SHARD_MUTATIONS = (
     _fault(
         "S1, the commit answers an Offer",
         "shard/leader",
-        "if type(request.command) in without_result:",
-        "if isinstance(request.command, tuple(without_result)):",
+        "if type(request.command) in without_result",
+        "if isinstance(request.command, tuple(without_result))",
     ),
     _fault(
         "S1, a send goes elsewhere after silence",

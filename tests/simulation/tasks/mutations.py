@@ -88,7 +88,7 @@ _FAULTS = (
     ("dead letters: they are dropped", ENDING, "state.outbox.put(dead_letter, state.settings.fifo)", "pass"),
     ("progress: a former consumer saves it", HANDLES, " and message.delivery.number == number:", ":"),
     ("leases: a former worker's report counts", REPORTING, "0 < number == message", "0 < number <= message"),
-    ("leases: a late report ends the wait for a retry", REPORTING, "message.phase is Phase.DELAYED", "False"),
+    ("leases: a late report ends the wait for a retry", REPORTING, "_is_given_back(state, message, report)", "False"),
     ("status: a report renews half of the lease", REPORTING, "number, report.ms)", "number, report.ms // 2)"),
     ("backoff: a report's delay is ignored", TAKING, "max(delay_ms, _backoff_ms", "max(0, _backoff_ms"),
     ("dead letters: a report of failure drops the task", REPORTING, "Action.DEAD_LETTER", "Action.DROP"),
