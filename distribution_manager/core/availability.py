@@ -53,6 +53,7 @@ class Judge:
     def __init__(self, env: Environment, views: Views, recoveries: Recoveries) -> None:
         self._env = env
         self._recoveries = recoveries
+        self._holds_requests = views.holds_requests
         self._heard = {env.me: views.own()} | views.of_others()
         self.views = {process: view for process, view in self._heard.items() if view is not None}
         self._nodes = {node: one for view in reversed(self.views.values()) for node, one in view.nodes.items()}
@@ -109,6 +110,9 @@ class Judge:
             verdict = self._of_successors(shard, record, able, unlocked=unlocked)
         else:
             verdict = self._of_owner(shard, owner, able, unlocked=unlocked)
+        if verdict is AVAILABLE and shard in self._named and self._holds_requests(shard):
+            me = self._env.me
+            verdict = self._of_owner(shard, me, able, unlocked=False) if shard in self.views[me].stalled else verdict
         if verdict is not AVAILABLE:
             return verdict
         nodes = voters[owner] if owner in able else max(voters.values(), key=len)

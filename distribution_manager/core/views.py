@@ -41,6 +41,11 @@ class Views:
         stalled = [shard for shard, since_ms in self._since_ms.items() if now_ms - since_ms >= NO_PROGRESS_MS]
         self._stalled = stalled[:TROUBLED_SHARDS_MAX]
 
+    def holds_requests(self, shard: ShardKey) -> bool:
+        """Whether the shard's requests stay in this process, whoever else is known as its owner."""
+        owner = self._ownership.owners.get(shard)
+        return owner is not None and not owner.waits_for_etcd
+
     def own(self) -> View:
         nodes = {node: _node_view(link) for node, link in self._env.links.nodes.items()}
         return View(nodes, not self._env.directory.age_ms, tuple(self._stalled))

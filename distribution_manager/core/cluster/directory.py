@@ -125,8 +125,8 @@ class Directory:
         self.revocations: dict[str, int] = {}
         """The last access keys and operators whose removal the watch has brought: ``created_ms`` by key in etcd."""
         self.redrives: dict[str, RedriveTasks] = {}
-        self.done_calls: dict[str, DoneCalls] = {}
         """By queue id."""
+        self.done_calls: dict[str, DoneCalls] = {}
         self.latencies: dict[str, LatencyRecord] = {}
         """By the manager that has measured them."""
         self.drains: dict[str, Drain] = {}

@@ -9,7 +9,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import UnreadableValueError
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.limits import TROUBLED_SHARDS_MAX
-from shadowq.protocol.node_messages import Faults, Load
+from shadowq.protocol.node_messages import Faults, Fenced, Load
 from shadowq.protocol.verdicts import AVAILABLE, QueueVerdict
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
@@ -45,6 +45,17 @@ def test_nodes_that_are_away_can_be_brought_back(world: World) -> None:
     assert verdict(world).advice.startswith("Bring back a, b.")
     world.start("a")
     assert verdict(world) == AVAILABLE
+
+
+def test_a_stuck_claim_counts_though_the_recorded_owner_is_back(world: World) -> None:
+    world.loses = lambda source, target, message: source in "bc" and isinstance(message, Fenced)
+    world.managers["m1"].pause()
+    world.run(1_200)
+    answers = world.submit(Send([Content("held")]), manager="m2")
+    world.run(1_000)
+    world.managers["m1"].resume()
+    world.run(4_000)
+    assert (answers, world.managers["m2"].core.judge().shard(SHARD).cause) == ([], "stalled")
 
 
 def test_quarantined_replicas_do_not_count(world: World) -> None:
