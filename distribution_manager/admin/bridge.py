@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.refusal import RefusalError
 from distribution_manager.admin.server import Call, Errors, handles
-from distribution_manager.admin.transfers import SENDER_ID, Transfers, refuse_reply_to
+from distribution_manager.admin.transfers import SENDER_ID, Transfers, first_missing_dependency, refuse_reply_to
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import fixed_shards, places_by_shard
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
@@ -133,6 +133,9 @@ class BridgeApi:
                 break
             # like a redriven message, it gets its id and its time from the queue
             valid.append(OutboxMessage(message.number, (0, 0, 0), content, 0, "", redriven=True))
+        if missing := await first_missing_dependency(self._queues, queue, [one.content for one in valid]):
+            place, reason = missing
+            refused, valid = valid[place].number, valid[:place]
         stamps = [(run.after, run.after_stamp), *((message.number, message.stamp) for message in run.messages)]
         commands = []
         for start in range(0, len(valid) or 1, MESSAGES_PER_ACCEPT_MAX):

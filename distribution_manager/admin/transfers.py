@@ -8,10 +8,12 @@ Invariant: a message of a FIFO group is sent only with, or after, all that prece
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Final
+from itertools import chain
+from typing import Final, TypeVar
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX, PROGRESS
 from distribution_manager.queues import results
 from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError
 from distribution_manager.queues.message_calls import SendOutcome
@@ -22,6 +24,7 @@ from distribution_manager.queues.shards import together
 from shadowq.admin import routes
 from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT, Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.tasks import BRIDGE_SENDER_ID, NO_OPTIONS
 from shadowq.protocol.transfers import (
     STORED,
     TRANSFER_BYTES_MAX,
@@ -34,10 +37,12 @@ from shadowq.protocol.transfers import (
     of_dead_letter,
 )
 
-SENDER_ID: Final = "bridge"
+SENDER_ID: Final = BRIDGE_SENDER_ID
 RECEIVES_AT_ONCE: Final = (1, 3, 3, 3)
 """The rounds of a Poll. Each costs a commit, and each receive may bring ten of the largest messages."""
 _BEHIND: Final = Outcome("busy", "An earlier message of its group is not stored.")
+
+T = TypeVar("T")
 
 assert sum(RECEIVES_AT_ONCE) * BATCH_MESSAGES_MAX <= TRANSFER_MESSAGES_MAX
 
@@ -46,6 +51,34 @@ def refuse_reply_to(content: Content) -> None:
     """Raises InvalidMessageError."""
     if content.task is not None and content.task.reply_to:
         raise invalid_option(content, "reply-to", "A bridge cannot tell whether the producer may send to that queue.")
+
+
+async def first_missing_dependency(
+    queues: QueueService, queue: QueueMetadata, contents: list[Content]
+) -> tuple[int, str] | None:
+    """(place, reason) of the first task that the queue would take and then drop, if these were sent in order.
+
+    Its dependency may be on its way: a bridge keeps no order in a standard queue, or between partitions.
+    """
+    if queue.attributes.get("OnFailedDependency") == "run":
+        return None
+    named, places = set[tuple[str, str]](), dict[tuple[str, str], int]()
+    for place, content in enumerate(contents):
+        options = content.task or NO_OPTIONS
+        for name in options.after:
+            if (name, content.group_id) not in named:
+                places.setdefault((name, content.group_id), place)
+        named.add((options.name, content.group_id))
+    for some in _parts(list(places), DEPENDENCIES_MAX):  # statuses can be large
+        batches = await together(queues.describe(queue, part, INTERNAL) for part in _parts(some, BATCH_MESSAGES_MAX))
+        for (name, group_id), status in zip(some, chain.from_iterable(batches), strict=True):
+            if status is None or status.group_id != group_id:
+                return places[name, group_id], f"It waits for the task {name}, which the queue does not know."
+    return None
+
+
+def _parts(items: list[T], size: int) -> list[list[T]]:
+    return [items[start : start + size] for start in range(0, len(items), size)]
 
 
 class Transfers:
@@ -76,6 +109,8 @@ class Transfers:
             except InvalidMessageError as error:
                 refusal.append(_outcome(error))
                 break
+        if missing := await first_missing_dependency(self._queues, queue, contents):
+            contents, refusal = contents[: missing[0]], [Outcome("refused", missing[1])]
         at_once = 1 if may_ask(contents) else BATCH_MESSAGES_MAX  # a batch may refuse one task, and store the next
         while (start := len(outcomes)) < len(contents):
             batch = first_batch(messages[start : len(contents)], at_once, TRANSFER_BYTES_MAX)
@@ -99,7 +134,8 @@ class Transfers:
         packed = pack_attributes(attributes) if attributes else b""
         unique = deduplication_id(source, message) if queue.fifo else ""
         content = Content(message.body, packed, message.group_id, unique, SENDER_ID, message.trace_header)
-        refuse_reply_to(await self._queues.check_message(queue, content, (INTERNAL, {})))
+        content = await self._queues.check_message(queue, content, (INTERNAL, {}))
+        refuse_reply_to(content)
         return content
 
     async def receive(self, queue: QueueMetadata, body: bytes) -> list[Message]:
@@ -113,10 +149,11 @@ class Transfers:
                     visibility_timeout_ms=1000 * poll.visibility_s,
                     wait_ms=0 if messages else 1000 * poll.wait_s,
                     client=SENDER_ID,
+                    as_loan=True,
                 )
                 for _ in range(receives)
             )
-            messages += (_leaving(message) for batch in batches for message in batch)
+            messages += (_leaving(queue, message) for batch in batches for message in batch)
             is_drained = any(len(batch) < BATCH_MESSAGES_MAX for batch in batches)
             if is_drained or sum(message.size_bytes for message in messages) >= TRANSFER_BYTES_MAX:
                 break
@@ -125,7 +162,7 @@ class Transfers:
     async def use_receipts(self, queue: QueueMetadata, body: bytes) -> list[str]:
         request = routes.BRIDGE_RECEIPTS.decode_body(body)
         receipts, seconds = request.receipts, request.visibility_s
-        parts = [receipts[start : start + BATCH_MESSAGES_MAX] for start in range(0, len(receipts), BATCH_MESSAGES_MAX)]
+        parts = _parts(receipts, BATCH_MESSAGES_MAX)
         answers = await together(
             self._queues.delete(queue, part, INTERNAL)
             if seconds is None
@@ -142,14 +179,25 @@ def _outcome(sent: SendOutcome) -> Outcome:
     return Outcome("busy", sent.value) if isinstance(sent, results.RefusalReason) else Outcome("refused", str(sent))
 
 
-def _leaving(message: results.Message) -> Message:
+def _leaving(queue: QueueMetadata, message: results.Message) -> Message:
     content = message.content
     attributes = [
         Attribute(name, data_type, value) if isinstance(value, str) else Attribute(name, data_type, binary=value)
         for name, data_type, value in unpack_attributes(content.attributes)
     ]
+    if message.progress:
+        attributes = [one for one in attributes if one.name != PROGRESS]
+        attributes.append(Attribute(PROGRESS, "String", message.progress))
     if message.source:
         attributes = of_dead_letter(attributes)
     return Message(
-        message.message_id, message.receipt, content.body, attributes, content.group_id, content.trace_header
+        message.message_id,
+        message.receipt,
+        content.body,
+        attributes,
+        content.group_id,
+        content.trace_header,
+        message.source,
+        message.loan,
+        is_counted="RedrivePolicy" in queue.attributes and not message.loan,
     )

@@ -95,7 +95,7 @@ FIFO_ONLY = frozenset({"ContentBasedDeduplication", "DeduplicationScope", "FifoQ
 COUNTS = frozenset(
     {"ApproximateNumberOfMessages", "ApproximateNumberOfMessagesDelayed", "ApproximateNumberOfMessagesNotVisible"}
 )
-READABLE = SETTABLE | COUNTS | {"All", "CreatedTimestamp", "LastModifiedTimestamp", "QueueArn"}
+READABLE = SETTABLE | COUNTS | {"All", "CreatedTimestamp", "LastModifiedTimestamp", "QueueArn", "QueueId"}
 
 
 def check_attributes(given: Mapping[str, str], *, fifo: bool) -> dict[str, str]:

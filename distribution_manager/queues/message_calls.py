@@ -73,8 +73,8 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, message_id, message_ids
-from shadowq.protocol.tasks import Status, WorkReport
-from shadowq.protocol.versions import CALLS_RUN_ONCE
+from shadowq.protocol.tasks import BORROWER, Status, WorkReport
+from shadowq.protocol.versions import CALLS_RUN_ONCE, LOANS
 
 NO_CONDITIONS: Mapping[str, str] = {}
 SEQUENCE_NUMBERS_PER_SHARD = 10**17
@@ -233,6 +233,7 @@ class MessageCalls(QueueFinder):
         conditions: Mapping[str, str] = NO_CONDITIONS,
         invocation: Invocation = NO_INVOCATION,
         only_again: bool = False,
+        as_loan: bool = False,
     ) -> Later[list[Message]]:
         """At most ``max_messages`` messages; waits up to ``wait_ms`` for the first. Raises OperationRefusedError.
 
@@ -240,12 +241,15 @@ class MessageCalls(QueueFinder):
         is repeated with the same id gets the same messages again. ``client``: its address, for messages' statuses.
         ``invocation``: a retry gets the messages that an earlier attempt has got, while they are in flight.
         ``only_again``: the retry takes no others. It needs ``knows_retries``.
+        ``as_loan``: for a bridge. Each message's ``loan`` says whether the queue has granted it.
         The permission is checked again while it waits, and before it answers. Raises the errors of ``check_again``.
         """
         if wait_ms is None:
             wait_ms = default_wait_ms(queue)
         check_receive(max_messages, visibility_timeout_ms, wait_ms, attempt_id)
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
+        if as_loan and self.lends:
+            consumer = BORROWER
         call, attempt = invocation if self._core.env.version > 2 else NO_INVOCATION
         if attempt == UNNUMBERED and self._core.env.version < CALLS_RUN_ONCE:
             attempt = FIRST_ATTEMPT
@@ -419,6 +423,10 @@ class MessageCalls(QueueFinder):
         return self._core.env.version > 2
 
     @property
+    def lends(self) -> bool:
+        return self._core.env.version >= LOANS
+
+    @property
     def unix_ms(self) -> int:
         return self._driver.now().clock_ms
 
@@ -573,4 +581,5 @@ def message_from(shard: ShardKey, received: Received) -> Message:
         received.source,
         received.progress,
         received.delivery - 1 - received.accounted,
+        received.loan,
     )

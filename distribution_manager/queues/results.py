@@ -7,6 +7,7 @@ import enum
 import msgspec
 
 from shadowq.protocol.commands import Content, Refusal
+from shadowq.protocol.tasks import Loan
 
 
 class RefusalReason(enum.Enum):
@@ -89,6 +90,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     progress: str = ""
     lost_attempts: int = 0
     """How many attempts in a row, just before this one, no worker has reported on. It is true since version 3."""
+    loan: Loan = Loan.NONE
 
 
 class Counts(msgspec.Struct, frozen=True):

@@ -16,7 +16,7 @@ from typing import Literal
 import msgspec
 
 from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
-from shadowq.protocol.tasks import NO_RULES, Status, Subscriber, TaskOptions, TaskRules, WorkReport
+from shadowq.protocol.tasks import NO_RULES, Loan, Status, Subscriber, TaskOptions, TaskRules, WorkReport
 from shadowq.protocol.value import Value as Value  # noqa: PLC0414
 
 ShardKey = str
@@ -268,7 +268,7 @@ class Receive(Attempted, frozen=True, tag=4):
     No client has seen them, so they are delivered again without raising their receive count.
     """
     consumer: str = ""
-    """Who receives; only if the queue keeps the status of its messages."""
+    """Who receives; only if the queue keeps the status of its messages. Or ``tasks.BORROWER``."""
 
 
 class Recall(Value, frozen=True, tag=61):
@@ -685,6 +685,7 @@ class Received(Value, frozen=True):
     progress: str = ""
     accounted: int = 0
     """Its earlier deliveries, less the latest attempts that ended without a report. Since version 3."""
+    loan: Loan = Loan.NONE
 
 
 class Batch(Value, frozen=True, tag=22):

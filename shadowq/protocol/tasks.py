@@ -115,6 +115,20 @@ class Subscriber(Value, frozen=True):
     match: dict[str, list[str]] = {}
 
 
+BRIDGE_SENDER_ID = "bridge"
+BORROWER = "@bridge"
+"""As the consumer of a receive, it asks for a loan. No client's name begins with "@"."""
+
+
+class Loan(enum.IntEnum):
+    """Whether a task is only lent to a bridge: see machine/tasks/lending.py. Since version 4."""
+
+    NONE = 0
+    LENT = 1
+    AWAITED = 2
+    """It is lent, and other tasks wait for it."""
+
+
 class Course(enum.Enum):
     """What a worker wants to become of a message that it has not finished."""
 

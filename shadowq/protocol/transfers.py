@@ -12,11 +12,13 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from shadowq.protocol.limits import MIB, VISIBILITY_TIMEOUT_MAX_MS
-from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
+from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, Loan
 
 TRANSFER_MESSAGES_MAX: Final = 100
 TRANSFER_BYTES_MAX: Final = MIB
 """Of the messages of a Deliver. A Poll begins no further receive once it has so many."""
+LOAN_ATTRIBUTE: Final = "shadowq.loan"
+"""An SQS receive that names this message attribute asks for a Loan. A system attribute of the same name answers."""
 
 Seconds = Annotated[int, msgspec.Meta(ge=0, le=VISIBILITY_TIMEOUT_MAX_MS // 1000)]
 
@@ -29,6 +31,10 @@ class Attribute(msgspec.Struct, frozen=True, array_like=True):
     text: str = ""
     binary: bytes = b""
 
+    def without_effect(self) -> Attribute:
+        """``shadowq.NAME`` as ``shadowq-NAME``."""
+        return msgspec.structs.replace(self, name=self.name.replace(".", "-", 1))
+
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
     """``message_id`` and ``receipt`` are those of its source."""
@@ -39,6 +45,11 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
     attributes: list[Attribute] = []
     group_id: str = ""
     trace_header: str = ""
+    failed_in: str = ""
+    """Of a dead letter: the name of its former queue."""
+    loan: Loan = Loan.NONE
+    is_counted: bool = True
+    """This receive may have brought it nearer to a dead-letter queue."""
 
     @property
     def size_bytes(self) -> int:
@@ -78,7 +89,8 @@ class Receipts(msgspec.Struct, frozen=True):
 
 def deduplication_id(source: str, message: Message) -> str:
     """Not the producer's: a backlog may have two messages with that. Not the id alone: copies share it."""
-    return hashlib.sha256(f"{source}/{message.message_id}".encode()).hexdigest()
+    queues = f"{message.failed_in}/{source}" if message.failed_in else source
+    return hashlib.sha256(f"{queues}/{message.message_id}".encode()).hexdigest()
 
 
 def first_batch(messages: Iterable[Message], messages_max: int, bytes_max: int) -> list[Message]:
@@ -95,8 +107,6 @@ def first_batch(messages: Iterable[Message], messages_max: int, bytes_max: int) 
 def of_dead_letter(attributes: list[Attribute]) -> list[Attribute]:
     """Renames ``shadowq.NAME`` to ``shadowq-NAME``. By its old deadline or unique key, a target would drop it."""
     return [
-        msgspec.structs.replace(one, name=one.name.replace(".", "-", 1))
-        if one.name.lower().startswith("shadowq.") and one.name != FAILURE_ATTRIBUTE
-        else one
+        one.without_effect() if one.name.lower().startswith("shadowq.") and one.name != FAILURE_ATTRIBUTE else one
         for one in attributes
     ]

@@ -35,6 +35,7 @@ an upgrade is finished, the former release can read everything.
        CALLS_RUN_ONCE: unnumbered attempts are looked up (UNNUMBERED), and so are batches with invalid entries
        (Attempted.skipped), changes of visibility, purges and cancellations (their ``call``), and changes of queues
        (calls/ in etcd). A late heartbeat does not hide a task that was given back.
+       A bridge's receive is no attempt, its delete is a move, and its send evicts nothing (LOANS).
 
 docs/design/versions.md has the rules for changes.
 """
@@ -50,6 +51,7 @@ WIDER_POLICIES = 4
 ETCD_REPORTS = 3
 """Release 0.4 sends them before its upgrade is finished, too: nothing stores them, and release 0.3 ignores them."""
 CALLS_RUN_ONCE = 4
+LOANS = 4
 
 
 class WrongReleaseError(ProtocolError):

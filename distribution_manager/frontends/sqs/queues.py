@@ -124,6 +124,8 @@ async def get_queue_attributes(call: Call, request: GetQueueAttributesRequest) -
     found["CreatedTimestamp"] = str(queue.created_ms // 1000)
     found["LastModifiedTimestamp"] = str((queue.modified_ms or queue.created_ms) // 1000)
     found |= effective(queue)
+    if "QueueId" in names and call.queues.lends:  # so a migration also learns that it will get loans
+        found["QueueId"] = queue.queue_id
     if asked := sorted(name for name in names if name.startswith(task_forms.STATUS)):
         found |= await task_forms.statuses(call, queue, asked)
     result = found if every else {name: value for name, value in found.items() if name in names}

@@ -42,6 +42,7 @@ from distribution_manager.queues.message_rules import (
 from distribution_manager.queues.results import Message
 from shadowq.protocol.commands import UNNUMBERED
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RECEIVE_MESSAGES_MAX
+from shadowq.protocol.transfers import LOAN_ATTRIBUTE
 
 SYSTEM_ATTRIBUTES = frozenset(
     {
@@ -116,6 +117,7 @@ def _receive(  # noqa: PLR0917 - a call with keywords is slow
         wait_ms=wait_ms,
         attempt_id=attempt_id,
         client=call.request.remote,
+        as_loan=LOAN_ATTRIBUTE in (call.asked.message_attribute_names or ()),
         conditions=call.conditions,
         invocation=invocation,
     )
@@ -193,6 +195,8 @@ def _system_attributes(call: Call, queue: QueueMetadata, message: Message, names
         attributes[TRACE_HEADER] = content.trace_header
     if message.source:
         attributes["DeadLetterQueueSourceArn"] = call.shared.config.arn(message.source)
+    if message.loan:
+        attributes[LOAN_ATTRIBUTE] = message.loan.name
     if names is SYSTEM_ATTRIBUTES:
         return attributes
     return {name: value for name, value in attributes.items() if name in names}

@@ -15,6 +15,7 @@ from shadow_nodes.core.machine import maintenance, receipt_handles, receiving, s
 from shadow_nodes.core.machine.message import content_bytes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import whole
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     OUTSIDE,
     Accept,
@@ -29,8 +30,10 @@ from shadowq.protocol.commands import (
     Settle,
 )
 from shadowq.protocol.limits import ENTRY_BYTES_MAX
+from shadowq.protocol.tasks import BORROWER
 
 _RECEIVE_ONE = Receive(max_messages=1, visibility_timeout_ms=1, consumer="bridge")
+_BORROW_ONE = replace(_RECEIVE_ONE, consumer=BORROWER)
 
 
 def accept_after(state: State, command: Accept, after: int, session: int, counter: int) -> Reached:
@@ -80,8 +83,9 @@ def _divert(state: State, source: str, target: str) -> Exported:
 def _consume(state: State, count: int) -> list[Received]:
     """Receives and deletes, so all rules of order and all limits hold. That may put other messages into the outbox."""
     consumed, size_bytes = list[Received](), 0
+    command = _BORROW_ONE if state.task_mode and state.version >= versions.LOANS else _RECEIVE_ONE
     while len(consumed) < count and size_bytes < ENTRY_BYTES_MAX:
-        result = receiving.receive(state, _RECEIVE_ONE)
+        result = receiving.receive(state, command)
         if not isinstance(result, Batch) or not result.messages:
             break
         (one,) = result.messages

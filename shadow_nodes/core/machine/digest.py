@@ -34,6 +34,7 @@ INDEX_ITEMS_READ_MAX = 2_000
 FORMER_FIELDS: dict[int, dict[type, int]] = {
     1: {Content: 7, MessageRow: 10, OutboxMessage: 7, Received: 8, Settings: 9},
     2: {Received: 9, Status: 11, Task: 22},
+    3: {Received: 10},
 }
 """How many fields these had at each version. Later ones are not in its digests."""
 
@@ -43,7 +44,7 @@ def digest(state: State, applied: Position) -> str:
     total = hashlib.sha256()
 
     def encoded(part: object) -> bytes:
-        return encode(part if state.version > 2 else _with_only(FORMER_FIELDS[state.version], part))
+        return encode(part if state.version > 3 else _with_only(FORMER_FIELDS[state.version], part))
 
     def add(part: object) -> None:
         data = encoded(part)

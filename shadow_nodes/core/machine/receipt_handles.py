@@ -9,7 +9,7 @@ from __future__ import annotations
 from shadow_nodes.core.machine.message import Delivery
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import arriving, ending, taking
+from shadow_nodes.core.machine.tasks import arriving, ending, lending, taking
 from shadowq.protocol.commands import ChangeVisibility, Delete, Items, Refusal
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 from shadowq.protocol.tasks import Phase
@@ -36,6 +36,8 @@ def delete(state: State, command: Delete) -> Items | None:
             if not (1 <= number <= delivery.number and (current or not fifo)):
                 outcome = Refusal.HANDLE_EXPIRED
                 refused = True
+            elif type(message) is Task and lending.was_loan(state, message, number):
+                ending.end(state, message, Phase.MOVED, lending.REASON)
             elif type(message) is Task:
                 ending.end(state, message, Phase.DONE, result=command.results[len(outcomes)] if command.results else "")
             else:

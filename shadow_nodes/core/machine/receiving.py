@@ -16,7 +16,7 @@ from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import taking
+from shadow_nodes.core.machine.tasks import lending, taking
 from shadowq.protocol.commands import (
     FIRST_ATTEMPT,
     Batch,
@@ -35,6 +35,7 @@ from shadowq.protocol.limits import (
     RECEIVE_MESSAGES_MAX,
     VISIBILITY_TIMEOUT_MAX_MS,
 )
+from shadowq.protocol.tasks import Loan
 
 EXAMINED_PER_REDRIVE_MAX = 10_000
 """Dead letters that one Redrive without a target examines. Some cannot move: they are in flight, or blocked by their
@@ -65,6 +66,8 @@ def _receive(state: State, command: Receive) -> Batch | Refused:
     if not 0 <= timeout_ms <= VISIBILITY_TIMEOUT_MAX_MS:
         timeout_ms = 0 if timeout_ms < 0 else VISIBILITY_TIMEOUT_MAX_MS
     until_ms = now_ms + timeout_ms
+    if command.consumer and settings.dead_letter_queue and lending.lends_to(state, command.consumer):
+        state.enter_task_mode()  # only a task tells deliveries from attempts
     take = _take_tasks if state.task_mode else _take
     if not settings.fifo:
         room = IN_FLIGHT_MAX_STANDARD - state.in_flight
@@ -204,6 +207,7 @@ def received(state: State, message: Message, content: Content | None = None) -> 
         message.source or "",
         (state.task_mode and state.index.progress.get(message.key)) or "",
         message.accounted if type(message) is Task else 0,
+        lending.loan_of(state, message) if type(message) is Task else Loan.NONE,
     )
 
 

@@ -16,9 +16,10 @@ from shadow_nodes.core.machine.message import Message, counted_bytes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import ending
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Send, Sent, TaskOffer
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
-from shadowq.protocol.tasks import Action, Phase
+from shadowq.protocol.tasks import BRIDGE_SENDER_ID, Action, Phase
 
 EVICTED_PER_SEND_MAX = 1_000
 """A large send is refused if more small messages would have to make room for it: each is read from the store."""
@@ -54,7 +55,8 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | Refu
     if limit.allows(*held):
         return sending.send(state, command, session, counter)
     is_last_choice = not isinstance(command, Offer | TaskOffer) or command.may_evict
-    may_evict = settings.evicts and settings.dead_letter_queue and is_last_choice
+    can_wait = state.version >= versions.LOANS and command.messages[0].sender_id == BRIDGE_SENDER_ID
+    may_evict = settings.evicts and settings.dead_letter_queue and is_last_choice and not can_wait
     victims = _victims(state, limit, *held) if may_evict else []
     if not victims:
         return Refused(Refusal.FULL)

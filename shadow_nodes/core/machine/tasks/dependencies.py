@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import ending, lanes, status
+from shadow_nodes.core.machine.tasks import ending, lanes, lending, status
 from shadowq.protocol.tasks import Action, Phase, Status
 
 Batch = list[tuple[Task, tuple[str, ...]]]
@@ -27,6 +27,8 @@ def link(state: State, batch: Batch) -> None:
             elif isinstance(other, Task):
                 task.waits_for += (other.key,)
                 state.index.dependents.put((other.key, task.key), True)
+            elif lending.has_left(other):
+                task.waits_for += (lending.KEY_OF_LEFT_TASK,)
             elif other.phase is not Phase.DONE:
                 failure = f"dependency {reference}: {other.phase.text}"
         _go_on(state, task, failure)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from shadow_nodes.core.machine import passing_on
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import failures, lanes
+from shadow_nodes.core.machine.tasks import failures, lanes, lending
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.tasks import Action, Phase, Status
@@ -89,7 +89,7 @@ def _tell_others(state: State, task: Task, status: Status) -> None:
     if task.reply_to and (status.phase is Phase.DONE or task.key >= index.inherited_below):
         passing_on.notify(state, task, status, task.reply_to)
     edge = index.dependents.after((task.key, 0))
-    if edge is not None and edge[0] == task.key:
+    if edge is not None and edge[0] == task.key and not lending.has_left(status):
         failure = "" if status.phase is Phase.DONE else f"dependency {task.name or task.id}: {status.phase.text}"
         index.releases.put((bool(failure), task.key), failure)
     if not state.settings.rules.status_ms:

@@ -11,7 +11,7 @@ from zlib import crc32
 from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Group, Task
-from shadow_nodes.core.machine.tasks import arriving, ending, lanes, retiming
+from shadow_nodes.core.machine.tasks import arriving, ending, lanes, lending, retiming
 from shadowq.protocol.commands import Receive, Redrive, Redriven
 from shadowq.protocol.tasks import Action, Phase
 
@@ -37,6 +37,8 @@ def take(state: State, command: Receive, wanted: int, until_ms: int) -> list[Tas
             task.consumer = command.consumer
             if not task.tracked and state.version > 2:
                 task.tracked, task.accounted = 1, number
+            if lending.lends_to(state, command.consumer):
+                lending.lend(task, number + 1)
             first_ms = task.delivery.first_ms if number else now_ms
             lanes.deliver(state, task, group, Delivery(number + 1, first_ms, now_ms, until_ms))
             taken.append(task)
@@ -133,6 +135,8 @@ def give_back(state: State, task: Task, delivery: Delivery, delay_ms: int = 0) -
 
 def _backoff_ms(state: State, task: Task) -> int:
     """An exponential backoff is shortened by up to half. All replicas compute the same jitter."""
+    if lending.lends_to(state, task.consumer):
+        return 0
     rules, receives = state.settings.rules, max(task.attempts, 1)
     if not rules.backoff_max_ms:
         return rules.backoff_ms
