@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 QUIET_S_DEFAULT: Final = 60
 """SQS's counts may be wrong for a minute after the last send."""
 MOVED_QUEUES_MAX: Final = 100
-"""Each costs four threads, and up to six connections."""
+"""Each costs five threads, and up to seven connections."""
 LOG_LINES_PER_SECOND: Final = 2
 
 STANDARD_ADVICE: Final = """\
@@ -32,6 +32,13 @@ FIFO_ADVICE: Final = """\
 FIFO queues keep their order in either of two ways:
   Producers first, without a pause: switch them all, rerun this with --wait, and switch the consumers when it says so.
   Consumers first: switch them all, rerun this with --move, and pause the producers until it lets them switch."""
+TASKS_ADVICE: Final = """\
+Tasks: --move leaves those that have shadowq.reply-to or unfinished dependencies, and those that others wait for.
+  Keep a consumer at the old queues for them. Moved tasks get new ids and attempts, and hold no unique keys."""
+SQS_ADVICE: Final = """\
+Lambda functions and EventBridge pipes read only SQS, and a queue does not show them: look for them with
+  aws lambda list-event-source-mappings and aws pipes list-pipes. They need shadowq bridge.
+Messages with the attribute shadowq.after, or a past shadowq.expires-at, stay in the old queues."""
 
 
 def add_commands(commands: Any) -> None:
@@ -69,7 +76,8 @@ def run_migrate(options: argparse.Namespace) -> int:
     rows = list(map(_row, moves))
     if options.step == "copy":
         copying.copy_queues(moves, new)
-    print_result(options, rows, _plan_text(rows, copied=options.step == "copy"))
+    advice = TASKS_ADVICE if moves[0].old.is_shadowq else SQS_ADVICE
+    print_result(options, rows, _plan_text(rows, advice, copied=options.step == "copy"))
     return 0
 
 
@@ -83,7 +91,7 @@ def _row(move: Move) -> dict[str, Any]:
     }
 
 
-def _plan_text(rows: list[dict[str, Any]], *, copied: bool) -> str:
+def _plan_text(rows: list[dict[str, Any]], advice: str, *, copied: bool) -> str:
     cells = [(row["queue"], row["dead_letter_queue"], ", ".join(row["copy"]) or "-", row["messages"]) for row in rows]
     lines = [table(("QUEUE", "DEAD LETTERS", "COPIED" if copied else "TO COPY", "MESSAGES"), cells, numbers_from=3)]
     lines += (f"{row['queue']}: {note}" for row in rows for note in row["notes"])
@@ -92,7 +100,7 @@ def _plan_text(rows: list[dict[str, Any]], *, copied: bool) -> str:
         "The new queues are ready." if copied else "Nothing was changed. Rerun this with --copy. After that:",
     ]
     lines += sorted({FIFO_ADVICE if is_fifo(row["queue"]) else STANDARD_ADVICE for row in rows}, reverse=True)
-    return "\n".join(lines)
+    return "\n".join([*lines, advice])
 
 
 def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
@@ -102,22 +110,40 @@ def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
     if moving and len(moves) > MOVED_QUEUES_MAX:
         raise ConfigError(f"--move takes {MOVED_QUEUES_MAX} queues at once, not {len(moves)}: name some, such as 'a*'")
     unread = {move.dead_letter_queue for move in moves if move.dead_letter_queue != move.name} - set(options.queues)
+    staying = list[str]()
+    notes = [f"A service of AWS may still send to the old {move.name}." for move in moves if move.has_service_clients]
     for move in moves:
         if move.new is None or move.lacking_policies():
             raise ConfigError(f"{move.name} is not completely copied to {options.new}: run this with --copy first")
-        if moving or move.name not in unread:
+        obstacle = move.obstacle() if moving else ""
+        if move.is_left_to_others:
+            notes.append(f"{move.name} is left as it is: it is a dead-letter queue of {move.shared_with}.")
+        elif obstacle and move.messages:
+            staying.append(f"{move.messages} stay in {move.name}, since {obstacle}")
+        elif obstacle:
+            notify(f"{move.name} is only watched, since {obstacle}")
+            queues.append((move.old.queue, None))
+        elif moving or move.name not in unread:
             queues.append((move.old.queue, move.new.queue if moving else None))
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=True)
     with ProgressBar() as bar:
         drains = drain(queues, options.visibility_timeout, options.quiet_period, _Progress(bar, moving=moving).show)
-    if busy := [one.queue.name for one in drains if not one.is_empty]:
+    if busy := [one.queue.name for one in drains if not one.is_finished]:
         return fail(f"{len(busy)} old queues, such as {busy[0]}, may not be empty: {options.goes_on}")
+    staying += (
+        f"{one.left} stay in {one.queue.name}, one of them because {one.route.refusal}"
+        for one in drains
+        if one.left and one.route
+    )
+    moved = f"{sum(one.moved for one in drains)} messages were moved"
+    if staying:
+        return fail("; ".join([moved, *staying]) + ". Consume them there, or remove the cause and rerun this")
     if moving:
-        text = f"{sum(one.moved for one in drains)} messages were moved. Rerun this if a producer still sends there."
+        text = f"{moved}. Rerun this if a producer still sends there."
     else:
         text = "Switch the consumers. Then rerun this with --move, which moves the dead letters."
     rows = [{"queue": one.queue.name, "moved": one.moved} for one in drains]
-    print_result(options, rows, f"The old queues are empty. {text}")
+    print_result(options, rows, "\n".join([f"The old queues are empty. {text}", *notes]))
     return 0
 
 

@@ -5,27 +5,40 @@ Invariant: it adds what is lacking, and overwrites nothing. So it may be interru
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from typing import Final
 
+from distribution_manager.access.conditions import PolicyError
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge.sqs.endpoint import Endpoint, InvalidRequestError
-from shadowq_tools.bridge.sqs.remote_queue import RemoteQueue
 from shadowq_tools.migration.plan import POLICIES, SETTINGS, Move, read
+
+CREATION_S: Final = 1.0
+"""SQS asks for this wait between CreateQueue and the first use of the queue."""
 
 
 def copy_queues(moves: list[Move], new: Endpoint) -> None:
     """Raises ConfigError or EndError."""
-    queues = {}
+    for move in moves:
+        with suppress(PolicyError):  # an endpoint that does not accept the policy says so itself
+            if lockout := move.lockout():
+                raise ConfigError(f"cannot copy {move.name}: {lockout}")
+    created, queues = {}, {}
     for move in moves:
         with _explained(move, "ATTRIBUTE"):
             tags = move.lacking_tags()
             if move.new is None:
                 more = {"tags": tags} if tags else {}
                 url = new.call("CreateQueue", QueueName=move.name, Attributes=move.wanted(SETTINGS), **more)["QueueUrl"]
-                move.new = read(RemoteQueue(url, new))
+                created[move.name] = url
             elif tags:
                 move.new.queue.call("TagQueue", Tags=tags)
+    if created:
+        time.sleep(CREATION_S)
+    for move in moves:
+        move.new = move.new or read(new, created[move.name])
         queues[move.name] = move.new.queue
     for name in POLICIES:
         for move in moves:

@@ -2,6 +2,7 @@
 
 Invariant: a queue counts as empty only if all its counts have been 0, and nothing was moved, for the whole quiet
 period. SQS's counts are approximate, and a producer may be slow. A count that cannot be read is not 0.
+A queue with messages that have to stay never gets empty. The wait for it ends after a quiet period without a move.
 """
 
 from __future__ import annotations
@@ -33,26 +34,29 @@ class Drain:
     moved: int = 0
     problem: str = ""
     is_empty: bool = False
+    is_finished: bool = False
     _quiet_since_s: float | None = None
 
     def look(self, quiet_s: float) -> None:
-        before = self.moved
+        before = self.moved, bool(self.left)
         try:
             self.left, self.problem = self.queue.depth(), ""
         except EndError as error:
             self.problem = str(error)
         self.moved, now_s = self.route.messages if self.route else 0, time.monotonic()
-        if self.left or self.problem or self.moved > before:
+        must_stay = self.route is not None and self.route.refusal and not self.route.is_obstructed
+        if (self.left and not must_stay) or self.problem:
             self._quiet_since_s = None
-        elif self._quiet_since_s is None:
+        elif self._quiet_since_s is None or (self.moved, bool(self.left)) != before:
             self._quiet_since_s = now_s
-        self.is_empty = self._quiet_since_s is not None and now_s - self._quiet_since_s >= quiet_s
+        self.is_finished = self._quiet_since_s is not None and now_s - self._quiet_since_s >= quiet_s
+        self.is_empty = self.is_finished and not self.left
 
 
 def drain(
     queues: list[tuple[End, End | None]], visibility_s: int, quiet_s: float, show: Callable[[list[Drain]], None]
 ) -> list[Drain]:
-    """Until all are empty at once, or a signal comes. ``queues``: each with where its messages are to be moved."""
+    """Until all are finished at once, or a signal comes. ``queues``: each with where its messages are to be moved."""
     stop, rules = Event(), Rules(visibility_s, budget=Budget(HELD_BYTES_MAX))
     rules = rules._replace(lanes=min(rules.lanes, max(2, LANES // max(1, len(queues)))))
     drains = [
@@ -60,7 +64,7 @@ def drain(
     ]
 
     def watch() -> None:
-        while not all(one.is_empty for one in drains) and not stop.wait(POLL_S):
+        while not all(one.is_finished for one in drains) and not stop.wait(POLL_S):
             for one in drains:
                 if not stop.is_set():
                     one.look(quiet_s)
@@ -69,5 +73,5 @@ def drain(
     run_threads([watch, *(work for one in drains if one.route for work in one.route.work())], stop)
     for one in drains:
         if one.route and one.route.messages > one.moved:  # by its last receives
-            one.moved, one.is_empty = one.route.messages, False
+            one.moved, one.is_empty, one.is_finished = one.route.messages, False, False
     return drains

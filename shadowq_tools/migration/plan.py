@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from typing import Final
+from typing import Any, Final
 
+from distribution_manager.access.conditions import PolicyError
+from distribution_manager.core.cluster.queue_attributes import SHADOW_FACTOR, TAGS
+from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq.protocol.errors import ConfigError
-from shadowq_tools.bridge.sqs.endpoint import Endpoint, MissingQueueError
-from shadowq_tools.bridge.sqs.remote_queue import COUNTS, RemoteQueue
+from shadowq_tools.bridge.sqs.endpoint import Endpoint, InvalidRequestError, MissingQueueError, region_of
+from shadowq_tools.bridge.sqs.ends import EndError, UnreachableError, is_fifo
+from shadowq_tools.bridge.sqs.remote_queue import COUNTS, RemoteQueue, evicts
+from shadowq_tools.migration import policies
 
 SETTINGS: Final = (
     "ContentBasedDeduplication",
@@ -31,8 +37,7 @@ POLICIES: Final = ("RedriveAllowPolicy", "RedrivePolicy", "Policy")
 """They name queues by ARN. In this order they can be set: a Policy may deny what follows it."""
 PAGE_QUEUES_MAX: Final = 1_000
 _ARN: Final = re.compile(r"arn:[\w*?-]+:sqs:([\w*?:.-]+)")
-_IDENTITY: Final = ("QueueArn", "CreatedTimestamp")
-_KNOWN: Final = {*SETTINGS, *POLICIES, *COUNTS, *_IDENTITY, "LastModifiedTimestamp"}
+_KNOWN: Final = {*SETTINGS, *POLICIES, *COUNTS, "QueueArn", "CreatedTimestamp", "LastModifiedTimestamp"}
 
 
 @dataclass(frozen=True)
@@ -40,6 +45,17 @@ class Found:
     queue: RemoteQueue
     attributes: dict[str, str]
     tags: dict[str, str]
+    queue_id: str = ""
+    """Only a ShadowQ that grants loans tells it: see docs/design/sqs-bridge.md."""
+
+    @property
+    def is_shadowq(self) -> bool:
+        return SHADOW_FACTOR in self.attributes
+
+    @property
+    def identity(self) -> object:
+        """Two clusters may give their queues the same ARN in the same second."""
+        return self.queue_id or ({key: one for key, one in self.attributes.items() if key not in COUNTS}, self.tags)
 
 
 @dataclass
@@ -50,6 +66,11 @@ class Move:
     old: Found
     new: Found | None
     without: Collection[str]
+    new_url: str = ""
+    shared_with: str = ""
+    """Queues outside the plan whose dead letters it may have."""
+    is_named: bool = False
+    """In full, on the command line."""
 
     @property
     def messages(self) -> int:
@@ -89,18 +110,95 @@ class Move:
     def steps(self) -> list[str]:
         return [*(() if self.new else ["queue"]), *(["tags"] if self.lacking_tags() else ()), *self.lacking_policies()]
 
+    @property
+    def is_left_to_others(self) -> bool:
+        return bool(self.shared_with) and not self.is_named
+
+    @property
+    def has_service_clients(self) -> bool:
+        return policies.names_service(self.old.attributes.get("Policy", ""))
+
+    def obstacle(self) -> str:
+        """Why moving its messages could lose, complete or dead-letter some. Empty if it could not."""
+        old, new = self.old.attributes, self._new_attributes()
+        if STATUS_RETENTION in old and not self.old.queue_id:
+            return "the old cluster would report moved tasks as done: upgrade it to version 4, or use --wait"
+        if evicts(new):
+            return "the new queue makes dead letters when it is full: set its OnFull to refuse for the move"
+        if new.get(KEEP_ORIGINALS) == "false":
+            return f"the new queue keeps no messages: remove its {KEEP_ORIGINALS} for the move"
+        if self._counts_receives and self._is_lower("MaximumMessageSize"):
+            return "large ones would be refused until they are dead letters: raise the new queue's MaximumMessageSize"
+        return ""
+
+    def lockout(self) -> str:
+        """Why its Policy must not be copied. Empty if it may be. Raises PolicyError."""
+        policy = self.lacking_policies().get("Policy")
+        if not policy or region_of(self.new_url):
+            return ""
+        denied = ", ".join(policies.denied_actions(policy, self.old.attributes["QueueArn"], self.new_url))
+        return denied and (
+            f"a Deny in its Policy may lock every client out of the new queue ({denied}): "
+            "add --without Policy, and set an adapted one by hand"
+        )
+
     def notes(self) -> Iterator[str]:
         old = self.old.attributes
         if differing := self._differing():
             yield f"it exists at the new endpoint, and keeps its other {', '.join(differing)}"
         if left := [name for name in sorted(old) if name not in _KNOWN or name in self.without]:
             yield f"not copied: {', '.join(left)}"
-        if '"Service"' in old.get("Policy", ""):
-            yield "its policy names a service of AWS, which reaches only SQS: keep a queue there, with shadowq bridge"
+        yield from self._policy_notes()
         if "KmsMasterKeyId" in old:
             yield "it has a KMS key, with which ShadowQ encrypts nothing: encrypt the nodes' disks"
-        if int(old.get("DelaySeconds", 0)):
-            yield "moved messages are delayed a second time"
+        if self.is_left_to_others:
+            yield f"its messages stay, since it is a dead-letter queue of {self.shared_with}: name it to move them"
+        elif obstacle := self.obstacle():
+            yield f"its messages stay, since {obstacle}"
+        else:
+            yield from self._moving_notes()
+
+    def _policy_notes(self) -> Iterator[str]:
+        if self.has_service_clients:
+            yield "its policy names a service of AWS, which reaches only SQS: keep a queue there, with shadowq bridge"
+        try:
+            if lockout := self.lockout():
+                yield lockout
+        except PolicyError as error:
+            yield f"ShadowQ does not accept its Policy ({error}): add --without Policy"
+
+    def _moving_notes(self) -> Iterator[str]:
+        new = self._new_attributes()
+        if self.shared_with:
+            yield f"the dead letters of {self.shared_with} are moved too"
+        if STATUS_RETENTION in self.old.attributes:
+            yield "statuses and results stay, as do tasks with unfinished dependencies (shadowq.after) or dependents"
+        if self._is_lower("MaximumMessageSize"):
+            yield f"messages of over {new['MaximumMessageSize']} bytes stay"
+        if self._is_lower("MessageRetentionPeriod"):
+            yield f"moved messages expire after {new['MessageRetentionPeriod']} seconds"
+        if "Functions" in new:
+            yield "tasks stay if their function is not among the new queue's Functions"
+        if COPY_TO in new:
+            yield f"the new queue's subscribers ({COPY_TO}) get copies of moved messages"
+        if self._counts_receives:
+            yield "a --move that leaves a message behind spends one of its receives (maxReceiveCount)"
+        if is_fifo(self.name):
+            yield "rerun a killed --move within 5 minutes, or the messages that it held may arrive twice"
+            if int(new.get("DelaySeconds", 0)):
+                yield "moved messages are delayed a second time"
+
+    @property
+    def _counts_receives(self) -> bool:
+        return bool(self.dead_letter_queue) and not self.old.queue_id
+
+    def _new_attributes(self) -> dict[str, str]:
+        """As they will be after the copy. In ShadowQ, tags set some."""
+        by_tags = {TAGS[key]: value for key, value in self.lacking_tags().items() if key in TAGS}
+        return (self.new.attributes if self.new else self.wanted(SETTINGS)) | by_tags
+
+    def _is_lower(self, limit: str) -> bool:
+        return 0 < int(self._new_attributes().get(limit, 0)) < int(self.old.attributes.get(limit, 0))
 
     def _differing(self) -> list[str]:
         there = self.new.attributes if self.new else {}
@@ -113,12 +211,17 @@ class Move:
         ]
 
 
-def read(queue: RemoteQueue) -> Found:
-    attributes = queue.call("GetQueueAttributes", AttributeNames=["All"]).get("Attributes", {})
+def read(endpoint: Endpoint, url: str) -> Found:
+    queue = RemoteQueue(url, endpoint, delays=False)
+    attributes, queue_id = queue.attributes(), ""
     if "QueueArn" not in attributes:
         raise ConfigError(f"{queue} does not answer like a queue of SQS: check the endpoint's URL")
+    if SHADOW_FACTOR in attributes:
+        with suppress(InvalidRequestError):  # of releases before 0.4
+            answer = queue.call("GetQueueAttributes", AttributeNames=["QueueId"])
+            queue_id = answer.get("Attributes", {}).get("QueueId", "")
     tags = queue.call("ListQueueTags").get("Tags", {})
-    return Found(queue, {name: value for name, value in attributes.items() if value}, tags)
+    return Found(queue, {name: value for name, value in attributes.items() if value}, tags, queue_id)
 
 
 def _find(endpoint: Endpoint, name: str) -> Found | None:
@@ -126,19 +229,34 @@ def _find(endpoint: Endpoint, name: str) -> Found | None:
         url = endpoint.call("GetQueueUrl", QueueName=name).get("QueueUrl", endpoint.url)
     except MissingQueueError:
         return None
-    return read(RemoteQueue(url, endpoint))
+    return read(endpoint, url)
 
 
 def _names(endpoint: Endpoint, pattern: str) -> list[str]:
     if "*" not in pattern:
         return [pattern]
-    names, more = list[str](), dict[str, str]()
+    return [name for name in _listed(endpoint.call, "ListQueues", "QueueUrls") if fnmatchcase(name, pattern)]
+
+
+def _listed(call: Callable[..., dict[str, Any]], action: str, key: str) -> Iterator[str]:
+    more = dict[str, str]()
     while True:
-        page = endpoint.call("ListQueues", MaxResults=PAGE_QUEUES_MAX, **more)
-        names += (url.rpartition("/")[2] for url in page.get("QueueUrls", ()))
+        page = call(action, MaxResults=PAGE_QUEUES_MAX, **more)
+        yield from (url.rpartition("/")[2] for url in page.get(key, ()))
         if not page.get("NextToken"):
-            return [name for name in names if fnmatchcase(name, pattern)]
+            return
         more = {"NextToken": page["NextToken"]}
+
+
+def _other_sources(move: Move, moves: dict[str, Move]) -> str:
+    try:
+        sources = set(_listed(move.old.queue.call, "ListDeadLetterSourceQueues", "queueUrls"))
+    except UnreachableError:
+        raise
+    except EndError:
+        has_dead_letters = any(other.dead_letter_queue == move.name for other in moves.values())
+        return "unknown queues (allow sqs:ListDeadLetterSourceQueues)" if has_dead_letters else ""
+    return ", ".join(sorted(sources - moves.keys()))
 
 
 def make_plan(old: Endpoint, new: Endpoint, patterns: list[str], without: Collection[str]) -> list[Move]:
@@ -156,9 +274,13 @@ def make_plan(old: Endpoint, new: Endpoint, patterns: list[str], without: Collec
             continue
         if (found := _find(old, name)) is None:
             raise ConfigError(f"{old.url} has no queue {name}: {advice}")
-        move = moves[name] = Move(name, found, _find(new, name), without)
-        if move.new and all(move.new.attributes.get(key) == found.attributes.get(key) for key in _IDENTITY):
-            raise ConfigError(f"--from and --to lead to the same queue {name}: correct one of them")
+        move = moves[name] = Move(name, found, _find(new, name), without, new.url, is_named=name in patterns)
+        if move.new and move.new.identity == found.identity:
+            otherwise = "" if found.queue_id else ". If they are two queues, tag one to tell them apart"
+            raise ConfigError(f"--from and --to lead to the same queue {name}: correct one of them{otherwise}")
         if move.dead_letter_queue and "RedrivePolicy" not in without:
             asked.append((move.dead_letter_queue, f"create it, or remove the RedrivePolicy of {name}"))
+    if "*" not in patterns:
+        for move in moves.values():
+            move.shared_with = _other_sources(move, moves)
     return [moves[name] for name in sorted(moves)]

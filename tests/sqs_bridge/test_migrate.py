@@ -84,6 +84,35 @@ def test_plan_copy_and_move(moto: Server, shadowq: Server, capsys) -> None:
     assert (new.bodies(3), new_dead.bodies(1), old.depth()) == (["same", "same", "last"], ["dead"], 0)
 
 
+def asks(**options: str) -> dict[str, object]:
+    return {
+        f"shadowq.{name.replace('_', '-')}": {"DataType": "String", "StringValue": text}
+        for name, text in options.items()
+    }
+
+
+def test_linked_tasks_stay_unharmed_and_the_others_move(shadowq: Server, tmp_path) -> None:
+    dead, events = shadowq.create("dead"), shadowq.create("events")
+    old = shadowq.create("jobs", StatusRetentionSeconds="600", RedrivePolicy=dead.redrive_policy(1))
+    shadowq.create("other", RedrivePolicy=dead.redrive_policy(1))
+    dead.send("of other")
+    old.send("build", MessageAttributes=asks(name="build"))
+    old.send("deploy", MessageAttributes=asks(after="build"))
+    old.send("asked", MessageAttributes=asks(reply_to="events"))
+    old.send("free", MessageAttributes=asks(name="free", unique_key="key"))
+    with closing(Server("shadowq", tmp_path / "new")) as server:
+        new = server.create("jobs", DelaySeconds="900")
+        new.send("holder", MessageAttributes=asks(unique_key="key"))
+        assert main(command(shadowq, server, "jobs --copy")) == 0
+        with migrating(shadowq, server, "jobs --move --quiet-period 1 --visibility-timeout 11") as process:
+            assert "3 stay in jobs" in process.stdout.read()
+            assert process.wait() == 1
+        assert new.bodies(1) == ["free"]
+    status = old.call("GetQueueAttributes", AttributeNames=["Status.free"])["Attributes"]["Status.free"]
+    assert (json.loads(status)["state"], events.depth(), dead.depth()) == ("moved", 0, 1)
+    assert old.bodies(3) == ["build", "asked", "deploy"]
+
+
 def test_a_mistake_gets_one_line(moto: Server, shadowq: Server, capsys) -> None:
     def complaint(options: str, new: Sqs = shadowq) -> str:
         assert main(command(moto, new, options)) == 1

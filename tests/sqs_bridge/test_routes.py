@@ -7,11 +7,15 @@ import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from threading import Event
 
 import pytest
 
+from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.transfers import STORED, Attribute, Message
 from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
+from shadowq_tools.bridge.sqs.route import Rules
+from shadowq_tools.bridge.sqs.routes import checked_routes
 from shadowq_tools.cli import main
 from tests.sqs_bridge.servers import WAIT_S, Queue, Server, Sqs
 from tests.waiting import wait_for
@@ -276,14 +280,26 @@ def test_a_full_queue_gets_its_messages_later(here: Sqs, moto: Server, bridge, f
 
 @pytest.mark.long
 @BOTH_WAYS
-def test_a_refused_message_becomes_a_dead_letter(here: Sqs, moto: Server, bridge, inward: bool) -> None:
+def test_a_refused_message_becomes_no_dead_letter(here: Sqs, moto: Server, bridge, inward: bool) -> None:
     old, new = (moto, here) if inward else (here, moto)
     dead, target = old.create(), new.create(MaximumMessageSize="1024")
     source = old.create(RedrivePolicy=dead.redrive_policy(1))
     source.send(1, "x" * 2000, 3)
-    bridge(route(source, target, inward)).shows("refused_total", 1)
-    assert dead.bodies(1) == ["x" * 2000]
+    running = bridge(route(source, target, inward))
+    wait_for(lambda: running.metric("refused_total") >= 3, WAIT_S, "retries")
     assert sorted(target.bodies(2)) == ["1", "3"]
+    assert (source.depth(), dead.depth()) == (1, 0)
+    target.call("SetQueueAttributes", Attributes={"MaximumMessageSize": "4096"})
+    assert target.bodies(1) == ["x" * 2000]
+
+
+def test_a_backlog_evicts_nothing(cluster, here: Sqs) -> None:
+    dead = here.create()
+    queue = here.create(MaxMessagesPerShard="10", OnFull="dead-letter", RedrivePolicy=dead.redrive_policy(1))
+    outcomes = ClusterQueue(queue.name, cluster.admin).send("source", [Message(one, "", one) for one in NUMBERS])
+    assert sorted(one.verdict for one in outcomes) == ["busy"] * 15 + ["stored"] * 10
+    with pytest.raises(ConfigError, match="set its OnFull to refuse"):
+        checked_routes([], [(dead.name, [queue.url])], cluster.admin, Rules(30), Event())
 
 
 @pytest.mark.long

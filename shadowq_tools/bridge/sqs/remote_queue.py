@@ -7,11 +7,14 @@ group at most, because SQS may fail one entry and store the next.
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, KIB
+from shadowq.protocol.tasks import Loan
 from shadowq.protocol.transfers import (
+    LOAN_ATTRIBUTE,
     STORED,
     TRANSFER_BYTES_MAX,
     TRANSFER_MESSAGES_MAX,
@@ -22,6 +25,7 @@ from shadowq.protocol.transfers import (
     first_batch,
     of_dead_letter,
 )
+from shadowq_tools.bridge.sqs import task_rules
 from shadowq_tools.bridge.sqs.endpoint import Endpoint, InvalidRequestError, error_of
 from shadowq_tools.bridge.sqs.ends import EndError, ThrottledError, UnreachableError, is_fifo
 
@@ -36,10 +40,13 @@ Json = dict[str, Any]
 
 
 class RemoteQueue:
-    def __init__(self, url: str, endpoint: Endpoint) -> None:
+    def __init__(self, url: str, endpoint: Endpoint, *, delays: bool = True) -> None:
+        """``delays``: False exempts sends from a standard queue's DelaySeconds."""
         self.name = url.rpartition("/")[2]
         self._url = url
         self._endpoint = endpoint
+        self._delays = delays
+        self._may_dead_letter = True
 
     def __str__(self) -> str:
         return self._url
@@ -47,10 +54,15 @@ class RemoteQueue:
     def call(self, action: str, **parameters: Any) -> Json:
         return self._endpoint.call(action, QueueUrl=self._url, **parameters)
 
-    def depth(self) -> int:
-        found = self.call("GetQueueAttributes", AttributeNames=COUNTS).get("Attributes", {})
+    def attributes(self) -> dict[str, str]:
+        found: dict[str, str] = self.call("GetQueueAttributes", AttributeNames=["All"]).get("Attributes", {})
         if COUNTS[0] not in found:
             raise EndError(f"{self} does not answer like a queue of SQS: check the URL")
+        self._may_dead_letter = bool(found.get("RedrivePolicy"))
+        return found
+
+    def depth(self) -> int:
+        found = self.attributes()
         return sum(int(found.get(name, 0)) for name in COUNTS)
 
     def receive(self, visibility_s: int, wait_s: int) -> list[Message]:
@@ -72,9 +84,9 @@ class RemoteQueue:
             VisibilityTimeout=visibility_s,
             WaitTimeSeconds=wait_s,
             AttributeNames=["All"],
-            MessageAttributeNames=["All"],
+            MessageAttributeNames=["All", LOAN_ATTRIBUTE],
         )
-        return list(map(_message, answer.get("Messages", ())))
+        return [_message(one, may_dead_letter=self._may_dead_letter) for one in answer.get("Messages", ())]
 
     def next_batch(self, pending: list[Message]) -> list[Message]:
         if is_fifo(self.name):
@@ -85,16 +97,23 @@ class RemoteQueue:
         return first_batch(pending, BATCH_MESSAGES_MAX, BATCH_BYTES_MAX)
 
     def send(self, source: str, batch: list[Message]) -> list[Outcome]:
+        reasons = [task_rules.reason_for_drop(message, 1000 * time.time()) for message in batch]
+        safe = [message for message, reason in zip(batch, reasons, strict=True) if not reason]
+        sent = iter(self._send(source, safe) if safe else ())
+        return [Outcome("refused", reason) if reason else next(sent) for reason in reasons]
+
+    def _send(self, source: str, batch: list[Message]) -> list[Outcome]:
         try:
             return list(map(_outcome, self._batch("SendMessageBatch", [self._entry(source, one) for one in batch])))
         except EndError as error:
             if isinstance(error, InvalidRequestError) and len(batch) > 1:  # one message may be at fault
-                return [self.send(source, [message])[0] for message in batch]
+                return [self._send(source, [message])[0] for message in batch]
             return [_outcome(error)] * len(batch)
 
     def _entry(self, source: str, message: Message) -> Json:
         entry: Json = {"MessageBody": message.body}
         if message.attributes:
+            message = task_rules.without_options(message, [task_rules.UNIQUE_KEY])  # no answer says that it was taken
             entry["MessageAttributes"] = {one.name: _value(one) for one in message.attributes}
         if message.trace_header:
             trace = Attribute(TRACE_HEADER, "String", message.trace_header)
@@ -103,6 +122,8 @@ class RemoteQueue:
             entry["MessageGroupId"] = message.group_id
         if is_fifo(self.name):
             entry["MessageDeduplicationId"] = deduplication_id(source, message)
+        elif not self._delays:
+            entry["DelaySeconds"] = 0
         return entry
 
     def delete(self, receipts: list[str]) -> None:
@@ -133,6 +154,11 @@ class RemoteQueue:
         return [found.get(str(place), unanswered) for place in range(len(entries))]
 
 
+def evicts(attributes: Mapping[str, str]) -> bool:
+    """Whether a send to a queue with these attributes can make a dead letter of another message."""
+    return attributes.get("OnFull") == "dead-letter"
+
+
 def _outcome(error: EndError | None) -> Outcome:
     if error is None:
         return STORED
@@ -141,17 +167,28 @@ def _outcome(error: EndError | None) -> Outcome:
     return Outcome("busy" if isinstance(error, ThrottledError) else "failed", str(error))
 
 
-def _message(received: Json) -> Message:
+def _message(received: Json, *, may_dead_letter: bool = True) -> Message:
     attributes = [
         Attribute(name, value["DataType"], value.get("StringValue", ""), value.get("BinaryValue", b""))
         for name, value in received.get("MessageAttributes", {}).items()
     ]
     system = received.get("Attributes", {})
-    if "DeadLetterQueueSourceArn" in system:
+    if failed_in := system.get("DeadLetterQueueSourceArn", "").rpartition(":")[2]:
         attributes = of_dead_letter(attributes)
     group_id, trace = system.get("MessageGroupId", ""), system.get(TRACE_HEADER, "")
     body = received.get("Body", "")
-    return Message(received["MessageId"], received["ReceiptHandle"], body, attributes, group_id, trace)
+    loan = Loan.__members__.get(system.get(LOAN_ATTRIBUTE, ""), Loan.NONE)
+    return Message(
+        received["MessageId"],
+        received["ReceiptHandle"],
+        body,
+        attributes,
+        group_id,
+        trace,
+        failed_in,
+        loan,
+        is_counted=may_dead_letter and not loan,
+    )
 
 
 def _value(attribute: Attribute) -> Json:

@@ -14,7 +14,6 @@ import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from functools import partial
 from threading import Event, Lock
 from typing import Final, NamedTuple
@@ -25,8 +24,10 @@ from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.protocol.transfers import Message, Outcome
 from shadowq_tools.bridge import metrics
+from shadowq_tools.bridge.sqs import task_rules
 from shadowq_tools.bridge.sqs.budget import RECEIVE_BYTES_MAX, Budget
 from shadowq_tools.bridge.sqs.ends import End, EndError, ThrottledError, is_fifo
+from shadowq_tools.bridge.sqs.leases import PARKED_BYTES_MAX, Lease, Leases
 from shadowq_tools.bridge.sqs.targets import RETRY_GAP_S_MAX, Target, choose
 
 TICK_S: Final = 0.2
@@ -37,7 +38,7 @@ POLL_S_MAX: Final = 5
 SHORT_POLL_INTERVAL_S: Final = 1.0
 PAUSE_S_MAX: Final = 4.0
 FAILING_TIMEOUTS_MAX: Final = 4
-"""After failures for so many visibility timeouts, a lane gives its messages up: another bridge may fare better."""
+"""After failures for so many visibility timeouts, a lane gives uncounted messages back: another bridge may work."""
 ADDED_ATTRIBUTES: Final = (FAILURE_ATTRIBUTE, "shadowq.progress", "shadowq-progress")
 """ShadowQ adds them to a message that may be at its limits already. A refused message loses them in this order."""
 
@@ -51,18 +52,7 @@ class Rules(NamedTuple):
     depth_max: float = math.inf
     lanes: int = 8
     budget: Budget = Budget()
-
-
-@dataclass
-class _Lease:
-    """A lane's messages, invisible until ``until_s`` at least. Their lists are replaced, never changed."""
-
-    until_s: float = 0.0
-    pending: list[Message] = field(default_factory=list)
-    stored: list[Message] = field(default_factory=list)
-
-    def receipts(self) -> list[str]:
-        return list({message.receipt for message in self.pending + self.stored})
+    parking: Budget = Budget(PARKED_BYTES_MAX)
 
 
 def _pauses() -> Iterator[float]:
@@ -89,11 +79,14 @@ class Route:
         self.direction, self.topic, self.queue = self._labels = labels
         self.messages = 0
         """How many this process has delivered, including those that the target had already."""
+        self.refusal = ""
+        """Why the latest message that had to stay in the source did so."""
         self._source = source
         self._targets = [Target(end) for end in targets]
         self._rules = rules
         self._stop = stop
-        self._leases = [_Lease() for _ in range(rules.lanes)]
+        self._leases = Leases(source, rules.visibility_s, rules.parking)
+        self._running = rules.lanes + 1
         self._has_backlog = Event()
         """Without one, only the first lane polls: SQS charges for each call."""
         self._receives = self._deletes = True
@@ -106,10 +99,16 @@ class Route:
     def __str__(self) -> str:
         return f"{self._source} to {' or '.join(str(target.end) for target in self._targets)}"
 
+    @property
+    def is_obstructed(self) -> bool:
+        """Whether it waits for a queue that fails or is full."""
+        return self._leases.any_obstructed or not (self._receives and choose(self._targets).answers)
+
     def work(self) -> list[Callable[[], None]]:
         """Each needs a thread, and runs until the bridge stops."""
         probes = [partial(self._probe, target) for target in self._targets]
-        return [*probes, self._renew, *(partial(self._run_lane, lane) for lane in range(self._rules.lanes))]
+        lanes = [partial(self._run_lane, lane) for lane in range(self._rules.lanes)]
+        return [*probes, self._renew, self._retry_parked, *lanes]
 
     def measure(self) -> None:
         """Until the bridge stops."""
@@ -121,7 +120,7 @@ class Route:
             self._stop.wait(PROBE_INTERVAL_S)
 
     def _is_up(self) -> bool:
-        return self._receives and self._deletes and choose(self._targets).is_up
+        return self._receives and self._deletes and self._leases.can_hold_more and choose(self._targets).is_up
 
     def _is_too_deep(self, target: Target) -> bool:
         return target.depth >= self._rules.depth_max
@@ -146,17 +145,26 @@ class Route:
                 log.warning("%s is %s", str(target.end), "down" if was_down else "healthy again")
 
     def _renew(self) -> None:
-        """Messages that wait stay invisible: each further receive would count towards maxReceiveCount."""
-        visibility_s = self._rules.visibility_s
-        while not self._stop.wait(visibility_s / 10):
-            for lease in self._leases:
-                now_s, receipts = time.monotonic(), lease.receipts()
-                if receipts and 0 < lease.until_s - now_s < visibility_s * 2 / 3:
-                    try:
-                        if set(self._source.change_visibility(receipts, visibility_s)).isdisjoint(lease.receipts()):
-                            lease.until_s = now_s + visibility_s
-                    except EndError as error:
-                        self._report(str(error))
+        while not self._stop.wait(self._rules.visibility_s / 10):
+            try:
+                self._leases.renew()
+            except EndError as error:
+                self._report(str(error))
+
+    def _retry_parked(self) -> None:
+        while not self._stop.wait(self._rules.visibility_s):
+            for lease in self._leases.to_retry():
+                if not self._stop.is_set():
+                    self._deliver(lease)
+        self._leave()
+
+    def _leave(self) -> None:
+        """The last thread gives all messages back. Before that, a lane's long poll would receive them again."""
+        with self._lock:
+            self._running -= 1
+            if self._running:
+                return
+        self._leases.release_all()
 
     def _run_lane(self, lane: int) -> None:
         budget, pauses = self._rules.budget, _pauses()
@@ -164,16 +172,18 @@ class Route:
             if lane and not self._has_backlog.wait(TICK_S):
                 continue
             target = choose(self._targets)
-            if not target.answers or self._is_too_deep(target) or not budget.reserve(RECEIVE_BYTES_MAX):
+            is_open = target.answers and not self._is_too_deep(target) and self._leases.can_hold_more
+            if not is_open or not budget.reserve(RECEIVE_BYTES_MAX):
                 self._stop.wait(TICK_S)
                 continue
             wait_s = 0 if budget.is_tight else min(POLL_S_MAX, self._rules.visibility_s // 4)
-            lease = self._leases[lane] = self._receive(wait_s)
-            size_bytes = sum(message.size_bytes for message in lease.pending)
+            lease = self._receive(wait_s)
+            size_bytes = sum(message.size_bytes for message in lease.messages)
             budget.release(RECEIVE_BYTES_MAX - size_bytes)
             if self._receives:
                 pauses = _pauses()
-            if lease.pending:
+            if lease.messages:
+                self._leases.add(lease)
                 self._has_backlog.set()
                 self._deliver(lease)
                 budget.release(size_bytes)
@@ -183,43 +193,62 @@ class Route:
                     self._stop.wait(next(pauses))
                 elif not wait_s:
                     self._stop.wait(SHORT_POLL_INTERVAL_S)
+        self._leave()
 
-    def _receive(self, wait_s: int) -> _Lease:
-        lease = _Lease(time.monotonic() + self._rules.visibility_s)
+    def _receive(self, wait_s: int) -> Lease:
+        lease = Lease(time.monotonic() + self._rules.visibility_s, [])
         try:
-            lease.pending = self._source.receive(self._rules.visibility_s, wait_s)
-            self._receives = True
+            received = self._source.receive(self._rules.visibility_s, wait_s)
         except EndError as error:
             self._receives = False
             self._report(str(error))
+        else:
+            self._receives = True
+            lease.messages, lease.received_unix_ms = received, 1000 * time.time()
         return lease
 
-    def _deliver(self, lease: _Lease) -> None:
+    def _deliver(self, lease: Lease) -> None:
         """A bridge that stops goes on with its messages until the first obstacle."""
-        patience_s = FAILING_TIMEOUTS_MAX * self._rules.visibility_s
-        give_up_s = time.monotonic() + patience_s
+        lease.pending = list(self._leaving(lease))
+        timeout_s = math.inf if lease.is_counted else FAILING_TIMEOUTS_MAX * self._rules.visibility_s
+        give_up_s = time.monotonic() + timeout_s
         for pause_s in _pauses():
             obstacle = None
             while lease.pending and obstacle is None:
                 obstacle = self._send(lease)
             self._delete(lease)
+            lease.is_obstructed = bool(lease.pending or lease.stored)
             if obstacle is not None and obstacle.verdict == "busy":
-                give_up_s = time.monotonic() + patience_s
-            if not (lease.pending or lease.stored) or time.monotonic() > give_up_s or self._stop.wait(pause_s):
-                break
-        receipts = [message.receipt for message in lease.pending]
-        lease.pending, lease.stored = [], []
-        if receipts and time.monotonic() < lease.until_s:
-            with suppress(EndError):  # their timeout does the same
-                self._source.change_visibility(receipts, 0)
+                give_up_s = time.monotonic() + timeout_s
+            if not lease.is_obstructed or self._stop.wait(pause_s):
+                self._leases.park(lease)
+                return
+            if time.monotonic() > give_up_s:
+                self._leases.release(lease)
+                return
 
-    def _send(self, lease: _Lease) -> Outcome | None:
+    def _leaving(self, lease: Lease) -> Iterator[Message]:
+        blocked = set[str]()
+        for message in lease.messages:
+            if reason := task_rules.reason_to_stay(message):
+                self._refuse(message, reason, blocked)
+            elif message.group_id not in blocked:
+                yield task_rules.for_target(message, lease.received_unix_ms)
+
+    def _refuse(self, message: Message, reason: str, blocked_groups: set[str]) -> None:
+        self.refusal = reason
+        metrics.REFUSED.labels(*self._labels).inc()
+        log.warning("message %s stays in %s: %s", message.message_id, str(self._source), reason)
+        if is_fifo(self._source.name):
+            blocked_groups.add(message.group_id)
+
+    def _send(self, lease: Lease) -> Outcome | None:
         """One call. Returns what the lane has to wait for, if anything."""
-        if (began_s := time.monotonic()) >= lease.until_s:
-            self._report(
-                f"{len(lease.pending)} messages became visible again: if that recurs, raise --visibility-timeout"
-            )
-            lease.pending = []
+        is_valid = (began_s := time.monotonic()) < lease.until_s
+        held = [message for message in lease.pending if is_valid and message.receipt not in lease.lost]
+        if lost := len(lease.pending) - len(held):
+            self._report(f"{lost} messages became visible again: if that recurs, raise --visibility-timeout")
+            lease.pending = held
             return None
         target = choose(self._targets)
         batch = target.end.next_batch(lease.pending)
@@ -236,23 +265,20 @@ class Route:
             log.info("%s is backing off: %s", str(self), obstacle.reason)
         return obstacle
 
-    def _settle(self, lease: _Lease, target: Target, sent: list[tuple[Message, Outcome]]) -> Outcome | None:
-        """A refused message is left to its timeout, and so is what follows it in its FIFO group."""
-        stored, ended, blocked, obstacle = list[Message](), set[str](), set[str](), None
+    def _settle(self, lease: Lease, target: Target, sent: list[tuple[Message, Outcome]]) -> Outcome | None:
+        """A refused message stays in its lease, and so does what follows it in its FIFO group."""
+        stored, ended, blocked, obstacle = list[str](), set[str](), set[str](), None
         for message, outcome in sent:
             if outcome.verdict == "stored":
-                stored.append(message)
+                stored.append(message.receipt)
                 ended.add(message.receipt)
             elif outcome.verdict == "refused" and (name := _added_attribute(message)):
                 log.warning("message %s is retried without %s: %s", message.message_id, name, outcome.reason)
                 smaller = replace(message, attributes=[one for one in message.attributes if one.name != name])
                 lease.pending = [smaller if one is message else one for one in lease.pending]
             elif outcome.verdict == "refused":
-                metrics.REFUSED.labels(*self._labels).inc()
-                log.warning("message %s stays in %s: %s", message.message_id, str(self._source), outcome.reason)
+                self._refuse(message, outcome.reason, blocked)
                 ended.add(message.receipt)
-                if is_fifo(self._source.name):
-                    blocked.add(message.group_id)
             elif message.group_id not in blocked:
                 obstacle = obstacle or outcome
         lease.stored = lease.stored + stored
@@ -264,13 +290,15 @@ class Route:
                 target.stored(len(stored))
         return obstacle
 
-    def _delete(self, lease: _Lease) -> None:
+    def _delete(self, lease: Lease) -> None:
         if lease.stored:
             try:
-                self._source.delete([message.receipt for message in lease.stored])
+                self._source.delete(lease.stored)
             except EndError as error:
                 self._report(str(error))
             else:
+                deleted = set(lease.stored)
+                lease.messages = [message for message in lease.messages if message.receipt not in deleted]
                 lease.stored = []
             self._deletes = not lease.stored
 

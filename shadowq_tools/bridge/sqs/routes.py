@@ -8,10 +8,11 @@ from threading import Event
 from urllib.parse import urlsplit
 
 from shadowq.client.admin import AdminClient
+from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
 from shadowq_tools.bridge.sqs.endpoint import Endpoint
 from shadowq_tools.bridge.sqs.ends import UnreachableError
-from shadowq_tools.bridge.sqs.remote_queue import RemoteQueue
+from shadowq_tools.bridge.sqs.remote_queue import RemoteQueue, evicts
 from shadowq_tools.bridge.sqs.route import Route, Rules
 
 Named = list[tuple[str, list[str]]]
@@ -34,14 +35,15 @@ def checked_routes(inbound: Named, outbound: Named, admin: AdminClient, rules: R
         routes.append(Route(local[queue], [remote[url] for url in urls], ("out", urls[0], queue), rules, stop))
     for end in local.values():
         end.check()
-    _check(list(remote.values()))
+    _check(list(remote.values()), [remote[url] for _, urls in outbound for url in urls])
     return routes
 
 
-def _check(queues: list[RemoteQueue]) -> None:
+def _check(queues: list[RemoteQueue], targets: list[RemoteQueue]) -> None:
     """A bridge has to start while a region is down. So one queue that answers will do, if no other refuses."""
     with ThreadPoolExecutor(len(queues)) as threads:
-        probes = [threads.submit(queue.depth) for queue in queues]
+        probes = {threads.submit(queue.attributes): queue for queue in queues}
     reached = [probe for probe in probes if not isinstance(probe.exception(), UnreachableError)]
     for probe in reached or probes:
-        probe.result()
+        if evicts(probe.result()) and probes[probe] in targets:
+            raise ConfigError(f"{probes[probe]} would turn a backlog into dead letters: set its OnFull to refuse")

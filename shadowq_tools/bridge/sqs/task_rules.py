@@ -1,0 +1,82 @@
+"""Which tasks may change queues, and which of their options still apply then. This file does no I/O.
+
+Model: a ShadowQ has applied the options of a task before it hands it out. In SQS they were only attributes. A task gets
+a new id at its target, so whatever knows it by its old one would lose it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from distribution_manager.core.cluster.task_options import PROGRESS, InvalidOptionError, options_of
+from shadowq.protocol.ids import decode_handle
+from shadowq.protocol.tasks import NO_OPTIONS, Loan
+from shadowq.protocol.transfers import Message
+
+AFTER: Final = "shadowq.after"
+DELAY: Final = "shadowq.delay-seconds"
+DEADLINE: Final = "shadowq.expires-at"
+FIRST_PROGRESS: Final = "shadowq.first-progress"
+REPLY_TO: Final = "shadowq.reply-to"
+UNIQUE_KEY: Final = "shadowq.unique-key"
+
+
+def reason_to_stay(message: Message) -> str:
+    """Empty if its source can do without it."""
+    if message.loan is Loan.AWAITED:
+        return "other tasks wait for it"
+    if not _has_applied_options(message):
+        return ""
+    if _text(message, REPLY_TO):
+        return f"its sender waits for a completion event ({REPLY_TO})"
+    if _text(message, AFTER) and not message.loan:
+        return f"its dependencies may have been moved, not run ({AFTER})"
+    if _text(message, AFTER) and _text(message, "function"):
+        return f"its function may need the results of its dependencies ({AFTER})"
+    return ""
+
+
+def for_target(message: Message, unix_ms: float) -> Message:
+    """Of a message that was just received. If it is overdue, a redrive has lifted its deadline."""
+    if not _has_applied_options(message):
+        return message
+    if progress := _text(message, PROGRESS):  # or the target would start it from the beginning
+        attributes = [
+            replace(one, data_type="String", text=progress) if one.name.lower() == FIRST_PROGRESS else one
+            for one in message.attributes
+        ]
+        message = replace(message, attributes=attributes)
+    return without_options(message, [AFTER, DELAY, UNIQUE_KEY, *([DEADLINE] if _is_overdue(message, unix_ms) else ())])
+
+
+def reason_for_drop(message: Message, unix_ms: float) -> str:
+    """Why a ShadowQ might acknowledge an SQS send of this message, and then drop it. Empty if it would not."""
+    if _text(message, AFTER):
+        return f"its target may not know its dependencies ({AFTER})"
+    return f"its deadline has passed ({DEADLINE})" if _is_overdue(message, unix_ms) else ""
+
+
+def without_options(message: Message, names: Collection[str]) -> Message:
+    attributes = [one.without_effect() if one.name.lower() in names else one for one in message.attributes]
+    return replace(message, attributes=attributes)
+
+
+def _has_applied_options(message: Message) -> bool:
+    """Every release of ShadowQ is known by its receipts."""
+    return bool(message.attributes) and decode_handle(message.receipt) is not None
+
+
+def _text(message: Message, name: str) -> str:
+    return next((one.text for one in message.attributes if one.name.lower() == name), "")
+
+
+def _is_overdue(message: Message, unix_ms: float) -> bool:
+    if not (deadline := _text(message, DEADLINE)):
+        return False
+    try:
+        return (options_of([(DEADLINE, "String", deadline)]) or NO_OPTIONS).expires_unix_ms <= unix_ms
+    except InvalidOptionError:
+        return False  # a ShadowQ refuses it

@@ -1,0 +1,141 @@
+"""What the plan of a migration says, and what a copy refuses."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+
+from shadowq.protocol.errors import ConfigError
+from shadowq_tools.bridge.sqs.endpoint import CredentialsError, InvalidRequestError, MissingQueueError
+from shadowq_tools.migration.copying import copy_queues
+from shadowq_tools.migration.plan import Move, make_plan
+
+RELEASE_3, RELEASE_4 = {"ShadowFactor": "2"}, {"ShadowFactor": "2", "QueueId": "1"}
+REDRIVE = {"RedrivePolicy": json.dumps({"deadLetterTargetArn": "arn:aws:sqs:r:1:dead", "maxReceiveCount": 1})}
+
+
+@dataclass
+class Side:
+    """An endpoint."""
+
+    queues: dict[str, dict[str, str]] = field(default_factory=dict)
+    url: str = "http://side"
+    tags: dict[str, str] = field(default_factory=dict)
+    denied: str = ""
+    calls: list[object] = field(default_factory=list)
+
+    def call(self, action: str, **asked: Any) -> dict[str, Any]:
+        self.calls.append(action)
+        name = asked.get("QueueName") or asked["QueueUrl"]
+        if action == self.denied:
+            raise CredentialsError
+        if action == "CreateQueue":
+            self.queues[name] = asked["Attributes"]
+        if name not in self.queues:
+            raise MissingQueueError
+        found = {"QueueArn": f"arn:aws:sqs:r:1:{name}", "ApproximateNumberOfMessages": "1"} | self.queues[name]
+        if asked.get("AttributeNames") != ["QueueId"]:
+            found.pop("QueueId", None)
+        elif "QueueId" not in found:
+            raise InvalidRequestError
+        sources = [other for other, its in self.queues.items() if name == "dead" and "RedrivePolicy" in its]
+        return {"QueueUrl": name, "Attributes": found, "Tags": self.tags, "queueUrls": sources}
+
+
+def move_of(old: dict[str, str], new: Side) -> Move:
+    return make_plan(Side({"q": old, "dead": {}}), new, ["q"], ())[-1]
+
+
+def notes(move: Move) -> str:
+    return "\n".join(move.notes())
+
+
+def policy(effect: str, condition: object, action: str = "sqs:*") -> dict[str, str]:
+    statement = {"Effect": effect, "Principal": "*", "Action": action, "Resource": "*", "Condition": condition}
+    return {"Policy": json.dumps({"Statement": statement})}
+
+
+@pytest.mark.parametrize(
+    ("condition", "action", "url", "locks"),
+    [
+        ({"StringNotEquals": {"aws:SourceVpce": "vpce-1"}}, "sqs:*", "https://new", True),
+        ({"StringNotEquals": {"aws:SourceVpce": "vpce-1"}}, "sqs:*", "https://sqs.eu-west-1.amazonaws.com", False),
+        ({"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}}, "sqs:Receive*", "https://new", True),
+        ({"Bool": {"aws:SecureTransport": False}}, "*", "http://new", True),
+        ({"Bool": {"aws:SecureTransport": False}}, "*", "https://new", False),
+        ({}, "sqs:PurgeQueue", "http://new", False),
+    ],
+)
+def test_a_policy_that_locks_is_not_copied(condition: object, action: str, url: str, locks: bool) -> None:
+    move = move_of(policy("Deny", condition, action), new := Side(url=url))
+    assert ("lock every client out" in notes(move)) == locks
+    if locks:
+        with pytest.raises(ConfigError, match="--without Policy"):
+            copy_queues([move], new)
+        assert not new.queues
+
+
+@pytest.mark.parametrize("key", ["aws:SourceArn", "AWS:sourceowner", "aws:SourceAccount", "aws:SourceVpc"])
+def test_a_service_is_known_by_its_condition(key: str) -> None:
+    move = move_of(policy("Allow", {"StringLike": {key: "*"}}), Side())
+    assert ("reaches only SQS" in notes(move)) == (key != "aws:SourceVpc")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "obstacle"),
+    [
+        (RELEASE_3 | {"StatusRetentionSeconds": "9"}, {}, "as done"),
+        (RELEASE_4 | {"StatusRetentionSeconds": "9"}, {}, ""),
+        ({}, {"OnFull": "dead-letter"}, "OnFull"),
+        ({}, {"KeepOriginals": "false"}, "keeps no messages"),
+        (REDRIVE | {"MaximumMessageSize": "2048"}, {"MaximumMessageSize": "1024"}, "raise"),
+        (RELEASE_4 | REDRIVE | {"MaximumMessageSize": "2048"}, {"MaximumMessageSize": "1024"}, ""),
+    ],
+)
+def test_a_queue_whose_move_would_do_harm_stays(old: dict[str, str], new: dict[str, str], obstacle: str) -> None:
+    move = move_of(old, Side({"q": new}))
+    assert ("its messages stay" in notes(move)) == bool(obstacle)
+    assert obstacle in move.obstacle()
+
+
+def test_the_plan_foresees_what_tags_will_set() -> None:
+    (move,) = make_plan(Side({"q": {}}, tags={"shadowq:on-full": "dead-letter"}), Side(), ["q"], ())
+    assert "OnFull" in move.obstacle()
+
+
+@pytest.mark.parametrize(
+    ("names", "denied", "stays", "note"),
+    [
+        ("q", "", True, "of other"),
+        ("q dead", "", False, "of other"),
+        ("q other", "", False, ""),
+        ("q other", "ListDeadLetterSourceQueues", True, "allow sqs:"),
+    ],
+)
+def test_a_shared_dead_letter_queue_stays(names: str, denied: str, stays: bool, note: str) -> None:
+    dead, *_ = make_plan(Side({"q": REDRIVE, "other": REDRIVE, "dead": {}}, denied=denied), Side(), names.split(), ())
+    assert dead.is_left_to_others == stays
+    assert note in notes(dead)
+
+
+def test_queues_of_the_same_arn_and_age_are_told_apart() -> None:
+    for old in (RELEASE_3, RELEASE_4):
+        move_of(old, Side({"q": RELEASE_4 | {"QueueId": "2"}}))
+        with pytest.raises(ConfigError, match="the same queue"):
+            move_of(old, Side({"q": old}))
+    move_of(RELEASE_3, Side({"q": RELEASE_3}, tags={"side": "new"}))
+
+
+def test_the_plan_warns_of_a_late_rerun() -> None:
+    assert "within 5 minutes" in notes(*make_plan(Side({"q.fifo": {}}), Side(), ["q.fifo"], ()))
+
+
+def test_new_queues_get_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+    moves = make_plan(Side({"a": {}, "b": {}}), new := Side(), ["a", "b"], ())
+    new.calls.clear()
+    monkeypatch.setattr("time.sleep", new.calls.append)
+    copy_queues(moves, new)
+    assert new.calls[:4] == ["CreateQueue", "CreateQueue", 1.0, "GetQueueAttributes"]
