@@ -19,8 +19,7 @@ from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.restored.survivors import QueuePlan, Survivors
 from shadowq.admin.recovery import Plan, QueueRow
 from shadowq.protocol.node_messages import LOG_START
-from shadowq.protocol.recovery import origin
-from shadowq.protocol.versions import NEWEST
+from shadowq.protocol.recovery import RECOVERY_CLUSTER_VERSION, origin
 from shadowq.slices import one_by_one
 
 
@@ -52,8 +51,8 @@ async def survey(core: ManagerCore, inspector: Inspector, *, etcd_serves: bool) 
         ]
         return Survey(replace(plan, obstacles=obstacles, delays=delays), [], ())
     welcomes = {node: link.welcome for node, link in env.links.nodes.items()}
-    outdated = [node for node, welcome in welcomes.items() if welcome.newest < NEWEST]
-    outdated += [manager for manager, link in env.links.managers.items() if link.newest < NEWEST]
+    outdated = [node for node, welcome in welcomes.items() if welcome.newest < RECOVERY_CLUSTER_VERSION]
+    outdated += [manager for manager, link in env.links.managers.items() if link.newest < RECOVERY_CLUSTER_VERSION]
     if outdated:
         return Survey(replace(plan, obstacles=[f"{', '.join(outdated)}: start this release there first"]), [], ())
     answers = await inspector.inspect(None, queue=True)
@@ -69,7 +68,7 @@ async def survey(core: ManagerCore, inspector: Inspector, *, etcd_serves: bool) 
         survivors=sorted(answers),
         queues=sorted(map(_row, queues), key=lambda row: row.name),
         access_records=len(missing_access(core)),
-        finishes_upgrade=env.version < NEWEST,
+        finishes_upgrade=env.version < RECOVERY_CLUSTER_VERSION,
     )
     if plan.gives_up:
         named = {node for queue in queues for shard in queue.shards for node in shard.absent}

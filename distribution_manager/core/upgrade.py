@@ -39,18 +39,18 @@ class Upgrade:
         behind = directory.synchronized and self._recorded()[0] < self._env.version
         if behind and not self._writing and CLUSTER_VERSION_KEY not in directory.unreadable:
             self._writing = True
-            self._env.transact(self._raised_to(self._env.version), self._written)
+            self._env.transact(self.raise_to(self._env.version), self._written)
 
     def _written(self, _: Outcome | None) -> None:
         self._writing = False
 
-    def _raised_to(self, version: int) -> Transaction:
-        put = Put(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=version)))
+    def raise_to(self, version: int) -> Transaction:
+        put = Put(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=max(version, self._env.version))))
         return Transaction([Compare(CLUSTER_VERSION_KEY, self._recorded()[1])], [put], [CLUSTER_VERSION_KEY])
 
     def finish(self) -> Transaction:
         """Raises the version to the newest one. To be carried out only if ``obstacles`` finds none."""
-        return self._raised_to(NEWEST)
+        return self.raise_to(NEWEST)
 
     def obstacles(self) -> list[str]:
         """The processes that do not know the newest version, or may not: a sentence about each."""

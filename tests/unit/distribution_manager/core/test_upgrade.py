@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
+from distribution_manager.admin.recovery_survey import survey
 from distribution_manager.core.cluster.records import CLUSTER_VERSION_KEY, ClusterVersion, decode_record
 from distribution_manager.core.cluster.transactions import Outcome
 from shadowq.protocol.commands import Content, Send, Upgrade, decode_entry
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.node_messages import Fence, Hello, Token
+from shadowq.protocol.node_messages import Fence, Hello, Inspected, Token
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
@@ -83,6 +86,33 @@ def test_processes_that_do_not_know_the_new_version_are_named() -> None:
     world.crash("c")
     world.run(1_000)
     assert upgrade.obstacles()[1] == "node c is unreachable: start it, or forget it"
+
+
+@pytest.mark.parametrize(
+    ("version", "others_know", "obstacles", "raises_version"),
+    [(2, 2, ["b, m2: start this release there first"], False), (2, 3, [], True), (3, 3, [], False)],
+)
+async def test_a_recovery_needs_version_3_and_no_later_one(
+    version: int, others_know: int, obstacles: list[str], raises_version: bool
+) -> None:
+    world = World(managers=2, version=version)
+    world.run(1_000)
+    core = world.managers["m1"].core
+    node, manager = core.env.links.nodes["b"], core.env.links.managers["m2"]
+    node.welcome, manager.newest = msgspec.structs.replace(node.welcome, newest=others_know), others_know
+
+    async def inspect(*_: object, **__: object) -> dict[str, Inspected]:
+        return {name: Inspected(0, one.incarnation, []) for name, one in world.nodes.items()}
+
+    plan = (await survey(core, SimpleNamespace(inspect=inspect), etcd_serves=True)).plan
+    assert (plan.obstacles, plan.finishes_upgrade) == (obstacles, raises_version)
+
+
+def test_a_recovery_does_not_undo_an_upgrade_that_was_finished_since_its_plan() -> None:
+    world = used()
+    finish(world)
+    assert world.etcd.transact(world.managers["m1"].core.upgrade.raise_to(3)).succeeded
+    assert etcd_version(world) == NEWEST
 
 
 @pytest.mark.parametrize("survivors", [True, False])
