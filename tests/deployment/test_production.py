@@ -156,7 +156,9 @@ def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) 
 def _clone(folder: Path) -> None:
     """With changes that are not committed yet."""
     folder.mkdir()
-    subprocess.run(f"git ls-files -z | xargs -0 cp --parents -t {folder}", shell=True, cwd=ROOT, check=True)
+    subprocess.run(
+        f"git ls-files -z | xargs -0 cp --parents --no-dereference -t {folder}", shell=True, cwd=ROOT, check=True
+    )
 
 
 def _commands(parser: argparse.ArgumentParser, path: str = "") -> Iterator[str]:
