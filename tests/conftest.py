@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import gc
+import os
 from collections.abc import Generator, Iterator
 
 import pytest
 
+from tests.gates import gates, is_case_of
 from tests.postgres_server import ABSENT, PostgresServer, programs
 
 SERIAL_DIRECTORIES = ("tests/drills/", "tests/conformance/clients/")
@@ -35,6 +37,15 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     if item.config.getoption("loadgroup", False):
         file = item.nodeid.partition("::")[0]
         item.add_marker(pytest.mark.xdist_group(next(filter(file.startswith, SERIAL_DIRECTORIES), file)))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.skipped and os.environ.get("CI") and any(is_case_of(report.nodeid, gate) for gate in gates()):
+        report.outcome, report.longrepr = "failed", f"CI must run this test (CONTRIBUTING.md): {report.longrepr}"
+        vars(report).pop("wasxfail", None)  # or pytest would not count the failure
+    return report
 
 
 @pytest.fixture(scope="session")

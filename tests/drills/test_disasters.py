@@ -25,6 +25,8 @@ pytestmark = [
     pytest.mark.cluster,
     pytest.mark.timeout(1200),
     pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses, and GNU sed"),
+    # ssl.wrap_socket of Python 3.11.2 leaks a connection that was reset before the handshake. It has no peer address.
+    pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket (?!.*raddr):ResourceWarning"),
 ]
 
 PLAN, BACK_UP_SURVIVOR, RENEW_ETCD, RECOVER, NAME_NEW_MACHINES = PAGE["Two regions are lost"]
@@ -141,7 +143,7 @@ def test_every_section_with_commands_has_a_test() -> None:
     assert [heading for heading in PAGE if f'PAGE["{heading}"]' not in source] == ["Before you start"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_one_region_is_lost(site: Site) -> None:
     remove_member, move_replicas = PAGE["One region is lost"]
     shop = Shop(site)

@@ -14,8 +14,10 @@ from shadow_nodes.storage.postgres.mark import MARK_FILE
 from shadow_nodes.storage.sqlite_files import format_of
 from shadow_nodes.storage.tables import SEPARATE_LOG_VERSION
 from shadowq.client.admin import ClusterError
+from shadowq.protocol.recovery import RECOVERY_CLUSTER_VERSION
 from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
+from shadowq_tools.cli import main
 from shadowq_tools.drills import faults
 from shadowq_tools.drills.checkers import check
 from shadowq_tools.drills.history import Recorder
@@ -36,7 +38,7 @@ REPLICAS = 3
 DRAIN_TIMEOUT_S = 90.0
 SEND_PAUSE_S = 0.05
 QUEUES = ("orders", "steps.fifo")
-each_release = pytest.mark.parametrize("former", older_ones_long([one for one in load_releases() if one.commit]))
+RELEASES = [one for one in load_releases() if one.commit]
 
 
 class MixedCommands(Commands):
@@ -107,7 +109,7 @@ class Cluster:
         wait_for(seen, within_s=30, what=f"every process at {version}")
 
 
-@each_release
+@pytest.mark.parametrize("former", older_ones_long(RELEASES))
 @pytest.mark.slow
 def test_up_back_and_up_again_under_load(former: Release, tmp_path: Path, databases: Databases | None) -> None:
     cluster = Cluster(former, tmp_path, databases)
@@ -160,8 +162,8 @@ def test_up_back_and_up_again_under_load(former: Release, tmp_path: Path, databa
         assert not faults.differing(found, REPLICAS)
 
 
-@pytest.mark.long
-@each_release
+@pytest.mark.slow
+@pytest.mark.parametrize("former", RELEASES, ids=lambda one: one.version)
 def test_a_whole_cluster_goes_back_at_once(former: Release, tmp_path: Path, databases: Databases | None) -> None:
     """Everything that the new release has written can be read by the former one, and by the new one again."""
     cluster = Cluster(former, tmp_path, databases)
@@ -192,3 +194,25 @@ def test_a_whole_cluster_goes_back_at_once(former: Release, tmp_path: Path, data
             return found == set(bodies)
 
         wait_for(all_received, within_s=60, what="every message of both releases")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("upgraded", ["manager", "node"])
+def test_two_regions_are_lost_during_an_upgrade(upgraded: str, tmp_path: Path, databases: Databases | None) -> None:
+    """The survivor has one process of each release. After the recovery, it can still go back."""
+    former = next(one for one in RELEASES if one.cluster_version == RECOVERY_CLUSTER_VERSION)
+    cluster, region = Cluster(former, tmp_path, databases), "us-east-1"
+    with cluster.local as local, contextlib.closing(make_client(local.endpoints[region])) as client:
+        url = client.create_queue(QueueName=QUEUES[0])["QueueUrl"]
+        client.send_message(QueueUrl=url, MessageBody="kept")
+        wait_for(lambda: any(shard["messages"] for shard in local.ask(f"node-{region}", "/inspect")["shards"]), 30)
+        cluster.choose(new=True)
+        local.restart(f"{upgraded}-{region}")
+        lost = [name for name in cluster.processes if not name.endswith(region)]
+        local.kill(*lost)
+        nodes = [name for name in lost if name.startswith("node")]
+        assert main(["recover", "--data", str(local.data_dir), "--yes", "--without", *nodes]) == 0
+        assert local.admin.upgrade_state()["version"] == former.cluster_version
+        cluster.choose(new=False)
+        local.restart(f"{upgraded}-{region}")
+        assert [one["Body"] for one in client.receive_message(QueueUrl=url, WaitTimeSeconds=5)["Messages"]] == ["kept"]

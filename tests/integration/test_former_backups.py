@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import closing
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from tests.integration.test_releases import needs_history
 from tests.integration.test_upgrade import Release, bodies, receive
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_history]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_history]
 each_release = pytest.mark.parametrize(
     "former", [one for one in releases.with_commits() if one.cluster_version > 1], ids=lambda one: one.version
 )
@@ -52,18 +53,34 @@ def test_backups_go_both_ways_until_the_upgrade_is_finished(former: releases.Rel
         assert contents(cluster, "by-this-code") == ["old"]
 
 
+def drill(former: releases.Release, path: Path, recovery_s: int, pause_s: float, statuses: tuple[int, ...]) -> Path:
+    """The folder of its report."""
+    (scenario := path / "test.toml").write_text(
+        f'title = "Test"\npromises = {{recovery_s = {recovery_s}, return_s = 600}}\n'
+        f"load = {{calm_s = 1, pause_s = {pause_s}}}\nlimits.outage_s = 90\n"
+        f'steps = [{{fault = "kill", target = "region", region = "here", away_s = {recovery_s + 1}}}]'
+    )
+    release = Release(former, path / "tree", path / "data")
+    with pytest.MonkeyPatch.context() as patch, release.running("here", "there", "elsewhere"):
+        patch.setenv("XDG_CONFIG_HOME", str(path / "config"))
+        release.run("drill", "run", str(scenario), "--out", str(path / "reports"), timeout_s=500, statuses=statuses)
+    (folder,) = (path / "reports").iterdir()
+    return folder
+
+
 @pytest.mark.timeout(600)
 @each_release
-def test_the_report_of_a_release_s_drill_is_verified(
-    former: releases.Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    (scenario := tmp_path / "test.toml").write_text(
-        'title = "Test"\npromises = {recovery_s = 60, return_s = 600}\nload = {calm_s = 1, pause_s = 3}\n'
-        'limits.outage_s = 90\nsteps = [{fault = "kill", target = "region", region = "here", away_s = 61}]'
-    )
-    release = Release(former, tmp_path / "tree", tmp_path / "data")
-    with release.running("here", "there", "elsewhere"):
-        release.run("drill", "run", str(scenario), "--out", str(tmp_path / "reports"), timeout_s=500)
-    (folder,) = (tmp_path / "reports").iterdir()
+def test_a_release_s_report_is_read_as_it_was_written(former: releases.Release, tmp_path: Path) -> None:
+    """With any verdict: that of so short a drill depends on the machine's speed."""
+    folder = drill(former, tmp_path, recovery_s=1, pause_s=0.5, statuses=(0, 1, 3))
+    written, found = json.loads((folder / "report.json").read_bytes()), verify(folder)
+    assert (found.report.verdict, found.unsigned) == (written["verdict"], [])
+    assert [check.result for check in found.report.checks] == [check["result"] for check in written["checks"]] != []
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@each_release
+def test_the_report_of_a_release_s_drill_is_verified(former: releases.Release, tmp_path: Path) -> None:
+    folder = drill(former, tmp_path, recovery_s=60, pause_s=3, statuses=(0,))
     assert {check.result for check in verify(folder).report.checks} == {"kept"}

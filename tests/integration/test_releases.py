@@ -17,7 +17,7 @@ needs_history = pytest.mark.skipif(
 
 
 def older_ones_long(releases: list[Release]) -> list[object]:
-    """Parameters of a test. Only the last release is in ``make test``."""
+    """Parameters of a test. CI runs it only with the last release."""
     return [
         pytest.param(release, id=release.version, marks=() if release == releases[-1] else pytest.mark.long)
         for release in releases

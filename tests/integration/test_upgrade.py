@@ -20,14 +20,14 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests import releases
-from tests.integration.test_releases import needs_history, older_ones_long
+from tests.integration.test_releases import needs_history
 from tests.releases import python_of, unpack
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster, needs_history]
 
 REGIONS = ["here", "there", "elsewhere"]
-LONG_S, SHORT_S = 600, 30
+LONG_S, SHORT_S = 600, 8
 ORDERS = 30
 
 
@@ -46,10 +46,10 @@ class Release:
         self._python = python_of(tree)
         unpack(release.commit, tree)
 
-    def run(self, *arguments: str, timeout_s: int = 120) -> str:
+    def run(self, *arguments: str, timeout_s: int = 120, statuses: tuple[int, ...] = (0,)) -> str:
         command = [*self._python, "-m", "distribution_manager", *arguments, "--data", str(self.data)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode in statuses, done.stderr
         return done.stdout
 
     @contextmanager
@@ -108,7 +108,8 @@ class Before:
         sqs.send_message(QueueUrl=self.orders, MessageBody="in flight")
         (self.in_flight,) = receive(sqs, self.orders)
         sqs.send_message(QueueUrl=self.orders, MessageBody="abandoned")
-        assert bodies(receive(sqs, self.orders, VisibilityTimeout=SHORT_S)) == ["abandoned"]
+        (self.abandoned,) = receive(sqs, self.orders)
+        assert self.abandoned["Body"] == "abandoned"
         for number in range(ORDERS):
             sqs.send_message(QueueUrl=self.orders, MessageBody=f"order {number}")
         sqs.send_message(QueueUrl=self.orders, MessageBody="delayed", DelaySeconds=LONG_S)
@@ -128,7 +129,7 @@ def sends(log: str) -> list[str]:
     return [sent["id"] for record in records if record.get("operation") == "send" for sent in record["messages"]]
 
 
-@pytest.mark.parametrize("former", older_ones_long(releases.with_commits()))
+@pytest.mark.parametrize("former", releases.with_commits(), ids=lambda one: one.version)
 def test_queues_messages_keys_and_the_log_survive_an_upgrade(
     former: releases.Release, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -139,6 +140,9 @@ def test_queues_messages_keys_and_the_log_survive_an_upgrade(
         every_queue = release.run("keys", "create", "operator")
         one_queue = release.run("keys", "create", "billing", "--allow", "*:orders")
         logged = sends(release.run("log", "orders", "--json"))
+        client(endpoints["here"]).change_message_visibility(
+            QueueUrl=before.orders, ReceiptHandle=before.abandoned["ReceiptHandle"], VisibilityTimeout=SHORT_S
+        )
 
     with LocalCluster(release.data, commands=GuardedCommands()) as cluster:
         assert cluster.endpoints == endpoints
@@ -154,7 +158,7 @@ def test_queues_messages_keys_and_the_log_survive_an_upgrade(
             found.extend(bodies(receive(sqs, before.orders)))
             return len(found) > ORDERS
 
-        wait_for(all_orders, within_s=2 * SHORT_S, what="the orders, and the one whose receiver went away")
+        wait_for(all_orders, within_s=60, what="the orders, and the one whose receiver went away")
         assert sorted(found) == sorted(["abandoned", *(f"order {number}" for number in range(ORDERS))])
         sqs.delete_message(QueueUrl=before.orders, ReceiptHandle=before.in_flight["ReceiptHandle"])
         counts = ["ApproximateNumberOfMessagesNotVisible", "ApproximateNumberOfMessagesDelayed"]

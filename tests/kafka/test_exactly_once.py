@@ -12,13 +12,15 @@ from random import Random
 import pytest
 
 from benchmarks.client import SqsClient
+from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX
 from shadowq_tools.bridge.records import Record
 from shadowq_tools.cli import main
+from shadowq_tools.drills import faults
 from tests.kafka.brokers import WAIT_S, Broker
 from tests.kafka.site import Site
 from tests.waiting import wait_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.cluster
 
 MESSAGES = 100_000
 KEYS = 97
@@ -36,8 +38,48 @@ class Producer(confluent_kafka.Producer):
         if first and "{when}" == "after": signal.raise_signal(signal.{signal})
 confluent_kafka.Producer = Producer
 """
+AFTER_FIRST_IMPORT = """
+import signal
+from shadowq_tools.bridge.from_kafka import Inbound
+deliver = Inbound._deliver
+Inbound._deliver = lambda *arguments: (deliver(*arguments), signal.raise_signal(signal.SIGKILL))
+"""
 
 
+@pytest.mark.slow
+def test_records_go_there_and_back_once_while_bridges_and_a_region_die(broker: Broker, site: Site) -> None:
+    """Each bridge dies at a fixed step, with work left, however fast the machine is."""
+    cluster, records = site.cluster, 3 * REQUEST_MESSAGES_MAX
+    wait_for(cluster.is_upgraded, WAIT_S)
+    source, queue, target = broker.create(4), site.queue(fifo=True, **BY_GROUP), broker.create(3)
+    inward, outward = f"--in {source}:{queue}", f"--out {queue}:{target}"
+    broker.write(source, (Record(b"%d" % (number % KEYS), b"%d" % number, []) for number in range(records)))
+    for when in ("before", "after"):
+        at_commit = AT_FIRST_COMMIT.format(when=when, signal="SIGKILL")
+        for route, prelude in ((inward, AFTER_FIRST_IMPORT), (outward, at_commit)):
+            assert site.bridge(broker, route, prelude).process.wait(WAIT_S) == -signal.SIGKILL
+    assert 0 < len(broker.read(target)) < records
+    dead = [faults.owner_of(cluster, queue), faults.primary_of(cluster, queue)]
+    cluster.kill(*dead)
+    try:
+        last = site.bridge(broker, f"{inward} {outward}")
+        last.shows("route_up", 2)
+        last.shows("lag", 0, direction="in")
+        wait_for(lambda: site.state(queue)["held"] == site.state(queue)["waiting"] == 0, WAIT_S, "an empty queue")
+    finally:
+        faults.start_everything(cluster)
+    assert wrong_keys(broker, target, records) == []
+
+
+def wrong_keys(broker: Broker, topic: str, records: int) -> list[int]:
+    """Those whose records are not all there, once and in order."""
+    arrived = defaultdict(list)
+    for record in broker.read(topic):
+        arrived[int(record.key())].append(int(record.value()))
+    return [key for key in range(KEYS) if arrived[key] != list(range(key, records, KEYS))]
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_a_bridge_dies_at_its_commit(broker: Broker, site: Site, when: str) -> None:
     queue, topic = site.queue(VisibilityTimeout="0"), broker.create()
@@ -51,6 +93,7 @@ def test_a_bridge_dies_at_its_commit(broker: Broker, site: Site, when: str) -> N
     assert len(broker.read(topic, "read_uncommitted")) == (5 if when == "before" else 3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fifo", [False, True])
 def test_the_batch_of_a_bridge_that_is_gone_is_diverted(broker: Broker, site: Site, fifo: bool) -> None:
     queue, other, topic = site.queue(fifo=fifo), site.queue(fifo=fifo), broker.create()
@@ -72,6 +115,7 @@ def test_the_batch_of_a_bridge_that_is_gone_is_diverted(broker: Broker, site: Si
     wait_for(lambda: site.state(queue)["waiting"] == site.state(other)["held"] == 0, WAIT_S)
 
 
+@pytest.mark.long
 def test_a_committed_batch_does_not_go_into_the_next_topic_too(broker: Broker, site: Site) -> None:
     queue, old, new = site.queue(), broker.create(), broker.create()
     site.send(queue, "1")
@@ -81,6 +125,7 @@ def test_a_committed_batch_does_not_go_into_the_next_topic_too(broker: Broker, s
     assert (broker.values(old), broker.values(new)) == ([b"1"], [b"2"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_a_frozen_bridge_wakes_after_another_has_done_its_work(broker: Broker, site: Site, when: str) -> None:
     queue, topic = site.queue(), broker.create()
@@ -129,6 +174,7 @@ def kill_until_done(site: Site, broker: Broker, route: str, queue: str, held: in
     return kills
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("shards", [1, 3])
 def test_100000_messages_there_and_back_through_bridges_that_are_killed(
@@ -139,15 +185,13 @@ def test_100000_messages_there_and_back_through_bridges_that_are_killed(
     broker.write(source, (Record(b"%d" % (number % KEYS), b"%d" % number, []) for number in range(MESSAGES)))
     inward = kill_until_done(site, broker, f"--in {source}:{queue} --depth-max {2 * MESSAGES}", queue, MESSAGES)
     outward = kill_until_done(site, broker, f"--out {queue}:{target}", queue, 0)
-    arrived = defaultdict(list)
-    for record in broker.read(target):
-        arrived[int(record.key())].append(int(record.value()))
     aborted = len(broker.read(target, "read_uncommitted")) - MESSAGES
     print(f"killed {inward} times inward and {outward} times outward; {aborted} records were aborted")
-    assert [key for key in range(KEYS) if arrived[key] != list(range(key, MESSAGES, KEYS))] == []
+    assert wrong_keys(broker, target, MESSAGES) == []
     assert min(inward, outward) >= 5
 
 
+@pytest.mark.long
 @pytest.mark.timeout(1800)
 def test_100000_messages_leave_the_shards_of_a_standard_queue_through_bridges_that_are_killed(
     broker: Broker, site: Site
