@@ -215,4 +215,5 @@ def test_two_regions_are_lost_during_an_upgrade(upgraded: str, tmp_path: Path, d
         assert local.admin.upgrade_state()["version"] == former.cluster_version
         cluster.choose(new=False)
         local.restart(f"{upgraded}-{region}")
+        wait_for(lambda: [node["state"] for node in local.admin.get("/admin/status")["nodes"]] == ["up"], 30)
         assert [one["Body"] for one in client.receive_message(QueueUrl=url, WaitTimeSeconds=5)["Messages"]] == ["kept"]
