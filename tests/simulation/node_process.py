@@ -15,6 +15,7 @@ from tests.cluster.loop import MS, SECOND
 from tests.cluster.node import Node
 from tests.simulation.file_store import FileStore
 from tests.simulation.flows.payloads import PayloadMemory
+from tests.simulation.history import Disturbance
 from tests.simulation.node_memory import NodeMemory, SimulatedMeter
 
 if TYPE_CHECKING:
@@ -136,7 +137,11 @@ class NodeProcess(Node):
     def _end(self) -> None:
         """A supervisor restarts the process."""
         self.crash()
-        self.world.loop.later(self.world.random.uniform(0.2, 2) * SECOND, self._start_again)
+        world, down_us = self.world, int(self.world.random.uniform(0.2, 2) * SECOND)
+        world.loop.later(down_us, self._start_again)
+        if not world.plan.promises_success:
+            now_us = world.loop.now_us
+            world.history.faults.append(Disturbance(now_us, now_us + down_us, frozenset(world.managers), False))
 
     def _start_again(self) -> None:
         if not (self.alive or self.lost or self.dead):

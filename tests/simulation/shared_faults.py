@@ -60,7 +60,6 @@ class SharedFaults(HealingFaults):
         world.traced("kernel", node.name, ["killed"])
         if world.plan.promises_success or "memory_limit" not in self.happened:
             world.watch.violation("memory", f"{node.name} has {node.room.used_bytes} of {node.room.total_bytes} bytes")
-        self._note(world.managers, ())
 
     # --- one bad value everywhere ----------------------------------------------------------------------------------
 
