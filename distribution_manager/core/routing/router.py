@@ -108,6 +108,8 @@ class Router:
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
         """Our own session's requests that are not finished, by counter, in rising order."""
         self._forwarded: dict[int, tuple[Request, ManagerProcess]] = {}
+        self._recalled: dict[int, tuple[Request, ManagerProcess]] = {}
+        """Requests that were repeated by another way, under the numbers of their earlier Forwards."""
         self._waiting: dict[ShardKey, list[Request]] = {}
         """Requests whose shard has no owner that can be reached."""
         self._passing: dict[tuple[ConnectionId, int], _ForwardedRequest] = {}
@@ -330,6 +332,7 @@ class Router:
         """A manager has answered a Forward of ours."""
         entry = self._forwarded.pop(message.request, None)
         if entry is None:
+            self._replied_late(message)
             return
         request, owner = entry
         request.forwarded = 0
@@ -346,6 +349,19 @@ class Router:
         elif message.owner == owner:  # a successor serves before etcd names it
             self._env.directory.hint(request.shard, message.epoch, owner)
         request.finish(message.verdict, message.result, message.summary)
+
+    def _replied_late(self, message: Reply) -> None:
+        """An operation runs once, so any attempt's success counts. Slow links may outlast every one of them.
+
+        A refusal does not count, since the next attempt may succeed. Nor does a former owner's answer: on an
+        asynchronous queue, only the next attempt may survive.
+        """
+        request, owner = self._recalled.pop(message.request, (None, None))
+        if request is None or owner != self._env.directory.epoch_and_owner(request.shard)[1]:
+            return
+        if message.verdict is Verdict.DONE and type(message.result) is not Refused:
+            self._forwarded.pop(request.forwarded, None)
+            request.finish(Verdict.DONE, message.result, message.summary)
 
     def wait(self, request: Request) -> None:
         """The request waits here, and is routed again after REROUTE_INTERVAL_MS."""
@@ -387,8 +403,10 @@ class Router:
     def _recall(self, concerned: Callable[[Request, ManagerProcess], bool]) -> None:
         numbers = [number for number, (request, owner) in self._forwarded.items() if concerned(request, owner)]
         for number in numbers:
-            request, _ = self._forwarded.pop(number)
+            request, owner = self._forwarded.pop(number)
             request.forwarded, request.repeated = 0, True
+            if not isinstance(request.command, Receive | Watch):  # one attempt may find nothing, and the next messages
+                self._recalled[number] = request, owner
             if type(request) is _ClientRequest or request.finished or not self._own(request):
                 request.finish(Verdict.RETRY)
 
@@ -411,6 +429,7 @@ class Router:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
+        self._recalled = {number: entry for number, entry in self._recalled.items() if not entry[0].finished}
         for shard, requests in list(self._waiting.items()):
             left = [request for request in requests if not request.finished]
             if left:

@@ -256,3 +256,15 @@ def test_waiting_sends_count_as_they_are_in_memory() -> None:
     body = "\N{GRINNING FACE}".ljust(MIB - 3, "x")
     count = admitted(waiting_bytes.WaitingBytes(), SHARD, body)
     assert 0 < count * sys.getsizeof(body) <= WAITING_PER_SHARD_BYTES_MAX + MIB
+
+
+def test_the_answer_to_a_request_that_was_repeated_meanwhile_counts() -> None:
+    world = owned_by_m1({("m2", "m1"): 50})
+    world.run(1_000)
+    answers, asker = world.submit(SEND, manager="m2"), world.managers["m2"]
+    world.run(10)
+    world.loses = lambda source, target, message: isinstance(message, Forward)
+    asker.step(asker.core.router.recall, "m1")
+    world.run(500)
+    assert answers == [DONE]
+    assert bodies(world.ask(Receive(10, 60_000))[1]) == ["body", "body"]
