@@ -24,6 +24,8 @@ class ShardTime:
     def __init__(self, env: Environment, answers: Mapping[str, Fenced]) -> None:
         self.floor_ms = 0
         """The time of the newest entry in any voter's log. No later entry may be stamped earlier."""
+        self.quorum = 0
+        """How many of the replicas must accept the time."""
         self._env = env
         self._answers = answers
         self._views: dict[str, OffsetRange] = {}
@@ -67,7 +69,14 @@ class ShardTime:
         floor_ms = self.floor_ms - self._env.now.monotonic_ms
         timely = {node: view for node, view in views.items() if view[1] >= floor_ms - CLOCK_SKEW_MAX_MS}
         offset_ms = agreed_offset(list((timely or views).values()), own_ms)
-        return offset_ms if self._env.version == 1 else max(offset_ms, floor_ms)
+        return offset_ms if self._env.version == 1 else max(self._acceptable(offset_ms), floor_ms)
+
+    def _acceptable(self, offset_ms: int) -> int:
+        """Replicas refuse a time far ahead of theirs. If that would leave no quorum, theirs counts, right or not."""
+        views = (self._views[node] for node, answer in self._answers.items() if answer.time_ms)
+        behind = sorted(least for least, greatest in views if greatest + CLOCK_SKEW_MAX_MS < offset_ms)
+        spare = len(self._answers) - self.quorum
+        return behind[spare] if 0 <= spare < len(behind) else offset_ms
 
     def _own_offset_ms(self) -> int:
         """By this machine's Unix clock, the shard's time is the monotonic clock plus this."""

@@ -417,6 +417,7 @@ class Takeover:
         timely = {node: vote for node, vote in votes.items() if vote.time_ms <= latest_ms}
         if len(timely) >= quorum(len(self.record.replicas)):
             votes = timely
+        self.time.quorum = quorum(len(self.record.replicas))
         self.time.floor_ms = max(vote.time_ms for vote in votes.values())
         source = max(votes, key=lambda node: (votes[node].last, -self._env.distance_ms(node), node))
         self.log = LogFetch(source, votes[source], min(vote.committed.seq for vote in votes.values()))

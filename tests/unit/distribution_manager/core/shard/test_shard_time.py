@@ -241,3 +241,22 @@ def test_a_node_that_restarts_with_a_clock_that_is_behind_can_be_needed(behind_m
     assert receive(world) == []
     world.run(HIDDEN_MS - 2_000)
     assert receive(world) == [], "nor does time jump"
+
+
+@pytest.mark.parametrize("factor", [0, 1])
+def test_a_new_owner_takes_no_time_that_a_needed_replica_would_refuse(factor: int) -> None:
+    """All Unix clocks are set ahead, and outvote the only replica that has followed the shard's time."""
+    world = World(managers=2)
+    world.ask(SEND)
+    world.set_factor(factor)
+    world.run(5_000)
+    assert len(receive(world)) == 1
+    received_ms = world.ms
+    world.managers["m2"].pause()
+    world.crash("m1")
+    set_clocks(world, 3 * MINUTE_MS)
+    for node in "bc":
+        world.crash(node)
+        world.start(node)
+    world.managers["m2"].resume()
+    assert_hidden_for_its_time(world, received_ms)
