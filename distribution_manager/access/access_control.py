@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 
 from distribution_manager.access.conditions import Context, PolicyError, ValueTooLongError
 from distribution_manager.access.ineffective_denies import ineffective_denies
-from distribution_manager.access.policy import AccessRequest, Decision, KeptPolicies, read_policy
+from distribution_manager.access.policy import AccessRequest, Decision, KeptPolicies, Policy, read_policy
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError
@@ -93,12 +93,12 @@ class AccessControl:
         """For a policy that is to replace ``stored``, or "". What is stored already may stay. Raises PolicyError."""
         if not self.enforced or policy == stored:
             return
-        arn, known = self.queue_arn(queue_name), set()
-        if (version := read_policy(policy).version) > cluster_version:
-            raise PolicyError(f"{_BELOW_VERSION[version]}, until an operator has run: shadowq upgrade --finish")
+        arn, before, known = self.queue_arn(queue_name), Policy(()), set()
         with suppress(PolicyError):
-            read_policy(stored)
+            before = read_policy(stored)
             known = set(ineffective_denies(stored, arn))
+        if (version := read_policy(policy).without(before).version) > cluster_version:
+            raise PolicyError(f"{_BELOW_VERSION[version]}, until an operator has run: shadowq upgrade --finish")
         for reason in ineffective_denies(policy, arn):
             if reason not in known:
                 raise PolicyError(reason)

@@ -169,7 +169,8 @@ def _condition(operator: str, key: str, values: list[str], *, variables: bool, d
     if variables and any("${" in value for value in compared):
         raise PolicyError("Policy variables (${...}) are not supported.")
     is_new = ":" in operator or compared != values or key in _SET_KEYS or key == "aws:tokenissuetime"
-    version = WIDER_POLICIES if is_new else 1
+    names_session = key == "aws:userid" and any(":" in value.removeprefix("role:") for value in values)
+    version = WIDER_POLICIES if is_new or (names_session and deny != negated) else 1
     if operator.lower() == "null":
         return _null(key, values)._replace(version=version)
     try:

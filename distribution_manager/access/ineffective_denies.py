@@ -5,6 +5,7 @@ They are refused when a policy is set. ``policy.py`` still reads them, since for
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any
 
@@ -19,6 +20,8 @@ from shadowq.quoting import excerpt
 
 _QUEUE_ACTIONS = (ACTIONS | BATCHES.keys()) - {"CreateQueue", "ListQueues"}
 """No queue's policy is asked about the other two."""
+_IAM_ID = re.compile(r"(AIDA|AROA)[A-Z0-9]{17}")
+"""What AWS has as the aws:userid of a user or role."""
 
 
 def ineffective_denies(policy: str, queue_arn: str) -> Iterator[str]:
@@ -66,14 +69,20 @@ def _resources(patterns: list[str], queue_arn: str) -> Iterator[tuple[str, str]]
 
 def _conditions(element: dict[str, dict[str, Any]], account: str) -> Iterator[tuple[str, str]]:
     """Under a negated operator, a value that matches nobody denies everybody."""
-    remedy = f"aws:PrincipalArn has no path or session here. A role's is arn:aws:iam::{account}:role/NAME"
+    arns = f"aws:PrincipalArn is like arn:aws:iam::{account}:user/NAME or :role/NAME here, with no path or session"
+    ids = "aws:userid is an access key's id, role:NAME or role:NAME:SESSION here"
     for operator, keys in element.items():
+        if read_operator(operator).negated:
+            continue
         for key, values in keys.items():
-            if key.lower() == "aws:principalarn" and not read_operator(operator).negated:
-                yield from ((value, remedy) for value in map(str, _listed(values)) if _is_nobody(value, account))
+            texts = map(str, _listed(values))
+            if key.lower() == "aws:principalarn":
+                yield from ((text, arns) for text in texts if _is_nobody(text, account))
+            elif key.lower() == "aws:userid":
+                yield from ((text, ids) for text in texts if _IAM_ID.match(text))
 
 
 def _is_nobody(pattern: str, account: str) -> bool:
     prefix, role, _ = pattern.lower().partition(":role/")
     foreign_role = bool(role) and not matcher(prefix)(f"arn:aws:iam::{account}")
-    return foreign_role or pattern.count("/") > 1 or ":assumed-role/" in pattern
+    return foreign_role or pattern.startswith("arn:aws-") or pattern.count("/") > 1 or ":assumed-role/" in pattern

@@ -91,6 +91,7 @@ class _Statement(NamedTuple):
     resource: Matcher
     conditions: tuple[Condition, ...]
     version: int
+    source: bytes
 
 
 class Policy(NamedTuple):
@@ -100,6 +101,11 @@ class Policy(NamedTuple):
     def version(self) -> int:
         """The first cluster version at which all managers enforce it. Older ones deny everything, or miss a Deny."""
         return max((statement.version for statement in self.statements), default=1)
+
+    def without(self, other: Policy) -> Policy:
+        """The statements that the other lacks."""
+        known = {statement.source for statement in other.statements}
+        return Policy(tuple(statement for statement in self.statements if statement.source not in known))
 
     def decide(self, access: AccessRequest, context: Callable[[], Context]) -> Decision:
         """``context``: the request's condition keys. Called only where a statement has conditions.
@@ -186,7 +192,7 @@ def _statement(element: Any, variables: bool) -> _Statement:
     action = _either(element, "Action", _actions)
     conditions = read_conditions(element.get("Condition", {}), variables=variables, deny=deny)
     version = max(1 if of_queues else 3, principal_version, *(condition.version for condition in conditions))
-    return _Statement(deny, principal, action, resource, conditions, version)
+    return _Statement(deny, principal, action, resource, conditions, version, msgspec.json.encode(element))
 
 
 def _either(element: dict[str, Any], name: str, read: Callable[[list[str]], Matcher]) -> Matcher:

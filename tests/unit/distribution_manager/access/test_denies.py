@@ -88,6 +88,8 @@ def test_enforced(change: dict[str, Any], denied: str) -> None:
         {"Resource": ARN.replace("us-east-1", "eu-west-1")},
         {"Resource": f"arn:aws:sqs:*:{OTHER}:*"},
         when("ArnLike", "PrincipalArn", f"{IAM}:role/shop/*"),
+        when("ArnEquals", "PrincipalArn", f"arn:aws-cn:iam::{ACCOUNT}:user/sender"),
+        when("StringLike", "userid", "AROADBQP57FF2AEXAMPLE:*"),
         when("StringEquals", "PrincipalArn", f"{SESSIONS}/early"),
         when("ArnEquals", "PrincipalArn", f"arn:aws:iam::{OTHER}:role/billing"),
     ],
@@ -127,6 +129,8 @@ def test_a_repeated_field_cannot_hide_a_deny() -> None:
     [
         DENY | who(f"{SESSIONS}/early"),
         DENY | when("DateLessThan", "TokenIssueTime", 100),
+        DENY | when("StringLike", "userid", "*:early"),
+        ALLOW | when("StringNotEquals", "userid", "role:billing:early"),
         ALLOW | when("ForAnyValue:StringLike", "PrincipalOrgPaths", "o-1/*"),
         ALLOW | when("ArnEquals", "SourceArn", "<topic>"),
     ],
@@ -135,3 +139,11 @@ def test_what_older_managers_misread_waits_for_the_upgrade(statement: dict[str, 
     with pytest.raises(PolicyError, match="upgrade --finish"):
         CONTROL.check_enforceable("orders", text(statement), "", WIDER_POLICIES - 1)
     CONTROL.check_enforceable("orders", text(statement), text(statement), WIDER_POLICIES - 1)
+
+
+def test_a_statement_that_an_older_release_has_stored_blocks_no_revocation() -> None:
+    old, new = DENY | who(f"{IAM}:role/shop/billing"), DENY | who(f"{SESSIONS}/early")
+    CONTROL.check_enforceable("orders", text(old), text(old, ALLOW), WIDER_POLICIES - 1)
+    CONTROL.check_enforceable("orders", text(old, DENY), text(old), WIDER_POLICIES - 1)
+    with pytest.raises(PolicyError, match="upgrade --finish"):
+        CONTROL.check_enforceable("orders", text(old, new), text(old), WIDER_POLICIES - 1)
