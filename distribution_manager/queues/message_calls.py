@@ -187,10 +187,14 @@ class MessageCalls(QueueFinder):
         """
         is_one_call = len(command.calls) == FINGERPRINT_BYTES
         if any(failed) and is_one_call and command.attempt != FIRST_ATTEMPT:
-            lookup = Send([], calls=command.calls, attempt=FIRST_ATTEMPT + 1, skipped=tuple(range(len(failed))))
-            _, _, earlier = await self.execute(queue, queue.home, lookup, principal)
-            if isinstance(earlier, Sent):
-                return sent_messages(0, 0, len(failed), earlier, queue.home, fifo=False)
+            sought = [(command.calls, len(failed))]
+            if command.messages:  # an earlier attempt may have come at version 3
+                sought.append((without(command.calls, failed), len(command.messages)))
+            for call, entries in sought:
+                lookup = Send([], calls=call, attempt=FIRST_ATTEMPT + 1, skipped=tuple(range(entries)))
+                _, _, earlier = await self.execute(queue, queue.home, lookup, principal)
+                if isinstance(earlier, Sent):
+                    return sent_messages(0, 0, entries, earlier, queue.home, fifo=False)
         if not command.messages:
             return []
         if any(failed) and is_one_call and self._core.env.version >= CALLS_RUN_ONCE:

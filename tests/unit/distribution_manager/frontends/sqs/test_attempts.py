@@ -147,6 +147,26 @@ def test_entries_that_have_become_valid_store_nothing_twice(
     assert len(server.messages("q")) == 2
 
 
+def finish_upgrade(server: ShadowQ) -> None:
+    async def finish() -> None:
+        manager = server._server.clusters.default.manager
+        await manager.transact(manager.core.upgrade.finish())
+        assert manager.core.env.version == NEWEST
+
+    server._run(finish())
+
+
+@pytest.mark.parametrize("server", [3], indirect=True)
+@pytest.mark.parametrize("marks", [SECOND, {}])
+def test_a_partly_invalid_batch_is_stored_once_across_an_upgrade(server: ShadowQ, marks: dict[str, str]) -> None:
+    call = Call(server, "SendMessageBatch", Entries=[{"Id": f"e{n}", "MessageBody": "x" * n} for n in (1, 2000, 2)])
+    Call(server, "SetQueueAttributes", Attributes={"MaximumMessageSize": "1024"}).ok()
+    first = call.ok()
+    finish_upgrade(server)
+    assert call.ok(marks) == first
+    assert len(server.messages("q")) == 2
+
+
 @pytest.mark.parametrize("marks", [LIBCURL, {}])
 def test_an_unnumbered_resend_of_a_receive_gets_the_same_message(server: ShadowQ, marks: dict[str, str]) -> None:
     Call(server, "SendMessage", MessageBody="x").ok()
