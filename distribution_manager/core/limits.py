@@ -156,6 +156,9 @@ CUT_LINK_MS = 10_000
 """If most of a shard's clients have had to go around a cut link for this long, the shard moves."""
 TAKEOVER_RETRY_MS = 250
 """A takeover repeats a step that had no result for this long."""
+OUTBID_WITHOUT_QUORUM_MS = 8_000
+"""A takeover that hears no quorum outbids a running manager only after this long, and twice as long each further time.
+Its replica set may be that of a restored etcd, which only a replica that it has fenced can tell."""
 LOCK_OVERDUE_MS = 1_000
 """A takeover that has no lock after this long may be cut off from etcd. Its requests then look for another owner."""
 UNREACHED_MS = 2_000

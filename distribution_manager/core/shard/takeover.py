@@ -40,7 +40,7 @@ from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
-from distribution_manager.core.limits import SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
+from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
 from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetch  # noqa: F401 - 0.2 had it here
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.shard_time import ShardTime
@@ -123,8 +123,9 @@ class Takeover:
         self._unsettled: set[str] = set()
         """The replicas that have refused the claim."""
         self._rival: ManagerProcess | None = None
-        """The manager that has last outbid our lock at a replica."""
-        self._backoff_until_ms = 0
+        """The manager that has outbid our present lock at a replica; when; and how many locks were outbid."""
+        self._outbid_ms = 0
+        self._outbids = 0
         if granted:
             self._begin_fence()
         elif claim is not None:
@@ -203,7 +204,7 @@ class Takeover:
             return
         if outcome is not None and outcome.succeeded:
             self.record, self.revision, self._value = wanted, outcome.revision, encode_record(wanted)
-            self._fence_asked_ms, self._absent_keys = {}, []
+            self._fence_asked_ms, self._absent_keys, self._rival = {}, [], None
             self._begin_fence()
             return
         if outcome is not None and any(key in outcome.found for key in self._absent_keys):
@@ -250,16 +251,16 @@ class Takeover:
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
         elif not self._yields():
-            if self._rival is not None:
-                self._backoff_until_ms = self._env.now.monotonic_ms + SUCCESSOR_STAGGER_MS
             self._begin_lock()
 
     def _yields(self) -> bool:
-        """Whether the next lock has to wait. It would depose a rival that runs, so it needs a quorum and a backoff."""
+        """Whether the next lock has to wait. It would depose a rival that runs, which is useless without a quorum."""
         links, now_ms = self._env.links, self._env.now.monotonic_ms
         if self._rival is None or self._rival == self._env.me or not links.is_seen_running(self._rival):
             return False
-        return now_ms < self._backoff_until_ms or not links.hears_quorum(self.record, self._env.me, now_ms)
+        if links.hears_quorum(self.record, self._env.me, now_ms):
+            return self._outbids > 1 and now_ms - self._outbid_ms < SUCCESSOR_STAGGER_MS
+        return now_ms - self._outbid_ms < OUTBID_WITHOUT_QUORUM_MS << self._outbids - 1
 
     # --- fence -----------------------------------------------------------------------------------------------------
 
@@ -397,6 +398,8 @@ class Takeover:
             self._claim_refused(message)
         elif message.promised.epoch >= self.record.epoch:
             self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
+            if self.step is not Step.LOCK or not self._outbids:
+                self._outbid_ms, self._outbids = self._env.now.monotonic_ms, self._outbids + 1
             self.step, self._rival = Step.LOCK, holder_of(message) or self._rival
             if not self._transacting:
                 self._read_again()

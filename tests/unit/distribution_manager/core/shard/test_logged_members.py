@@ -17,8 +17,8 @@ from distribution_manager.core.cluster.records import (
     encode_record,
     shard_record_key,
 )
-from distribution_manager.core.cluster.transactions import Put, Transaction
-from distribution_manager.core.limits import SET_LOGGED_TIMEOUT_MS
+from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
+from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SET_LOGGED_TIMEOUT_MS
 from distribution_manager.core.shard.logged_members import as_logged, corrected
 from shadowq.protocol.commands import NO_REPLICA_SET, Batch, Content, Note, Receive, Send
 from tests.cluster.cluster import SHARD
@@ -273,3 +273,21 @@ def test_a_record_formatted_differently_is_accepted() -> None:
     world.set_factor(3)
     world.run(5_000)
     assert world.members == "abcd"
+
+
+def test_one_survivor_corrects_the_set_though_the_last_owner_runs_and_has_let_go() -> None:
+    world = World(managers=2, spares="de", heal_after_ms=2_000)
+    world.ask(SEND)
+    backup = world.etcd.backup()
+    for manager in map(world.managers.get, ("m2", "m1", "m2")):
+        manager.step(manager.core.ownership.take, SHARD)
+        world.run(1_500)
+    for node in "ab":
+        world.crash(node)
+        world.run(15_000)
+    world.etcd.transact(Transaction([], [Remove(shard_record_key(SHARD))]))
+    world.run(50)
+    world.etcd.restore(backup)
+    world.submit(SEND)
+    world.run(OUTBID_WITHOUT_QUORUM_MS)
+    assert (world.ask(SEND)[0], world.members) == (Verdict.DONE, "cde")
