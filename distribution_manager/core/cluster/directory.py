@@ -206,11 +206,13 @@ class Directory:
                 self._forget(change.key, change.mod_revision)
                 self._removal_revision = change.mod_revision
             else:
-                self.revocations.pop(change.key, None)
                 self.learn(KeyValue(change.key, change.value, change.mod_revision))
+                if change.key in self.revocations and self.is_revoked_with(change.key, self.revocations[change.key]):
+                    del self.revocations[change.key]  # it was put back on purpose
 
     def _note_revocation(self, key: str) -> None:
         if (created_ms := self.credential_created_ms(key)) is not None:
+            self.revocations.pop(key, None)
             self.revocations[key] = created_ms
             if len(self.revocations) > REVOCATIONS_KEPT_MAX:
                 del self.revocations[next(iter(self.revocations))]
@@ -400,6 +402,11 @@ class Directory:
         prefix, _, name = key.partition("/")
         record = self._tables[prefix].get(name) if prefix in {"keys", "operators"} else None
         return None if record is None else int(record.created_ms)
+
+    def is_revoked_with(self, key: str, created_ms: int) -> bool:
+        """Whether this key holds the credential that was created then, or one that it replaced under the same name."""
+        held_ms = self.credential_created_ms(key)
+        return held_ms is not None and held_ms <= created_ms
 
     def revision(self, key: str) -> int:
         """The mod_revision of a key that this copy has."""

@@ -195,7 +195,7 @@ class EtcdSplit:
 
         directory = self._env.directory
         for key, created_ms in revocations.items():
-            if directory.credential_created_ms(key) == created_ms and key not in self._removing:
+            if directory.is_revoked_with(key, created_ms) and key not in self._removing:
                 self._removing.add(key)
                 removal = Transaction([Compare(key, directory.revision(key))], [Remove(key)])
                 self._env.transact(removal, partial(removed, key))

@@ -171,6 +171,20 @@ def test_a_revocation_on_either_side_holds_on_both() -> None:
     assert world.managers["m3"].directory.operators == {}
 
 
+@pytest.mark.parametrize(("recreations_ms", "kept"), [([2], False), ([2, 3], False), ([1], True)])
+def test_a_rotated_token_is_revoked_on_both_sides_unless_restored(recreations_ms: list[int], kept: bool) -> None:
+    world = started()
+    add(world, "ada", 1)
+    move(world, "m3", copy_of(world))
+    for created_ms in recreations_ms:
+        remove(world.etcd, operator_key("ada"))
+        add(world, "ada", created_ms)
+    world.managers["m1"].core.etcd_split.has_foreign_endpoint = lambda: True
+    world.run(NOTICED_MS)
+    assert "ada" in world.managers["m1"].directory.operators
+    assert ("ada" in world.managers["m3"].directory.operators) == kept
+
+
 @pytest.mark.parametrize("trouble", ["lagging watch", "no etcd", "restores"])
 def test_one_etcd_raises_no_alarm_whatever_the_caches_say(trouble: str) -> None:
     """m3 believes that it is the only manager, and the others believe that it has left."""
