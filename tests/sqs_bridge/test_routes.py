@@ -314,3 +314,13 @@ def test_a_refused_message_holds_up_only_its_group(here: Sqs, shadowq: Server, b
     assert sorted(target.bodies(2)) == ["1", "4"]
     target.call("SetQueueAttributes", Attributes={"MaximumMessageSize": "4096"})
     assert target.bodies(2) == ["x" * 2000, "3"]
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+def test_a_longer_retry_stores_what_is_new(cluster, here: Sqs, fifo: bool) -> None:
+    queue = here.create(fifo=fifo)
+    for bodies in "a", "abc", "bcd":
+        batch = [Message(body, "", body, [], "g") for body in bodies]
+        assert ClusterQueue(queue.name, cluster.admin).send("source", batch) == [STORED] * len(batch)
+    queue.holds(4)
+    assert sorted(queue.bodies(4)) == list("abcd")

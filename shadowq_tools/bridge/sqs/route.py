@@ -293,7 +293,8 @@ class Route:
     def _delete(self, lease: Lease) -> None:
         if lease.stored:
             try:
-                self._source.delete(lease.stored)
+                if receipts := lease.to_delete():
+                    self._source.delete(receipts)
             except EndError as error:
                 self._report(str(error))
             else:
