@@ -114,7 +114,9 @@ def _drain(options: argparse.Namespace, moves: list[Move]) -> int:
     notes = [f"A service of AWS may still send to the old {move.name}." for move in moves if move.has_service_clients]
     for move in moves:
         if move.new is None or move.lacking_policies():
-            raise ConfigError(f"{move.name} is not completely copied to {options.new}: run this with --copy first")
+            skip = "".join(f" --without {name}" for name in move.lacking_policies())
+            advice = "run this with --copy first" + (f", or add{skip}" if move.new else "")
+            raise ConfigError(f"{move.name} is not completely copied to {options.new}: {advice}")
         obstacle = move.obstacle() if moving else ""
         if move.is_left_to_others:
             notes.append(f"{move.name} is left as it is: it is a dead-letter queue of {move.shared_with}.")

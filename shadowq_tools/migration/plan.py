@@ -11,6 +11,7 @@ from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from distribution_manager.access.conditions import PolicyError
+from distribution_manager.access.ineffective_denies import ineffective_denies
 from distribution_manager.core.cluster.queue_attributes import SHADOW_FACTOR, TAGS
 from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq.protocol.errors import ConfigError
@@ -133,14 +134,16 @@ class Move:
 
     def lockout(self) -> str:
         """Why its Policy must not be copied. Empty if it may be. Raises PolicyError."""
-        policy = self.lacking_policies().get("Policy")
-        if not policy or region_of(self.new_url):
+        if not (policy := self._policy_for_shadowq()):
             return ""
         denied = ", ".join(policies.denied_actions(policy, self.old.attributes["QueueArn"], self.new_url))
         return denied and (
             f"a Deny in its Policy may lock every client out of the new queue ({denied}): "
             "add --without Policy, and set an adapted one by hand"
         )
+
+    def _policy_for_shadowq(self) -> str:
+        return "" if region_of(self.new_url) else self.lacking_policies().get("Policy", "")
 
     def notes(self) -> Iterator[str]:
         old = self.old.attributes
@@ -164,6 +167,10 @@ class Move:
         try:
             if lockout := self.lockout():
                 yield lockout
+            if policy := self._policy_for_shadowq():
+                arn = (self.new or self.old).attributes["QueueArn"]  # only a queue tells its endpoint's account
+                for reason in ineffective_denies(self.translated(policy) if self.new else policy, arn):
+                    yield f"ShadowQ with --require-auth refuses its Policy: add --without Policy. {reason}"
         except PolicyError as error:
             yield f"ShadowQ does not accept its Policy ({error}): add --without Policy"
 

@@ -128,7 +128,7 @@ def test_a_mistake_gets_one_line(moto: Server, shadowq: Server, capsys) -> None:
     assert "(none) could not be found" in complaint("odd --to-profile none")
     assert "name one of" in complaint("odd --without policy")
     assert "add --without Policy" in complaint("odd --copy")
-    assert "run this with --copy first" in complaint("odd --move")
+    assert "run this with --copy first, or add --without Policy" in complaint("odd --move")
     assert main(command(moto, shadowq, "odd --copy --without Policy")) == 0
     moto.faults(("ListQueues", "AccessDenied"))
     assert "allow sqs:ListQueues on all queues (*), or name each" in complaint("od*")

@@ -70,7 +70,9 @@ def error_of(place: str, action: str, code: str, text: str, *, by_server: bool) 
         return InvalidRequestError(answer)
     if _CREDENTIALS.search(code):
         allow = f"allow sqs:{action.removesuffix('Batch')}"
-        if action == "ListQueues":
+        if "explicit deny in a resource-based policy" in text:
+            allow = "correct the queue's Policy. In ShadowQ, shadowq policy QUEUE --remove ends a lockout"
+        elif action == "ListQueues":
             allow += " on all queues (*), or name each queue in full"
         elif action.startswith(("Send", "Receive")):
             allow += ", and the queue's KMS key if it has one"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from shadowq.protocol.errors import ConfigError
-from shadowq_tools.bridge.sqs.endpoint import CredentialsError, InvalidRequestError, MissingQueueError
+from shadowq_tools.bridge.sqs.endpoint import CredentialsError, InvalidRequestError, MissingQueueError, error_of
 from shadowq_tools.migration.copying import copy_queues
 from shadowq_tools.migration.plan import Move, make_plan
 
@@ -76,6 +76,25 @@ def test_a_policy_that_locks_is_not_copied(condition: object, action: str, url: 
         with pytest.raises(ConfigError, match="--without Policy"):
             copy_queues([move], new)
         assert not new.queues
+
+
+@pytest.mark.parametrize(
+    ("action", "new", "refused"),
+    [
+        ("sqs:SendMessageBatch", Side(), True),
+        ("sqs:SendMessageBatch", Side(url="https://sqs.eu-west-1.amazonaws.com"), False),
+        ("sqs:PurgeQueue", Side(), False),
+        ("sqs:PurgeQueue", Side({"q": {"QueueArn": "arn:aws:sqs:r:2:q"}}), True),
+    ],
+)
+def test_the_plan_names_a_deny_without_effect(action: str, new: Side, refused: bool) -> None:
+    move = move_of(policy("Deny", {"ArnEquals": {"aws:PrincipalArn": "arn:aws:iam::1:role/ci"}}, action), new)
+    assert ("has no effect" in notes(move)) == refused
+
+
+def test_a_lockout_names_the_way_out() -> None:
+    text = "User: x is not authorized with an explicit deny in a resource-based policy"
+    assert "shadowq policy QUEUE --remove" in str(error_of("q", "GetQueueUrl", "AccessDenied", text, by_server=False))
 
 
 @pytest.mark.parametrize("key", ["aws:SourceArn", "AWS:sourceowner", "aws:SourceAccount", "aws:SourceVpc"])
