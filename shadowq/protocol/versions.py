@@ -29,13 +29,12 @@ an upgrade is finished, the former release can read everything.
        Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled).
        Managers tell each other which nodes they reach (ManagerPong.nodes).
        Recoveries from a minority (recovery.py); a recovered shard's outbox gets a new id.
-    4  release 0.4
-       Policies may have set operators and placeholders, and may name sessions and paths (WIDER_POLICIES).
-       Managers on different etcd clusters find each other through nodes (ETCD_REPORTS).
+    4  release 0.4:
+       WIDER_POLICIES: policies may have set operators and placeholders, and may name sessions and paths.
        CALLS_RUN_ONCE: unnumbered attempts are looked up (UNNUMBERED), and so are batches with invalid entries
        (Attempted.skipped), changes of visibility, purges and cancellations (their ``call``), and changes of queues
        (calls/ in etcd). A late heartbeat does not hide a task that was given back.
-       A bridge's receive is no attempt, its delete is a move, and its send evicts nothing (LOANS).
+       LOANS: a bridge's receive is no attempt, its delete is a move, and its send evicts nothing.
 
 docs/design/versions.md has the rules for changes.
 """
@@ -49,7 +48,7 @@ NEWEST = 4
 
 WIDER_POLICIES = 4
 ETCD_REPORTS = 3
-"""Release 0.4 sends them before its upgrade is finished, too: nothing stores them, and release 0.3 ignores them."""
+"""New in release 0.4, but they need no upgrade: nothing stores them, and release 0.3 ignores them."""
 CALLS_RUN_ONCE = 4
 LOANS = 4
 
