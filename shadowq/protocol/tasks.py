@@ -225,3 +225,12 @@ class Status(Value, frozen=True):
         }
         always = {"messageId": self.message_id, "state": self.phase.text, "receiveCount": self.receives}
         return always | {name: value for name, value in optional.items() if value}
+
+
+EXPORTED = "the Kafka bridge"
+"""The reason of a task that has moved to a topic. Since version 4."""
+
+
+def releases_dependents(status: Status) -> bool:
+    """Those of an exported task follow it into the topic, in order. Held back, they would expire."""
+    return status.phase is Phase.DONE or (status.phase is Phase.MOVED and status.reason == EXPORTED)

@@ -15,6 +15,8 @@ from shadow_nodes.core.machine import maintenance, receipt_handles, receiving, s
 from shadow_nodes.core.machine.message import content_bytes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import whole
+from shadow_nodes.core.machine.task_index import Task
+from shadow_nodes.core.machine.tasks import ending
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     OUTSIDE,
@@ -30,7 +32,7 @@ from shadowq.protocol.commands import (
     Settle,
 )
 from shadowq.protocol.limits import ENTRY_BYTES_MAX
-from shadowq.protocol.tasks import BORROWER
+from shadowq.protocol.tasks import BORROWER, EXPORTED, Phase
 
 _RECEIVE_ONE = Receive(max_messages=1, visibility_timeout_ms=1, consumer="bridge")
 _BORROW_ONE = replace(_RECEIVE_ONE, consumer=BORROWER)
@@ -89,6 +91,8 @@ def _consume(state: State, count: int) -> list[Received]:
         if not isinstance(result, Batch) or not result.messages:
             break
         (one,) = result.messages
+        if command is _BORROW_ONE and isinstance(task := state.find(one.key), Task):
+            ending.end(state, task, Phase.MOVED, EXPORTED)
         refused = receipt_handles.delete(state, Delete([(one.key, one.delivery)]))
         assert refused is None, "the message has just been received"
         consumed.append(whole(one))

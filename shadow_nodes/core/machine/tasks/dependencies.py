@@ -11,7 +11,7 @@ from __future__ import annotations
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import ending, lanes, lending, status
-from shadowq.protocol.tasks import Action, Phase, Status
+from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
 
 Batch = list[tuple[Task, tuple[str, ...]]]
 """Tasks that have just arrived, each with the ids and names of its dependencies."""
@@ -29,7 +29,7 @@ def link(state: State, batch: Batch) -> None:
                 state.index.dependents.put((other.key, task.key), True)
             elif lending.has_left(other):
                 task.waits_for += (lending.KEY_OF_LEFT_TASK,)
-            elif other.phase is not Phase.DONE:
+            elif not releases_dependents(other):
                 failure = f"dependency {reference}: {other.phase.text}"
         _go_on(state, task, failure)
 

@@ -14,7 +14,7 @@ from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import failures, lanes, lending
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadowq.protocol.commands import Cancel, Items, Refusal
-from shadowq.protocol.tasks import Action, Phase, Status
+from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
 
 NEVER_RELEASED = "its retention period ended while it waited for dependencies"
 
@@ -90,7 +90,7 @@ def _tell_others(state: State, task: Task, status: Status) -> None:
         passing_on.notify(state, task, status, task.reply_to)
     edge = index.dependents.after((task.key, 0))
     if edge is not None and edge[0] == task.key and not lending.has_left(status):
-        failure = "" if status.phase is Phase.DONE else f"dependency {task.name or task.id}: {status.phase.text}"
+        failure = "" if releases_dependents(status) else f"dependency {task.name or task.id}: {status.phase.text}"
         index.releases.put((bool(failure), task.key), failure)
     if not state.settings.rules.status_ms:
         _forget_name(state, status)

@@ -60,17 +60,23 @@ def test_loans_are_no_attempts(fifo: bool, rules: TaskRules) -> None:
     assert len(shard.machine.outbox(0, 10)) == 2
 
 
-@pytest.mark.parametrize("way", ["sqs", "kafka"])
-def test_dependents_of_a_task_that_has_left_wait_for_an_operator(way: str) -> None:
+def test_dependents_follow_an_exported_task() -> None:
+    shard = shard_at(4, rules=STATUSES)
+    submit(shard, "first")
+    submit(shard, "early", "first")
+    (first,) = shard.do(Export(0, 1)).messages
+    submit(shard, "late", "first")
+    assert bodies(shard.do(Export(first.number, 10))) == ["early", "late"]
+    assert phases(shard, "first", "early", "late") == 3 * [Phase.MOVED]
+
+
+def test_dependents_of_a_task_that_has_left_wait_for_an_operator() -> None:
     shard = shard_at(4, rules=STATUSES)
     submit(shard, "first")
     early = submit(shard, "early", "first")
-    if way == "kafka":
-        assert bodies(shard.do(Export(0, 10))) == ["first"]
-    else:
-        batch = shard.do(BORROW)
-        assert [one.loan for one in batch.messages] == [Loan.AWAITED]
-        shard.do(Delete(handles(batch)))
+    batch = shard.do(BORROW)
+    assert [one.loan for one in batch.messages] == [Loan.AWAITED]
+    shard.do(Delete(handles(batch)))
     late = submit(shard, "late", "first")
     shard.restart()
     assert phases(shard, "first", "early", "late") == [Phase.MOVED, Phase.BLOCKED, Phase.BLOCKED]
