@@ -145,8 +145,8 @@ test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart 
 ## Other tests
 
 test-long: $(READY) postgresql brokers ## the tests marked "slow" or "long"
-	@$(INSTALL) prometheus prometheus-alertmanager faketime
-	$(BIN)/pytest -m "(slow or long) and not chart" --durations=12 $(ARGS)
+	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx keepalived ip curl minio
+	PATH="$(CURDIR)/.minio/bin:$$PATH" $(BIN)/pytest -m "(slow or long) and not chart" --durations=12 $(ARGS)
 
 # For a seed that fails, this prints the command to replay it: see docs/simulation.md.
 MINUTES ?= 10
