@@ -28,6 +28,7 @@ from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.ports import LOOPBACK, free_ports
 from tests.otlp_receiver import Receiver, receiving
 from tests.waiting import wait_for
+from tools.reference.metrics import metrics_of
 
 PROGRAMS = ("prometheus", "prometheus-alertmanager")
 pytestmark = [
@@ -48,6 +49,8 @@ LOSS = {"ShadowQProcessDown", "ShadowQReplicasMissing"}
 """The alerts that the loss of a region must raise."""
 SLOWNESS = {"ShadowQProcessorBusy", "ShadowQMessagesWait"}
 """What a busy machine may raise at any time."""
+WITHOUT_SERIES = {"shadowq_issuer_up", "shadowq_queue_outbox_stalled_seconds"}
+"""This cluster has no OIDC issuer, and nothing in an outbox."""
 WITHIN_S = 120.0
 MACROS = {"$__rate_interval": "10s", "$queue": ".*"}
 """What Grafana puts into queries."""
@@ -195,7 +198,8 @@ def test_a_lost_region_raises_the_right_alerts_until_it_is_back(
         wait_for_all_panels(monitoring)
         check_conventions(cluster)
         wait_for(lambda: any(map(receiver.trace, monitoring.exemplars())), WITHIN_S, "an exemplar leads to its trace")
-        assert {name for name in metrics_of_rules() if not monitoring.query(name)} == set()
+        assert {name for name in metrics_of_rules() if not monitoring.query(name)} == WITHOUT_SERIES
+        assert {metric.name for metric in metrics_of("manager")} >= WITHOUT_SERIES
         assert monitoring.alerts() <= SLOWNESS, "nothing is wrong"
         cluster.kill(f"manager-{LOST}", f"node-{LOST}")
         wait_for(lambda: monitoring.alerts("pager") >= LOSS, WITHIN_S, f"{LOSS}")
