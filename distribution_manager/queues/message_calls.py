@@ -6,6 +6,7 @@ for more than the answer of one shard.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.coordination.interface import Coordination
+from distribution_manager.core.cluster import done_calls
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import (
     live_shards_with,
@@ -29,6 +31,7 @@ from distribution_manager.queues.errors import (
     InvalidMessageError,
     NoSuchQueueError,
     OperationRefusedError,
+    UnavailableError,
 )
 from distribution_manager.queues.finder import QueueFinder
 from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, without
@@ -77,6 +80,7 @@ from shadowq.protocol.tasks import BORROWER, Status, WorkReport
 from shadowq.protocol.versions import CALLS_RUN_ONCE, LOANS
 
 NO_CONDITIONS: Mapping[str, str] = {}
+BINDING_S_MAX = 1.0
 SEQUENCE_NUMBERS_PER_SHARD = 10**17
 """Shards give their messages the same keys, so each has a range of its own. Keys follow the clock, and stay below this
 for 3,000 years. The last shard's numbers fit into 63 bits."""
@@ -337,10 +341,11 @@ class MessageCalls(QueueFinder):
     ) -> Later[list[RefusalReason | None]]:
         """Makes each message visible again after its timeout, counted from now. Otherwise like ``delete``."""
         call = self._recorded(invocation)
+        attempt = max(invocation[1], FIRST_ATTEMPT) if call else FIRST_ATTEMPT
 
         def command(places: list[int], handles: list[Handle]) -> ChangeVisibility:
             changes = [(*handle, timeouts_ms[place]) for place, handle in zip(places, handles, strict=True)]
-            return ChangeVisibility(changes, self._texts_at(places, progress) if progress else (), call)
+            return ChangeVisibility(changes, self._texts_at(places, progress) if progress else (), call, attempt)
 
         async def fence_and_change() -> list[RefusalReason | None]:
             shards = handles_by_shard(queue, receipts)[1]
@@ -355,14 +360,36 @@ class MessageCalls(QueueFinder):
         """The fingerprint under which a change is recorded, so that it is made once. Empty: it is not recorded."""
         return invocation[0] if self._core.env.version >= CALLS_RUN_ONCE else b""
 
-    async def _fence(self, queue: QueueMetadata, shard: ShardKey, invocation: Invocation, principal: Principal) -> None:
-        """Version 3 records no changes, but can refuse an attempt that begins after a later one.
+    async def _fence(self, queue: QueueMetadata, shard: ShardKey, invocation: Invocation, principal: Principal) -> bool:
+        """Raises OperationRefusedError if a later attempt came first. Returns whether the shard has recorded the call.
 
-        Raises OperationRefusedError.
+        Version 3 records no changes. So after an upgrade, too, a bar may be all that an acknowledged one has left.
         """
         call, attempt = invocation
-        if call and self._core.env.version == 3:
-            await self.execute(queue, shard, Recall(call, attempt or FIRST_ATTEMPT), principal)
+        if not call or not self.knows_retries:
+            return False
+        _, _, earlier = await self.execute(queue, shard, Recall(call, attempt or FIRST_ATTEMPT), principal)
+        return isinstance(earlier, Sent)
+
+    async def _bind(self, queue: QueueMetadata, invocation: Invocation) -> bool:
+        """Keeps the call's other attempts from later queues of this name. Returns whether etcd has it as done.
+
+        Raises NoSuchQueueError if it is bound to another queue. Without etcd, the call goes on unbound. The watch has
+        then brought the records of its other attempts before any newer queue.
+        """
+        if not (call := self._recorded(invocation)):
+            return False
+        try:
+            async with asyncio.timeout(BINDING_S_MAX):
+                records = [await self._etcd.run(lambda: done_calls.bind(call, queue.queue_id))]
+        except (TimeoutError, UnavailableError):
+            records = list(self._directory.done_calls.values())
+        for known in records:
+            if call.hex() in known.calls:
+                return True
+            if dict(known.bound).get(call.hex(), queue.queue_id) != queue.queue_id:
+                raise NoSuchQueueError(queue.name)
+        return False
 
     def _use_receipts(
         self,
@@ -506,12 +533,10 @@ class MessageCalls(QueueFinder):
         """
         command = Purge(self._recorded(invocation))
         try:
+            await self._bind(queue, invocation)
             (home, *others), _ = await self.live_shards(queue)
-            await self._fence(queue, home, invocation, principal)
-            if others and command.call:
-                _, _, earlier = await self.execute(queue, home, Recall(command.call, FIRST_ATTEMPT), principal)
-                if isinstance(earlier, Sent):
-                    return queue
+            if await self._fence(queue, home, invocation, principal):
+                return queue
             await together(self.execute(queue, shard, command, principal) for shard in others)
             await self.execute(queue, home, command, principal)
         except NoSuchQueueError:

@@ -10,7 +10,6 @@ for its client's attempts, too (docs/design/retries.md).
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from uuid import UUID
@@ -73,8 +72,6 @@ from shadowq.protocol.commands import (
     Configure,
     Seal,
 )
-
-DELETION_LOOKUP_S_MAX = 1.0
 
 
 class QueueService(MessageCalls):
@@ -315,7 +312,7 @@ class QueueService(MessageCalls):
             raise UnavailableError(outdated)
         for shard in queue.shard_keys:
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
-        if await self._has_deleted(invocation):
+        if await self._bind(queue, invocation):
             return  # this may be a new queue of the same name
         with suppress(NoQuorumError):
             await self.execute(queue, queue.home, Seal(), principal)
@@ -337,14 +334,6 @@ class QueueService(MessageCalls):
             if attempts == 1:
                 raise
             # an earlier attempt, whose outcome was unknown, has deleted it
-
-    async def _has_deleted(self, invocation: Invocation) -> bool:
-        """A deletion begins even without etcd. The watch has then brought the call's record before any newer queue."""
-        try:
-            async with asyncio.timeout(DELETION_LOOKUP_S_MAX):
-                return await self.is_done(invocation)
-        except (TimeoutError, UnavailableError):
-            return any(invocation[0].hex() in done.calls for done in self._directory.done_calls.values())
 
     async def _seal_further_shards(self, queue: QueueMetadata, principal: Principal) -> None:
         """A shard whose record a restored etcd has lost has no owner. It gets none once the home shard is sealed."""

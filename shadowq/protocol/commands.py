@@ -310,6 +310,8 @@ class ChangeVisibility(Value, frozen=True, tag=6):
     """None at all, or one for each change. An empty one changes nothing."""
     call: bytes = b""
     """The fingerprint of the client's call. Further attempts get the first result, and do nothing. Since version 4."""
+    attempt: int = FIRST_ATTEMPT
+    """Of ``call``. If a later one was executed at version 3, it has left only a bar."""
 
 
 class Purge(Value, frozen=True, tag=7):

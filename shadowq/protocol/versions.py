@@ -34,6 +34,7 @@ an upgrade is finished, the former release can read everything.
        CALLS_RUN_ONCE: unnumbered attempts are looked up (UNNUMBERED), and so are batches with invalid entries
        (Attempted.skipped), changes of visibility, purges and cancellations (their ``call``), and changes of queues
        (calls/ in etcd). A late heartbeat does not hide a task that was given back.
+       An unnumbered receive undoes no change of visibility. Purges and deletions are bound to their queue's id.
        LOANS: a bridge's receive is no attempt, its delete is a move, and its send evicts nothing.
 
 docs/design/versions.md has the rules for changes.

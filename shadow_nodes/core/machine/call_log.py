@@ -43,6 +43,8 @@ class Record(Value, frozen=True):
     handles: list[tuple[int, int]] = []
     items: Items | None = None
     """The result of a change of visibility, or of a cancellation."""
+    untils_ms: tuple[int | None, ...] = ()
+    """Of an unnumbered receive: until when it has hidden each of ``handles``."""
 
     def sent_from(self, place: int, count: int) -> list[SentItem]:
         if self.sent is None:

@@ -272,6 +272,8 @@ class Machine:
             case Delete():
                 return receipt_handles.delete(state, command)
             case ChangeVisibility():
+                if retries.is_change_barred(state, command):
+                    return Refused(Refusal.RETRIED)
                 return retries.once(state, command.call, lambda: receipt_handles.change_visibility(state, command))
             case Tick():
                 maintenance.tick(state)

@@ -51,9 +51,11 @@ def receive(state: State, command: Receive) -> Batch | Refused:
         return _receive(state, command)
     if retries.barred(state, command):
         return Refused(Refusal.RETRIED)
+    if retries.was_answered(state, command):
+        return Refused(Refusal.RETRIED)
     result = _receive(state, command)
     if type(result) is Batch and result.messages:
-        state.call_log.add((command.calls, 0, 0, None, list(map(_HANDLE, result.messages))), state.now_ms)
+        retries.note_receive(state, command, list(map(_HANDLE, result.messages)))
     return result
 
 

@@ -18,6 +18,7 @@ from shadowq.protocol.commands import (
     UNNUMBERED,
     Attempted,
     Bars,
+    ChangeVisibility,
     Items,
     ListBars,
     QueueRecord,
@@ -88,6 +89,34 @@ def barred(state: State, command: Attempted) -> list[bool]:
     attempt = command.attempt or FIRST_ATTEMPT
     found = [bars.attempt_of(call, state.now_ms) > attempt for call in fingerprints(command.calls)]
     return found if any(found) else []
+
+
+def is_change_barred(state: State, command: ChangeVisibility) -> bool:
+    return bool(command.call) and state.receive_bars.attempt_of(command.call, state.now_ms) > command.attempt
+
+
+# --- receives --------------------------------------------------------------------------------------------------------
+
+
+def note_receive(state: State, command: Receive, handles: list[tuple[int, int]]) -> None:
+    record: tuple[object, ...] = (command.calls, 0, 0, None, handles)
+    if command.attempt == UNNUMBERED and state.version >= CALLS_RUN_ONCE:
+        record += (None, [_until_ms(state, *handle) for handle in handles])
+    state.call_log.add(record, state.now_ms)
+
+
+def was_answered(state: State, command: Receive) -> bool:
+    """No bar stops an unnumbered receive. But a changed visibility timeout shows that its client has the messages."""
+    if command.attempt != UNNUMBERED or not (found := state.call_log.find(command.calls, state.now_ms)):
+        return False
+    hidden = zip(found[0].handles, found[0].untils_ms, strict=False)
+    return any(_until_ms(state, *handle) not in (None, until_ms) for handle, until_ms in hidden)
+
+
+def _until_ms(state: State, key: int, number: int) -> int | None:
+    """None: the message is gone, or was delivered again."""
+    message = state.find(key)
+    return message.delivery.until_ms if message is not None and message.delivery.number == number else None
 
 
 # --- sends ---------------------------------------------------------------------------------------------------------

@@ -288,3 +288,33 @@ async def test_without_etcd_a_late_deletion_spares_a_new_queue(
     with pytest.raises(UnavailableError):
         await queues.delete_queue(new, INTERNAL, (call.upper(), 1))
     assert manager.machine(new.home).sealed
+
+
+@pytest.mark.parametrize("has_etcd", [True, False])
+async def test_the_retry_of_an_interrupted_deletion_spares_a_new_queue(
+    manager: MemoryManager, queue: QueueMetadata, monkeypatch: pytest.MonkeyPatch, *, has_etcd: bool
+) -> None:
+    queues, call = manager.queues, b"c" * FINGERPRINT_BYTES
+    manager.core.env.version = 4
+    with monkeypatch.context() as patch:
+        patch.setattr(queues, "_read_again", is_down)
+        with pytest.raises(UnavailableError):
+            await queues.delete_queue(queue, INTERNAL, (call, 1))
+    await queues.delete_queue(queue, INTERNAL)  # as DeletionRecovery does
+    new = await queues.create_queue(queue.name, {}, {}, invocation=(call[:-1] + b"d", 1))  # the same key in etcd
+    if not has_etcd:
+        monkeypatch.setattr(procedures.Procedures, "run", is_down)
+    with pytest.raises(NoSuchQueueError):
+        await queues.delete_queue(new, INTERNAL, (call, 2))
+    assert not manager.machine(new.home).sealed
+
+
+async def test_a_purge_is_not_bound_to_a_deleted_queue(manager: MemoryManager, queue: QueueMetadata) -> None:
+    queues = manager.queues
+    manager.core.env.version = 4
+    await queues.delete_queue(queue, INTERNAL)
+    new = await queues.create_queue(queue.name, {}, {})
+    for command in Upgrade(4), Send([Content("x")]):
+        await queues.execute(new, new.home, command, INTERNAL)
+    await queues.purge(queue, INTERNAL, (b"c" * FINGERPRINT_BYTES, 1))
+    assert (await queues.counts(new)).waiting == 0

@@ -174,6 +174,19 @@ def test_an_unnumbered_resend_of_a_receive_gets_the_same_message(server: ShadowQ
     assert call.ok(marks)["Messages"] == call.ok(marks)["Messages"]
 
 
+@pytest.mark.parametrize("seconds", [0, 5])
+def test_a_late_unnumbered_receive_keeps_a_changed_timeout(server: ShadowQ, seconds: int) -> None:
+    Call(server, "SendMessage", MessageBody="x").ok()
+    call = Call(server, "ReceiveMessage", VisibilityTimeout=600)
+    for _ in range(3):  # a timeout that a resend has restarted is no change
+        (message,) = call.ok({})["Messages"]
+        server.advance(1)
+    Call(server, "ChangeMessageVisibility", ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=seconds).ok()
+    call.attempt({})
+    server.advance(10)
+    assert Call(server, "ReceiveMessage").ok().get("Messages")
+
+
 def opposites(server: ShadowQ) -> Iterator[tuple[Call, Call]]:
     """(a call, a later one that it would undo)."""
 
@@ -214,6 +227,35 @@ def test_a_late_attempt_undoes_nothing(server: ShadowQ, acknowledged: dict[str, 
         for marks in late:
             call.attempt(marks)
         assert state_of(server) == before, place
+
+
+@pytest.mark.parametrize("server", [3], indirect=True)
+def test_a_late_attempt_undoes_nothing_across_an_upgrade(server: ShadowQ) -> None:
+    calls = []
+    for call, later in opposites(server):
+        call.ok(SECOND)
+        later.ok()
+        calls.append(call)
+    handle = held(server)
+    release = Call(server, "ChangeMessageVisibility", ReceiptHandle=handle, VisibilityTimeout=0)
+    release.ok(SECOND)
+    Call(server, "ChangeMessageVisibility", ReceiptHandle=handle, VisibilityTimeout=900).ok()
+    finish_upgrade(server)
+    before = state_of(server)
+    assert {call.attempt(marks)[0] for call in (release, *calls) for marks in (FIRST, {})} <= {400, 503}
+    assert state_of(server) == before
+    release.ok({"amz-sdk-request": "attempt=3"})  # as if the second had failed after its fence
+
+
+def test_a_late_purge_spares_a_new_queue(server: ShadowQ) -> None:
+    call = Call(server, "PurgeQueue")
+    call.ok(SECOND)
+    Call(server, "DeleteQueue").ok()
+    Call(server, "CreateQueue", QueueName="q").ok()
+    Call(server, "SendMessage", MessageBody="x").ok()
+    for marks in MARKS:
+        call.attempt(marks)
+    assert len(server.messages("q")) == 1
 
 
 @at_both_versions
