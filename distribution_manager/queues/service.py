@@ -226,7 +226,8 @@ class QueueService(MessageCalls):
         given = attributes_in(set_tags) | given
         removed_tags = [key for key, value in tags.items() if value is None]
         changes = {**attributes_without(removed_tags, queue.tags), **given, **implied_by(given, queue.attributes)}
-        await self._fence(queue, queue.home, invocation, principal)
+        if self._core.judge().shard(queue.home).state != "unavailable":  # etcd takes tags and policies in an outage
+            await self._fence(queue, queue.home, invocation, principal)
         if not changes and not tags:
             await self._record_unchanged(invocation)
             return
