@@ -101,6 +101,7 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     SHOP.format('here.delete_queue(QueueUrl=queue + "-old")'),
     ("keys create audit --allow 'Get*:*'", lambda out: out["SecretAccessKey"]),
     ("keys revoke $(shadowq keys list | grep audit | grep -o 'SQKA[A-Z0-9]*')", lambda out: len(out["revoked"]) == 1),
+    ("policy orders --remove", lambda out: out["policy"] is None),
     ("keys list", lambda out: [key["user"] for key in out] == ["shop"]),
     "pip install --quiet 'shadowq[drill]'",
     ("drill scenarios", lambda out: "region-loss" in out),

@@ -66,11 +66,12 @@ def test_deleted_queues_leave_nothing_behind() -> None:
         (stays,) = node.replicas.values()
 
         async def sizes() -> tuple[object, ...]:
-            keys = sorted(key for key in etcd._items if not key.startswith(("ages/", "latency/")))
+            keys = sorted(key for key in etcd._items if not key.startswith(("ages/", "calls/", "latency/")))
             return keys, len(node.replicas), len(node.store.read_records()), len(stays.machine.sources)
 
         async def traces() -> set[str]:
             etcd.compact()
+            directory.done_calls.clear()  # of a fixed size; it has to outlive a queue, to stop late attempts
             return mentions((cluster.manager.core, cluster.queues, cluster.sqs, node), words)
 
         before, urls = shadowq._run(sizes()), use_queues(sqs)

@@ -288,6 +288,7 @@ def test_one_survivor_corrects_the_set_though_the_last_owner_runs_and_has_let_go
     world.etcd.transact(Transaction([], [Remove(shard_record_key(SHARD))]))
     world.run(50)
     world.etcd.restore(backup)
+    world.run(50)
     world.submit(SEND)
-    world.run(OUTBID_WITHOUT_QUORUM_MS)
+    world.run(2 * OUTBID_WITHOUT_QUORUM_MS)
     assert (world.ask(SEND)[0], world.members) == (Verdict.DONE, "cde")

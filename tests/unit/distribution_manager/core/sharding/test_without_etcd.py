@@ -233,6 +233,7 @@ def test_a_manager_without_a_lease_of_its_own_leaves_it_its_queue() -> None:
 def test_it_keeps_its_queue_if_it_has_a_lease_again_of_which_the_other_manager_has_not_heard() -> None:
     world = owner_without_lease(2, "m2")
     world.delays["watch", "m2"] = FOR_EVER_MS
+    world.managers["m2"].core.etcd_split.tick = lambda: None  # its reads would bring the news
     (put,) = world.managers["m1"].registration().changes
     world.put(put.key, put.value)
     world.submit(Receive(), manager="m2")
