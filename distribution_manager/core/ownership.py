@@ -47,6 +47,8 @@ class Ownership:
         self.owners: dict[ShardKey, ShardOwner] = {}
         self.active: dict[ShardKey, ShardOwner] = {}
         """The owners that have done anything since the reader of the metrics took them out."""
+        self.turning_away: dict[ShardKey, None] = {}
+        """The shards whose stuck takeovers have sent a request elsewhere. views.py empties it."""
         self.takeovers = 0
         self.losses = 0
         self._env = env
@@ -101,7 +103,11 @@ class Ownership:
         owner = self.owners.get(request.shard)
         if owner is None:
             owner = self.take_if_due(request.shard)
-        return owner is not None and owner.submit(request)
+        if owner is None:
+            return False
+        if not (is_taken := owner.submit(request)):
+            self.turning_away[request.shard] = None
+        return is_taken
 
     def take_if_due(self, shard: ShardKey, stagger_ms: int = SUCCESSOR_STAGGER_MS) -> ShardOwner | None:
         env, directory = self._env, self._env.directory

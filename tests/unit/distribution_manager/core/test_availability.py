@@ -58,6 +58,15 @@ def test_a_stuck_claim_counts_though_the_recorded_owner_is_back(world: World) ->
     assert (answers, world.managers["m2"].core.judge().shard(SHARD).cause) == ([], "stalled")
 
 
+def test_a_takeover_that_turns_requests_away_is_stalled(world: World) -> None:
+    """m2 has the lock, but never hears of that."""
+    world.loses = lambda source, target, message: (source, target) == ("etcd", "m2")
+    world.managers["m2"].step(world.managers["m2"].core.ownership.take, SHARD)
+    world.run(1_500)
+    answers = world.submit(Send([Content("turned away")]))
+    assert (verdict(world).cause, answers) == ("stalled", [])
+
+
 def test_quarantined_replicas_do_not_count(world: World) -> None:
     for name, cause in (("c", ""), ("b", "quarantined")):
         core = world.nodes[name].core
