@@ -3,6 +3,7 @@
 Model: a verdict is for the clients of this manager. Its evidence is the heartbeats of nodes and managers (views.py). A
 shard needs a quorum of replicas that vote and write, and an owner that reaches them, or a manager that can become one.
 Whatever else stops a shard, its owner reports as stalled once a request has waited for NO_PROGRESS_MS.
+Several short stalls, each with another owner, show only in how long our own requests wait.
 Invariants: judging sends nothing and wakes no queue. Without evidence the verdict is "unknown". Advice is given only
 where it can work. tests/simulation/verdicts.py holds the verdicts against what clients get.
 """
@@ -26,7 +27,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.restored.recoveries import Recoveries
 from distribution_manager.core.restored.set_back_shards import set_back_shards
 from distribution_manager.core.shard.succession import can_be_claimed, has_failed
-from distribution_manager.core.views import Views
+from distribution_manager.core.views import UNANSWERED_MS, Views
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import NO_PROGRESS_MS, TROUBLED_SHARDS_MAX
 from shadowq.protocol.node_messages import Token
@@ -53,7 +54,7 @@ class Judge:
     def __init__(self, env: Environment, views: Views, recoveries: Recoveries) -> None:
         self._env = env
         self._recoveries = recoveries
-        self._holds_requests = views.holds_requests
+        self._is_unanswered = views.is_unanswered
         self._heard = {env.me: views.own()} | views.of_others()
         self.views = {process: view for process, view in self._heard.items() if view is not None}
         self._nodes = {node: one for view in reversed(self.views.values()) for node, one in view.nodes.items()}
@@ -84,6 +85,9 @@ class Judge:
         key = shard if shard in self._named else (record.replicas, owner, unlocked)
         if key not in self._alike:
             self._alike[key] = self._judge(shard, record, owner, unlocked=unlocked)
+        if self._alike[key].state in {"available", "full"} and self._is_unanswered(shard):
+            reason = f"a request has waited at {self._env.me.manager} for over {UNANSWERED_MS // 1000} s"
+            return QueueVerdict("unknown", "stalled", reason, "Look for slow disks, slow links and repeated takeovers.")
         return self._alike[key]
 
     @cached_property
@@ -110,9 +114,6 @@ class Judge:
             verdict = self._of_successors(shard, record, able, unlocked=unlocked)
         else:
             verdict = self._of_owner(shard, owner, able, unlocked=unlocked)
-        if verdict is AVAILABLE and shard in self._named and self._holds_requests(shard):
-            me = self._env.me
-            verdict = self._of_owner(shard, me, able, unlocked=False) if shard in self.views[me].stalled else verdict
         if verdict is not AVAILABLE:
             return verdict
         nodes = voters[owner] if owner in able else max(voters.values(), key=len)

@@ -17,6 +17,8 @@ from shadowq.protocol.limits import NO_PROGRESS_MS, SILENCE_BOUND_MS, TROUBLED_S
 
 LOOK_INTERVAL_MS = 1_000
 """How often the shards with open requests are checked for progress."""
+UNANSWERED_MS = 2 * NO_PROGRESS_MS
+"""A request of our own that has waited so long speaks against its shard. A single cause is reported sooner."""
 
 
 class Views:
@@ -42,10 +44,8 @@ class Views:
         stalled = [shard for shard, since_ms in self._since_ms.items() if now_ms - since_ms >= NO_PROGRESS_MS]
         self._stalled = stalled[:TROUBLED_SHARDS_MAX]
 
-    def holds_requests(self, shard: ShardKey) -> bool:
-        """Whether the shard's requests stay in this process, whoever else is known as its owner."""
-        owner = self._ownership.owners.get(shard)
-        return owner is not None and not owner.waits_for_etcd
+    def is_unanswered(self, shard: ShardKey) -> bool:
+        return self._router.has_overdue(shard, UNANSWERED_MS)
 
     def own(self) -> View:
         nodes = {node: _node_view(link) for node, link in self._env.links.nodes.items()}

@@ -414,6 +414,11 @@ class Router:
     def is_busy(self) -> bool:
         return bool(self._mine or self._passing)
 
+    def has_overdue(self, shard: ShardKey, by_ms: int) -> bool:
+        """Whether a request of our own clients is open so long after the end of its long poll, if any."""
+        since_ms, mine = self._env.now.monotonic_ms - by_ms, self._mine.get(shard)
+        return mine is not None and any(request.wait_until_ms <= since_ms for request in mine.values())
+
     def busy_shards(self) -> list[ShardKey]:
         """The shards with open requests."""
         return list(dict.fromkeys([*self._mine, *(request.shard for request in self._passing.values())]))
