@@ -89,8 +89,10 @@ class Repair:
             self._env.wake(shard, self._env.now.monotonic_ms)
 
     def barred(self, shard: ShardKey) -> str:
-        """The node that must not become the shard's learner for now, or ""."""
+        """The node that must not become the shard's learner for now, or "". A restart may have repaired it."""
         node, since_ms = self._unusable.get(shard, ("", 0))
+        if (link := self._env.links.nodes.get(node)) is not None and link.up_since_ms > since_ms:
+            return ""
         return node if self._env.now.monotonic_ms - since_ms < LEARNER_SLOT_MS else ""
 
     # --- finding shards to repair ----------------------------------------------------------------------------------
