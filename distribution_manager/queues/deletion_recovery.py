@@ -1,4 +1,4 @@
-"""Finishes deletions that were interrupted.
+"""Finishes deletions that were interrupted, and records the purges that were made while etcd was unreachable.
 
 Model: DeleteQueue first seals the queue's shards, and nothing else seals a shard. Then it takes the queue out of etcd.
 If the client gives up or the manager dies in between, the queue refuses everything, and its name cannot be used again.
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
@@ -37,6 +38,8 @@ class DeletionRecovery:
             for queue_id in seen & sealed.keys():
                 await self._delete(sealed[queue_id])
             seen = set(sealed)
+            with suppress(RejectedError):
+                await self._queues.record_purges()
 
     def _sealed(self) -> list[QueueMetadata]:
         """The queues of which this manager owns a sealed shard. Leaves out shards whose record cannot be read."""

@@ -7,6 +7,7 @@ for more than the answer of one shard.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -75,12 +76,13 @@ from shadowq.protocol.commands import (
     Submit,
 )
 from shadowq.protocol.errors import RejectedError
-from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, message_id, message_ids
+from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, is_of_loan, message_id, message_ids
 from shadowq.protocol.tasks import BORROWER, Status, WorkReport
 from shadowq.protocol.versions import CALLS_RUN_ONCE, LOANS
 
 NO_CONDITIONS: Mapping[str, str] = {}
 BINDING_S_MAX = 1.0
+UNRECORDED_PURGES_MAX = 1_024
 SEQUENCE_NUMBERS_PER_SHARD = 10**17
 """Shards give their messages the same keys, so each has a range of its own. Keys follow the clock, and stay below this
 for 3,000 years. The last shard's numbers fit into 63 bits."""
@@ -96,6 +98,7 @@ class MessageCalls(QueueFinder):
         self._core = driver.core
         self._task_checks = TaskChecks(driver, access, self.find_queue)
         self._recent_sends = RecentCalls()
+        self._unrecorded_purges = deque[bytes](maxlen=UNRECORDED_PURGES_MAX)
 
     def send(
         self,
@@ -313,7 +316,8 @@ class MessageCalls(QueueFinder):
         """
 
         def command(places: list[int], handles: list[Handle]) -> Delete:
-            return Delete(handles, self._texts_at(places, results) if results else ())
+            loans = tuple(handle for place, handle in zip(places, handles, strict=True) if is_of_loan(receipts[place]))
+            return Delete(handles, self._texts_at(places, results) if results else (), loans)
 
         return self._use_receipts(queue, receipts, command, principal)
 
@@ -533,7 +537,8 @@ class MessageCalls(QueueFinder):
         """
         command = Purge(self._recorded(invocation))
         try:
-            await self._bind(queue, invocation)
+            if command.call in self._unrecorded_purges or await self._bind(queue, invocation):
+                return queue
             (home, *others), _ = await self.live_shards(queue)
             if await self._fence(queue, home, invocation, principal):
                 return queue
@@ -541,7 +546,16 @@ class MessageCalls(QueueFinder):
             await self.execute(queue, home, command, principal)
         except NoSuchQueueError:
             return await self.purge(await self._successor(queue), principal, invocation)
+        if command.call and not done_calls.is_bound(command.call, self._directory.done_calls.values()):
+            self._unrecorded_purges.append(command.call)
         return queue
+
+    async def record_purges(self) -> None:
+        """Tells etcd of the purges that went on without it. Raises RejectedError."""
+        for call in list(self._unrecorded_purges):
+            await self._etcd.run(partial(done_calls.record, call))
+            with suppress(ValueError):  # newer ones have displaced it
+                self._unrecorded_purges.remove(call)
 
     async def counts(self, queue: QueueMetadata) -> Counts:
         """Linearizable for each shard."""
@@ -601,7 +615,7 @@ def sent_messages(
 def message_from(shard: ShardKey, received: Received) -> Message:
     return Message(
         message_id(*received.message_id),
-        encode_handle(shard, received.key, received.delivery),
+        encode_handle(shard, received.key, received.delivery, loan=bool(received.loan)),
         received.content,
         _first_sequence_number(shard) + received.key,
         received.sent_ms,

@@ -7,16 +7,16 @@ from collections.abc import Sequence
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.queues.results import REASONS, RefusalReason
 from shadowq.protocol.commands import Items, Result, ShardKey
-from shadowq.protocol.ids import decode_handle
+from shadowq.protocol.ids import decode_handle, is_of_loan
 
 Handle = tuple[int, int]
 """(key of a message, number of its delivery), within a shard."""
 
 
 def handle_of(queue: QueueMetadata, receipt: str) -> tuple[ShardKey, Handle] | None:
-    """None: it is no receipt of a shard that the queue's record has."""
+    """None: it is no receipt of a shard that the queue's record has, or that of a loan."""
     found = decode_handle(receipt)
-    if found is None or not (found[0] == queue.home or found[0] in queue.shard_keys):
+    if found is None or is_of_loan(receipt) or not (found[0] == queue.home or found[0] in queue.shard_keys):
         return None
     return found[0], found[1:]
 

@@ -300,6 +300,8 @@ class Delete(Value, frozen=True, tag=5):
     handles: list[tuple[int, int]]
     results: tuple[str, ...] = ()
     """None at all, or one for each handle, which may be empty."""
+    loans: tuple[tuple[int, int], ...] = ()
+    """The handles that a bridge got as loans. Their tasks have moved, and are not done."""
 
 
 class ChangeVisibility(Value, frozen=True, tag=6):

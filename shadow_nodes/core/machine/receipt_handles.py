@@ -36,7 +36,7 @@ def delete(state: State, command: Delete) -> Items | None:
             if not (1 <= number <= delivery.number and (current or not fifo)):
                 outcome = Refusal.HANDLE_EXPIRED
                 refused = True
-            elif type(message) is Task and lending.was_loan(state, message, number):
+            elif type(message) is Task and (key, number) in command.loans:
                 ending.end(state, message, Phase.MOVED, lending.REASON)
             elif type(message) is Task:
                 ending.end(state, message, Phase.DONE, result=command.results[len(outcomes)] if command.results else "")

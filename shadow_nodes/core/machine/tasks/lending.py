@@ -1,6 +1,7 @@
 """Tasks that a bridge or a migration receives, to take them elsewhere. Since version 4.
 
 Model: such a delivery is a *loan*. It is no attempt, however it ends. If it ends with a delete, the task has *left*.
+The receipt handle says that it is a loan's, so this holds however late the delete arrives.
 Invariant: a task that has left is neither done nor failed. So its dependents wait until an operator releases them.
 """
 
@@ -32,11 +33,6 @@ def loan_of(state: State, task: Task) -> Loan:
         return Loan.NONE
     edge = state.index.dependents.after((task.key, 0))
     return Loan.AWAITED if edge is not None and edge[0] == task.key else Loan.LENT
-
-
-def was_loan(state: State, task: Task, delivery_number: int) -> bool:
-    """An earlier delivery may have been that of a consumer, which has finished late."""
-    return lends_to(state, task.consumer) and (delivery_number == task.delivery.number or not task.attempts)
 
 
 def has_left(status: Status) -> bool:

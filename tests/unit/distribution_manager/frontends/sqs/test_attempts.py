@@ -274,3 +274,31 @@ def test_a_stalled_manager_drops_a_change_whose_client_has_left(server: ShadowQ)
     call.begin(FIRST).close()
     stall.wait()
     assert state_of(server) == before
+
+
+def test_a_purge_without_etcd_spares_a_new_queue_of_the_same_name(server: ShadowQ) -> None:
+    home = server._server.clusters.default
+    etcd, call = home._coordination.cluster, Call(server, "PurgeQueue")
+    held(server)
+    etcd.available = False
+    call.ok(SECOND)
+    etcd.available = True
+    Call(server, "DeleteQueue").ok()
+    Call(server, "CreateQueue", QueueName="q").ok()
+    Call(server, "SendMessage", MessageBody="x").ok()
+    call.ok(FIRST)
+    server._run(home.queues.record_purges())
+    assert not home.queues._unrecorded_purges, "etcd alone knows it now, as for any other manager"
+    call.ok(FIRST)
+    assert len(server.messages("q")) == 1
+
+
+def test_a_bridges_late_delete_does_not_complete_a_task(server: ShadowQ) -> None:
+    Call(server, "SetQueueAttributes", Attributes={"StatusRetentionSeconds": "600"}).ok()
+    status = "Status." + Call(server, "SendMessage", MessageBody="x").ok()["MessageId"]
+    (loan,) = Call(server, "ReceiveMessage", MessageAttributeNames=["shadowq.loan"]).ok()["Messages"]
+    server.advance(31)
+    assert Call(server, "ReceiveMessage").ok()["Messages"]
+    Call(server, "DeleteMessage", ReceiptHandle=loan["ReceiptHandle"]).ok()
+    attributes = Call(server, "GetQueueAttributes", AttributeNames=[status]).ok()["Attributes"]
+    assert json.loads(attributes[status])["state"] == "moved"

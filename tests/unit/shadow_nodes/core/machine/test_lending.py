@@ -76,7 +76,7 @@ def test_dependents_of_a_task_that_has_left_wait_for_an_operator() -> None:
     early = submit(shard, "early", "first")
     batch = shard.do(BORROW)
     assert [one.loan for one in batch.messages] == [Loan.AWAITED]
-    shard.do(Delete(handles(batch)))
+    shard.do(Delete(handles(batch), loans=tuple(handles(batch))))
     late = submit(shard, "late", "first")
     shard.restart()
     assert phases(shard, "first", "early", "late") == [Phase.MOVED, Phase.BLOCKED, Phase.BLOCKED]
@@ -88,12 +88,14 @@ def test_dependents_of_a_task_that_has_left_wait_for_an_operator() -> None:
     ("version", "first", "phase"),
     [(4, BORROW, Phase.MOVED), (4, Receive(1, 1_000), Phase.DONE), (3, BORROW, Phase.DONE)],
 )
-def test_a_late_delete_counts_as_what_its_receive_was(version: int, first: Receive, phase: Phase) -> None:
+@pytest.mark.parametrize("second", [BORROW, Receive(1, 1_000)])
+def test_a_late_delete_counts_as_what_its_receive_was(version: int, first: Receive, second: Receive, phase: Phase):
     shard = shard_at(version, rules=STATUSES)
     submit(shard, "task")
     batch = shard.do(first)
     shard.now += 1_000
-    shard.do_all(BORROW, Delete(handles(batch)))
+    loans = tuple((one.key, one.delivery) for one in batch.messages if one.loan)
+    shard.do_all(second, Delete(handles(batch), loans=loans))
     assert phases(shard, "task") == [phase]
 
 
