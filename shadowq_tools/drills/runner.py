@@ -30,7 +30,7 @@ from shadowq_tools.drills.report.signature import SIGNATURE_FILE
 from shadowq_tools.drills.safety import LimitWatch, processes_up, refusals
 from shadowq_tools.drills.scenario import VERBS, Step
 from shadowq_tools.drills.surroundings import lost_members
-from shadowq_tools.local_cluster.status import missing
+from shadowq_tools.local_cluster.status import first_names, missing
 
 GIVE_BACK_TRIES: Final = 3
 DRAIN_TIMEOUT_S: Final = 60.0
@@ -218,16 +218,18 @@ class Drill:
             applied = [int(replica["applied_seq"] or 0) for replica in queue["replicas"]]
             return min(applied) >= marks.setdefault(queue["name"], max(applied))
 
-        def etcd_is_back() -> bool:
-            return not etcd_lost or etcd_lost <= {member.name for member in self._observer.etcd() if member.answers}
+        def problem() -> str:
+            if not self._served_since(returned_s):
+                return "not all clients are served"
+            if (status := self._observer.status()) is None:
+                return "no manager answers"
+            behind = [queue["name"] for queue in status["queues"] if queue["name"] in canaries and not caught_up(queue)]
+            if behind or missing(status):
+                return missing(status) or f"not up to date: {first_names(behind)}"
+            down = etcd_lost and etcd_lost - {member.name for member in self._observer.etcd() if member.answers}
+            return f"not up: {first_names(sorted(down))}" if down else ""
 
-        def is_whole(_: Status) -> bool:
-            if not self._served_since(returned_s) or (status := self._observer.status()) is None:
-                return False
-            behind = [queue for queue in status["queues"] if queue["name"] in canaries and not caught_up(queue)]
-            return not behind and not missing(status) and etcd_is_back()
-
-        self._watch_until(is_whole, "the cluster was not whole again")
+        self._watch_until(lambda _: not problem(), "the cluster was not whole again", problem)
 
     # waiting, within the limits
 
@@ -237,12 +239,12 @@ class Drill:
         while self._now_s() < until_s:
             self._watch()
 
-    def _watch_until(self, holds: Callable[[Status], bool], failure: str) -> None:
+    def _watch_until(self, holds: Callable[[Status], bool], failure: str, reason: Callable[[], str] = str) -> None:
         wait_s = self._scenario.limits.wait_s
         deadline_s = self._now_s() + wait_s
         while not holds(self._watch()):
             if self._now_s() > deadline_s:
-                raise ClusterError(f"{failure} within {wait_s:g} s")
+                raise ClusterError(f"{failure} within {wait_s:g} s: {reason()}".removesuffix(": "))
 
     def _watch(self) -> Status:
         """Waits a moment, and returns the status of the processes. Raises ClusterError if the drill must stop."""
