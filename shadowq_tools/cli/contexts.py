@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from shadowq.client.admin import ClusterError
+from shadowq.private_files import private_opener
 from shadowq.text_files import TextFileError, read_json
 from shadowq_tools.cli.arguments import DATA_DEFAULT
 
@@ -68,7 +69,7 @@ def save_contexts(contexts: Contexts) -> None:
     new = path.with_suffix(f".{os.getpid()}")
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        with open(new, "wb", opener=private_opener) as file:
             file.write(msgspec.json.format(msgspec.json.encode(contexts), indent=2) + b"\n")
         new.replace(path)
     except OSError as error:

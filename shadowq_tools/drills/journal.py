@@ -19,6 +19,7 @@ import msgspec
 from shadowq import disk
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Facts
+from shadowq.private_files import private_opener
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq_tools.drills.scenario import Scenario, Site, Step
 from shadowq_tools.local_cluster.processes import ProcessId
@@ -65,7 +66,7 @@ class Journal(msgspec.Struct):
     def save(self, folder: Path) -> None:
         """Atomic and durable. Raises OSError."""
         new = folder / f"{JOURNAL_FILE}.new"
-        with os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        with open(new, "wb", opener=private_opener) as file:
             file.write(msgspec.json.format(msgspec.json.encode(self)))
             file.flush()
             disk.sync_file(file.fileno())

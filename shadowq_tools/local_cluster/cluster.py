@@ -21,7 +21,6 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Self, cast
 
 from shadowq.admin import routes
@@ -120,9 +119,7 @@ class LocalCluster:
         self.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.stop()
 
     # members
@@ -143,8 +140,7 @@ class LocalCluster:
     @property
     def endpoints(self) -> dict[str, str]:
         """Region -> URL for SQS clients."""
-        managers = (member for member in self.state.members.values() if member.kind == "manager")
-        return {member.region: f"http://{ports.LOOPBACK}:{member.ports['client']}" for member in managers}
+        return {member.region: f"http://{ports.LOOPBACK}:{member.ports['client']}" for member in self.state.managers}
 
     @property
     def pids(self) -> dict[str, int | None]:
@@ -169,7 +165,7 @@ class LocalCluster:
         return member
 
     def state_of(self, name: str) -> ProcessState:
-        self._reap(name)
+        self.exit_status(name)  # reaps a child that has ended
         return state_of(self.member(name).process)
 
     def log_path(self, name: str) -> Path:
@@ -180,7 +176,7 @@ class LocalCluster:
     @property
     def admin(self) -> AdminClient:
         """The admin API, at whichever manager answers. Those that are dark or frozen now are asked last."""
-        managers, dark = [member for member in self.state.members.values() if member.kind == "manager"], self.dark
+        managers, dark = self.state.managers, self.dark
         managers.sort(key=lambda member: member.region in dark or state_of(member.process) is ProcessState.FROZEN)
         return self._client(managers, f"see shadowq status --data {self.data_dir}")
 
@@ -205,7 +201,7 @@ class LocalCluster:
 
     def is_upgraded(self) -> bool:
         """Whether all managers work at the newest version. A new cluster goes over to it soon after its start."""
-        managers = (name for name in self.names if self.member(name).kind == "manager")
+        managers = (manager.name for manager in self.state.managers)
         return all(self.client(name).call(routes.STATUS())["cluster_version"] == NEWEST for name in managers)
 
     def _is_linked(self, manager: str, node: str) -> bool:
@@ -227,7 +223,7 @@ class LocalCluster:
         try:
             self._spawn(name for name in self.names if self.member(name).kind != "manager")
             self.wait_ready([name for name in self.names if self.member(name).kind in {"relay", "etcd"}], timeout_s)
-            self._spawn(name for name in self.names if self.member(name).kind == "manager")
+            self._spawn(manager.name for manager in self.state.managers)
             self.wait_ready(timeout_s=timeout_s)
             self._wait_nodes_known()
         except BaseException:
@@ -385,8 +381,8 @@ class LocalCluster:
         The timeout is no error: a node that managers refuse must not keep the others from serving.
         """
         deadline = time.monotonic() + REGISTRATION_TIMEOUT_S
-        for manager in (name for name in self.names if self.member(name).kind == "manager"):
-            while self._may_lack_nodes(manager) and time.monotonic() < deadline:
+        for manager in self.state.managers:
+            while self._may_lack_nodes(manager.name) and time.monotonic() < deadline:
                 time.sleep(POLL_S)
 
     def _may_lack_nodes(self, manager: str) -> bool:
@@ -535,16 +531,14 @@ class LocalCluster:
         finally:
             self._lock.release()
 
-    def _stop_in_order(self, names: Iterable[str], timeout_s: float) -> None:
-        names = list(names)
+    def _stop_in_order(self, names: list[str], timeout_s: float) -> None:
         for kind in STOP_ORDER:
             alike = [name for name in names if self.member(name).kind == kind]
             # etcd's leader hands over before it ends, and would wait for a successor that is ending too
             for together in [[name] for name in alike] if kind == "etcd" else [alike]:
                 self._stop(together, timeout_s)
 
-    def _stop(self, names: Iterable[str], timeout_s: float) -> None:
-        names = list(names)
+    def _stop(self, names: list[str], timeout_s: float) -> None:
         for name in names:
             process = self.member(name).process
             send_signal(process, signal.SIGTERM)
@@ -567,10 +561,6 @@ class LocalCluster:
 
     def _wait_stopped(self, names: Iterable[str], timeout_s: float) -> bool:
         return wait_stopped([self.member(name).process for name in names], timeout_s)
-
-    def _reap(self, name: str) -> None:
-        if name in self._children:
-            self._children[name].poll()
 
     def _last_log_line(self, name: str) -> str:
         path = self.log_path(name)

@@ -63,8 +63,8 @@ class Commands:
             "secret-file": str(data_dir / SECRET_FILE),
         }
         if member.joins:
-            managers = (other for other in state.members.values() if other.kind == "manager")
-            options |= {"join": _addresses(state, managers, "link"), "advertise": _addresses(state, [member], "link")}
+            options["join"] = _addresses(state, state.managers, "link")
+            options["advertise"] = _addresses(state, [member], "link")
         return [sys.executable, "-m", "shadow_nodes", *_arguments(options | self._tracing)]
 
     def manager(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:

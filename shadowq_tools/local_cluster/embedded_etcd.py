@@ -20,7 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from shadowq.private_files import make_private_directory
-from shadowq_tools.local_cluster.processes import ProcessState, identify, state_of
+from shadowq_tools.local_cluster.processes import ProcessState, identify, spawn, state_of
 
 START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 5.0
@@ -225,21 +225,11 @@ class EmbeddedEtcd:
 
     def _spawn(self) -> None:
         make_private_directory(self.data_dir)
-        # etcd also reads its settings from ETCD_* variables, which the user's shell may have set for another etcd
-        environment = {key: value for key, value in os.environ.items() if not key.startswith("ETCD_")}
-        with self.log_path.open("ab") as log:
-            self._log_start = log.tell()
-            try:
-                self._process = subprocess.Popen(
-                    self._command(),
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    env=environment,
-                    start_new_session=True,  # so that Ctrl-C does not reach it
-                )
-            except OSError as error:
-                raise EmbeddedEtcdError(f"etcd cannot be run: {error}") from error
+        self._log_start = self.log_path.stat().st_size if self.log_path.exists() else 0
+        try:
+            self._process = spawn(self._command(), self.log_path, die_with_parent=False)
+        except OSError as error:
+            raise EmbeddedEtcdError(f"etcd cannot be run: {error}") from error
 
     def _command(self) -> list[str]:
         command = etcd_command(

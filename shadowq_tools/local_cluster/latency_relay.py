@@ -19,6 +19,7 @@ import sys
 from collections import deque
 from collections.abc import Iterable, Mapping
 from functools import partial
+from itertools import combinations
 from pathlib import Path
 from typing import Final, cast
 
@@ -31,7 +32,7 @@ from shadowq_tools.local_cluster import socket_owners
 from shadowq_tools.local_cluster.darkness import dark_regions
 from shadowq_tools.local_cluster.distances import link_name as link_name  # noqa: PLC0414
 from shadowq_tools.local_cluster.ports import LOOPBACK
-from shadowq_tools.local_cluster.state import RELAY, ClusterState, load_state
+from shadowq_tools.local_cluster.state import RELAY, ClusterState, load_state, replace_json
 
 log = logging.getLogger(__name__)
 
@@ -93,11 +94,9 @@ def links_on_a_line(places_ms: Mapping[str, float], **shared: float) -> dict[str
 
     ``shared`` are further fields of every ``RelayedLink``.
     """
-    regions = sorted(places_ms)
     return {
         link_name(one, other): RelayedLink(round_trip_ms=abs(places_ms[one] - places_ms[other]), **shared)  # type: ignore[arg-type]
-        for index, one in enumerate(regions)
-        for other in regions[index + 1 :]
+        for one, other in combinations(sorted(places_ms), 2)
     }
 
 
@@ -107,9 +106,7 @@ def read_plan(data_dir: Path) -> RelayPlan:
 
 def write_plan(data_dir: Path, plan: RelayPlan) -> None:
     """Replaces the file atomically. A running relay applies it within ``REREAD_S``."""
-    path, new = data_dir / RELAY_FILE, data_dir / f"{RELAY_FILE}.new"
-    new.write_bytes(msgspec.json.format(msgspec.json.encode(plan), indent=2) + b"\n")
-    new.replace(path)
+    replace_json(data_dir / RELAY_FILE, plan)
 
 
 # --- the client of a connection ------------------------------------------------------------------------------------

@@ -73,8 +73,8 @@ def add_region(state: ClusterState, region: str) -> list[str]:
     if region in state.regions:
         raise ClusterError(f"{region} is in this cluster already: choose another name")
     _check_regions([*state.regions, region])
-    taken = frozenset(port for member in state.members.values() for port in member.ports.values())
-    next_port = max(member.ports["client"] for member in state.members.values() if member.kind == "manager") + 1
+    taken = state.taken_ports
+    next_port = max(member.ports["client"] for member in state.managers) + 1
     free = ports.free_ports(3, taken)
     client = next_port if next_port not in taken and ports.is_free(next_port) else free[0]
     node = Member(f"node-{region}", "node", region, {"link": free[1]}, joins=True)
@@ -103,28 +103,26 @@ def add_stream_ports(state: ClusterState) -> None:
     taken = {
         port for member in state.members.values() for name, port in member.ports.items() if name not in STREAM_PORTS
     }
-    for member in state.members.values():
-        for name, offset in STREAM_PORTS.items() if member.kind == "manager" else ():
+    for member in state.managers:
+        for name, offset in STREAM_PORTS.items():
             port = member.ports["client"] + offset
             member.ports[name] = 0 if port > PORT_MAX or port in taken else port
 
 
 def claim_ports(state: ClusterState) -> None:
     """Replaces ports that are taken. Raises ClusterError if a manager's client port is taken."""
-    members = list(state.members.values())
-    clients = [member.ports["client"] for member in members if member.kind == "manager"]
+    clients = [member.ports["client"] for member in state.managers]
     for port in clients:
         if not ports.is_free(port):
             wanted = "another one" if len(clients) == 1 else f"{len(clients)} free ones in a row"
             raise ClusterError(f"port {port} is taken: choose {wanted} with --port")
-    for member in members:
+    for member in state.members.values():
         for name, port in member.ports.items():
             if port in clients or (port and ports.is_free(port)):
                 continue
             if member.kind == "relay" and name.endswith(":peer"):
                 raise ClusterError(f"port {port} is taken, and etcd's members need it: end the program that has it")
-            taken = frozenset(other for each in members for other in each.ports.values())
-            member.ports[name] = ports.free_ports(1, taken)[0]
+            member.ports[name] = ports.free_ports(1, state.taken_ports)[0]
 
 
 def _plan_relay(state: ClusterState) -> None:
@@ -138,8 +136,7 @@ def _plan_relay(state: ClusterState) -> None:
         "manager": ["link"],
     }
     names = [f"{member.name}:{port}" for member in state.members.values() for port in forwarded.get(member.kind, [])]
-    taken = frozenset(port for member in state.members.values() for port in member.ports.values())
-    free = ports.free_ports(len(names), taken)
+    free = ports.free_ports(len(names), state.taken_ports)
     relay.ports = {name: relay.ports.get(name, port) for name, port in zip(names, free, strict=True)}
 
 
@@ -170,7 +167,7 @@ def _check_regions(regions: list[str]) -> None:
 
 
 def _set_client_ports(state: ClusterState, port: int) -> None:
-    managers = [member for member in state.members.values() if member.kind == "manager"]
+    managers = state.managers
     if not 1 <= port <= PORT_MAX + 1 - len(managers):
         raise ClusterError(f"--port {port} is out of range for {len(managers)} ports: choose one of 1024 to 65000")
     for offset, member in enumerate(managers):

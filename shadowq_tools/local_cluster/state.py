@@ -17,6 +17,7 @@ import msgspec
 
 from shadowq.client.admin import ClusterError
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.private_files import private_opener
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.ports import LOOPBACK
@@ -67,6 +68,14 @@ class ClusterState(msgspec.Struct):
     def etcd(self) -> list[Member]:
         return [member for member in self.members.values() if member.kind == "etcd"]
 
+    @property
+    def managers(self) -> list[Member]:
+        return [member for member in self.members.values() if member.kind == "manager"]
+
+    @property
+    def taken_ports(self) -> frozenset[int]:
+        return frozenset(port for member in self.members.values() for port in member.ports.values())
+
     def reached_at(self, member: Member, port: str) -> int:
         """The port at which the other members reach this port of ``member``: the relay's, if there is one."""
         relayed = self.members[RELAY].ports if RELAY in self.members else {}
@@ -93,8 +102,13 @@ def load_state(data_dir: Path) -> ClusterState | None:
 
 
 def save_state(data_dir: Path, state: ClusterState) -> None:
-    path, new = data_dir / STATE_FILE, data_dir / f"{STATE_FILE}.new"
-    new.write_bytes(msgspec.json.format(msgspec.json.encode(state), indent=2) + b"\n")
+    replace_json(data_dir / STATE_FILE, state)
+
+
+def replace_json(path: Path, value: object) -> None:
+    """Atomic: a reader sees the old or the new file."""
+    new = path.with_name(f"{path.name}.new")
+    new.write_bytes(msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n")
     new.replace(path)
 
 
@@ -102,7 +116,7 @@ def make_secret(data_dir: Path) -> None:
     """Creates the secret that managers and nodes share, unless it exists. Only the file's owner can read it."""
     path = data_dir / SECRET_FILE
     if not path.exists():
-        with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
+        with open(path, "w", opener=private_opener) as file:
             file.write(secrets.token_hex(SECRET_BYTES) + "\n")
 
 

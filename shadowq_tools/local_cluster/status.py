@@ -159,7 +159,7 @@ def _state(part: ProcessRow) -> str:
 
 
 def running_managers(cluster: LocalCluster) -> list[Member]:
-    managers, dark = (one for one in cluster.state.members.values() if one.kind == "manager"), cluster.dark
+    managers, dark = cluster.state.managers, cluster.dark
     return [one for one in managers if cluster.state_of(one.name) is ProcessState.UP and one.region not in dark]
 
 

@@ -8,7 +8,6 @@ fingerprint, and the caller must compare that with one that it trusts.
 from __future__ import annotations
 
 import hashlib
-import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -23,6 +22,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from shadowq import disk
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Report
+from shadowq.private_files import private_opener
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.text_files import read_key_bytes
 
@@ -46,7 +46,7 @@ class Verified(NamedTuple):
 def make_key(path: Path) -> None:
     """Raises OSError, also if the file exists."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+    with open(path, "xb", opener=private_opener) as file:
         file.write(Ed25519PrivateKey.generate().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
 
 
