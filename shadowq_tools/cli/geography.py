@@ -46,7 +46,7 @@ def latency_text(report: Latency, *, with_links: bool) -> str:
     regions = report["regions"]
     pairs = {tuple(pair["regions"]): pair for pair in report["pairs"]}
     cells = {
-        (one, other): _ms(pair.get("round_trip_ms"))
+        (one, other): ms_text(pair.get("round_trip_ms"))
         for names, pair in pairs.items()
         for one, other in (names, names[::-1])
     }
@@ -69,11 +69,11 @@ def latency_text(report: Latency, *, with_links: bool) -> str:
 def _measures(row: Measures) -> list[str]:
     if "round_trip_ms" not in row:
         return ["not measured", "", "", "", ""]
-    times = [_ms(row["round_trip_ms"]), _ms(row["jitter_ms"])]
-    return [*times, f"{row['loss'] * 100:.1f} %", _ms(row["counts_ms"]), f"{row['age_s']:.0f} s"]
+    times = [ms_text(row["round_trip_ms"]), ms_text(row["jitter_ms"])]
+    return [*times, f"{row['loss'] * 100:.1f} %", ms_text(row["counts_ms"]), f"{row['age_s']:.0f} s"]
 
 
-def _ms(value: float | None) -> str:
+def ms_text(value: float | None) -> str:
     return "?" if value is None else f"{value:.1f}"
 
 
@@ -110,6 +110,6 @@ def _candidate(row: CandidateRow) -> list[str]:
         str(row["rank"] or "-"),
         row["primary"],
         ",".join(row["shadows"]) or "-",
-        *(_ms(row[name]) for name in ("clients_ms", "quorum_ms", "failover_ms", "load_ms", "score_ms")),
+        *(ms_text(row[name]) for name in ("clients_ms", "quorum_ms", "failover_ms", "load_ms", "score_ms")),
         "; ".join(notes),
     ]

@@ -29,6 +29,7 @@ from shadowq_tools.cli.diagnosis import limits
 from shadowq_tools.cli.doctor import finding_text, look_twice
 from shadowq_tools.cli.findings import Look
 from shadowq_tools.cli.flow_diagnosis import own_limits, troubles
+from shadowq_tools.cli.geography import ms_text
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import ShardOfQueue, shard_of, table
 
@@ -132,21 +133,13 @@ def explain(
     to_nodes = {way["peer"]: way for way in ways if way["manager"] == owner and way["peer_kind"] == "node"}
     states = {replica["node"]: replica["state"].replace("empty", "up") for replica in queue["replicas"]}
     states |= dict.fromkeys(queue.get("without_vote", ()), NO_VOTE)
-    replicas = sorted(
-        (
-            ReplicaTime(
-                replica["node"],
-                to_nodes[replica["node"]]["peer_region"] if replica["node"] in to_nodes else "?",
-                states[replica["node"]]
-                if replica["node"] in to_nodes or states[replica["node"]] != "up"
-                else "unmeasured",
-                to_nodes[replica["node"]].get("round_trip_ms", 0.0) if replica["node"] in to_nodes else 0.0,
-                writes.get(replica["node"]),
-            )
-            for replica in queue["replicas"]
-        ),
-        key=lambda replica: (replica.state != "up", replica.stored_ms),
-    )
+    replicas = []
+    for node in (replica["node"] for replica in queue["replicas"]):
+        link = to_nodes.get(node)
+        region, round_trip_ms = (link["peer_region"], link.get("round_trip_ms", 0.0)) if link else ("?", 0.0)
+        state = states[node] if link or states[node] != "up" else "unmeasured"
+        replicas.append(ReplicaTime(node, region, state, round_trip_ms, writes.get(node)))
+    replicas.sort(key=lambda replica: (replica.state != "up", replica.stored_ms))
     home = next((way["region"] for way in ways if way["manager"] == owner), "")
     to_owner = {home: 0.0} if home else {}
     for way in ways:
@@ -206,7 +199,7 @@ def _text(why: Why) -> str:
             replica.node,
             replica.region,
             *(
-                [f"{replica.round_trip_ms:.1f}", _ms(replica.write_ms)]
+                [f"{replica.round_trip_ms:.1f}", ms_text(replica.write_ms)]
                 if replica.state == "up"
                 else [replica.state, ""]
             ),
@@ -228,7 +221,3 @@ def _text(why: Why) -> str:
             f"open one: shadowq shards {why.queue}"
         )
     return "\n\n".join([*blocks, why.advice])
-
-
-def _ms(value: float | None) -> str:
-    return "?" if value is None else f"{value:.1f}"

@@ -56,13 +56,14 @@ def assess(facts: Facts, promises: Promises, history: History) -> Report:
     used = {call.queue for call in calls if call.kind == "send" and call.outcome == "ok"}
     reconciled = all(canary.name in drained & used for canary in facts.canaries)
     loss = _loss(messages, [call for call in calls if call.queue in drained], reconciled)
+    # a killed drill has not recorded its last calls, so the checkers would blame the cluster for their effects
+    judged = [] if facts.killed and not reconciled else calls
     checks = [
         loss,
         _recovery(facts, promises, recoveries, recovery_s),
         _failed_calls(facts, promises, calls),
         _return(facts, promises),
-        # a killed drill has not recorded its last calls, so the checkers would blame the cluster for their effects
-        *_rules([] if facts.killed and not reconciled else calls, reconciled),
+        *(_rule(name, promised, rule, judged, reconciled) for name, (promised, rule) in RULES.items()),
         _replicas(facts),
         _carried_out(facts),
     ]
@@ -271,10 +272,6 @@ def _return(facts: Facts, promises: Promises) -> Check:
     measured = f"{max(times):.1f} s" if shown else f"more than {max(times):.1f} s" if problems else NOT_MEASURED
     promised = f"The cluster is whole within {promises.return_s:g} s of the order to return"
     return _check("return", promised, measured, problems, shown)
-
-
-def _rules(calls: list[RecordedCall], reconciled: bool) -> Iterator[Check]:
-    return (_rule(name, promised, rule, calls, reconciled) for name, (promised, rule) in RULES.items())
 
 
 def _rule(name: str, promised: str, rule: Rule, calls: list[RecordedCall], shown: bool) -> Check:
