@@ -36,8 +36,9 @@ class DiskSpace(NamedTuple):
 
 
 def space_of_directory(path_dir: Path) -> DiskSpace:
+    """As ``df`` counts: reserved blocks are neither used nor free."""
     usage = shutil.disk_usage(path_dir)
-    return DiskSpace(usage.free, usage.total)
+    return DiskSpace(usage.free, usage.used + usage.free or usage.total)
 
 
 def space_of_database(size_bytes: int, bytes_max: int | None) -> DiskSpace:

@@ -132,6 +132,10 @@ def _newcomer(
     taken = {site.region for site in staying}
     barred = {*situation.members, *situation.retiring, situation.record.learner}
     free = free_sites(situation.sites, barred, taken, preferences)
+    if not free and situation.missing and situation.record.learner in {"", *situation.gone}:
+        # a tenth of a disk may be plenty. Only the node's own report of a shortage leaves a queue without its replica
+        tight = [msgspec.structs.replace(site, disk_free=1.0) for site in situation.sites]
+        free = free_sites(tight, barred, taken, preferences)
     if not free:
         return None
     count = min(max(situation.count, len(taken) + 1), len(taken) + len({site.region for site in free}))

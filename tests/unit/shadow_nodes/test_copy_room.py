@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
 from shadow_nodes.copy_room import FORGET_SECONDS, REST_SECONDS_MAX, REST_SECONDS_MIN, CopyRoom, Rests
-from shadow_nodes.load_meter import DiskSpace
+from shadow_nodes.load_meter import DiskSpace, space_of_directory
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
 
@@ -23,6 +25,12 @@ def test_a_copy_stops_while_there_is_room_unless_it_is_small(free_mib: int, left
         free_mib -= 1
     with pytest.raises(NoRoomError):
         room.take(claim, CHUNK)
+
+
+def test_reserved_blocks_do_not_count_as_used(monkeypatch, tmp_path):
+    usage = shutil.disk_usage(tmp_path)._replace(total=250, used=60, free=20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    assert space_of_directory(tmp_path) == DiskSpace(20, 80)
 
 
 def test_of_two_copies_that_do_not_fit_together_only_one_begins() -> None:

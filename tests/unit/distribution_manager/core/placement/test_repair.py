@@ -61,12 +61,21 @@ def situation(
     retiring: str = "",
     nodes: str = "abcdef",
     unfit: str = "",
+    full: str = "",
 ) -> Situation:
     record = ShardRecord(
         primary=members[0], replicas=tuple(ReplicaId(node=node, incarnation="1") for node in members), learner=learner
     )
     sites = [
-        Site(node, node, "1", reachable=node not in gone, disk_free=0.0 if node in unfit else 1.0) for node in nodes
+        Site(
+            node,
+            node,
+            "1",
+            reachable=node not in gone,
+            disk_free=0.05 if node in unfit else 1.0,
+            short_of="disk" * (node in full),
+        )
+        for node in nodes
     ]
     return Situation(record, count, frozenset(gone), frozenset(well), frozenset(retiring), sites)
 
@@ -87,6 +96,10 @@ def situation(
         (situation("abc", 3, gone="c", learner="d", unfit="d"), AddLearner("e")),
         (situation("abc", 3, gone="c", learner="d", well="abd"), PromoteLearner("c")),
         (situation("abc", 3, well="abc", learner="d"), DropLearner()),
+        (situation("a", 3, nodes="abc", unfit="abc"), AddLearner("b")),
+        (situation("a", 3, nodes="abc", unfit="abc", learner="b"), None),
+        (situation("a", 3, nodes="abc", unfit="abc", full="bc"), None),
+        (situation("abc", 3, gone="c", unfit="def"), AddLearner("d")),
         (situation("abc", 5), AddLearner("d")),
         (situation("abc", 5, learner="d", well="abcd"), PromoteLearner("")),
         (situation("abcd", 5, gone="b", nodes="abcde"), AddLearner("e")),
