@@ -87,7 +87,7 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     ("rebalance", lambda out: "steps" in out),
     ("upgrade", lambda out: out["version"] == out["newest"]),
     ("upgrade --finish", lambda out: out["shards_behind"] == 0),
-    ("restored", lambda out: not any(out.values())),
+    ("restored", lambda out: not (out["waiting"] or out["unlisted"]) and out["verdicts"][0]["state"] == "available"),
     ("recover", lambda out: not out["plan"]["queues"]),
     "openssl rand -hex 32 > backup.key",
     ("backup create backups --key-file backup.key", lambda out: out["queues"]["orders-again"] == 3),
