@@ -35,8 +35,8 @@ from benchmarks.peers import Rabbit
 from benchmarks.queues import BODY
 from benchmarks.spawning import HOST, Absent, end, spawn
 from benchmarks.worker_programs import CELERY_QUEUE, celery_app
-from shadowq.contrib.managers import Address, Managers
 from shadowq.contrib.queues import UNIQUE_S, Queues
+from shadowq.contrib.sqs_client import Address, SqsClient
 from shadowq_tools.local_cluster.cluster import LocalCluster
 
 HOME = "b"
@@ -57,7 +57,7 @@ def near(folder: Path) -> Iterator[dict[str, str]]:
     with LocalCluster(folder / "shadowq", port=0) as cluster, asyncio.Runner() as runner:
         rabbit, region = Rabbit(), cluster.regions[0]
         url = cluster.endpoints[region].replace("http", "shadowq")
-        Queues(Managers(Address.parse(url)), {"PreferredPrimaryRegion": region}).create(CELERY_QUEUE)
+        Queues(SqsClient(Address.parse(url)), {"PreferredPrimaryRegion": region}).create(CELERY_QUEUE)
         try:
             runner.run(rabbit.start(folder))
             yield {"ShadowQ": url, "RabbitMQ": rabbit.url}
@@ -75,7 +75,7 @@ def distant(folder: Path) -> Iterator[dict[str, str]]:
                 wait_until(processes, step)
         url, as_usual = f"shadowq://{ADDRESS[HOME]}:{SQS_PORT}", {"UniqueSeconds": str(UNIQUE_S)}
         with network.at(HOME):
-            Managers(Address.parse(url)).call("SetQueueAttributes", QueueUrl=CELERY_QUEUE, Attributes=as_usual)
+            SqsClient(Address.parse(url)).call("SetQueueAttributes", QueueUrl=CELERY_QUEUE, Attributes=as_usual)
             yield {"ShadowQ": url, "RabbitMQ": peers.amqp_url(HOME)}
 
 

@@ -36,8 +36,39 @@ MODULES: Final = {
     "shadowq_tools.bridge.outbound": "shadowq_tools.bridge.to_kafka",
     "shadowq_tools.local_cluster.delayed_cluster": "shadowq_tools.local_cluster.relayed_cluster",
     "shadowq_tools.local_cluster.relay": "shadowq_tools.local_cluster.latency_relay",
+    # of release 0.3
+    "shadowq.client.suspects": "shadowq.client.poison_tasks",
+    "shadowq.contrib.inbox": "shadowq.contrib.prefetch",
+    "shadowq.contrib.leases": "shadowq.contrib.lease_renewal",
+    "shadowq.contrib.managers": "shadowq.contrib.sqs_client",
+    "shadowq.contrib.traces": "shadowq.client.tracing",
+    "shadowq.worker.background": "shadowq.worker.fork_safety",
+    "shadowq.worker.failures": "shadowq.worker.outcomes",
+    "shadowq.worker.leases": "shadowq.worker.heartbeats",
+    "shadowq.worker.link": "shadowq.worker.work_stream",
+    "shadowq.worker.managers": "shadowq.worker.channels",
+    "shadowq.worker.outputs": "shadowq.worker.jobs",
+    "shadowq.worker.places": "shadowq.worker.concurrency",
+    "shadowq.worker.recalls": "shadowq.worker.stream_recovery",
+    "shadowq.worker.tracing": "shadowq.client.tracing",
+    "shadowq_tools.bridge.route": "shadowq_tools.bridge.kafka_route",
+    "shadowq_tools.bridge.sqs.budget": "shadowq_tools.bridge.sqs.memory_budget",
+    "shadowq_tools.bridge.sqs.routes": "shadowq_tools.bridge.sqs.preflight",
+    "shadowq_tools.bridge.sqs.targets": "shadowq_tools.bridge.sqs.target_failover",
+    "shadowq_tools.proxy.budget": "shadowq_tools.proxy.memory_budget",
+    "shadowq_tools.proxy.managers": "shadowq_tools.proxy.forwarding",
 }
 """Each with all that is in it. The first that matches counts."""
+
+CLASSES: Final = {
+    "shadowq.contrib.leases": {"Leases": "LeaseRenewer"},
+    "shadowq.contrib.managers": {"Managers": "SqsClient"},
+    "shadowq.worker.leases": {"Leases": "Reports"},
+    "shadowq.worker.managers": {"Managers": "Channels"},
+    "shadowq.worker.places": {"Places": "Slots"},
+    "shadowq_tools.proxy.managers": {"Managers": "Forwarder"},
+}
+"""Renamed along with these modules."""
 
 METRICS: Final = {
     "shadowq_owned_shards": "shadowq_queues_owned",
@@ -77,4 +108,6 @@ class MovedModules:
 
     def exec_module(self, module: ModuleType) -> None:
         assert module.__spec__ is not None
-        sys.modules[module.__name__] = import_module(module.__spec__.loader_state)
+        successor = sys.modules[module.__name__] = import_module(module.__spec__.loader_state)
+        for former, present in CLASSES.get(module.__name__, {}).items():
+            setattr(successor, former, getattr(successor, present))

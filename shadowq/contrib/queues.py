@@ -17,9 +17,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from shadowq.client.tracing import current_trace
 from shadowq.contrib.connections import HangUp
-from shadowq.contrib.managers import TIMEOUT_S, Managers, NoSuchQueueError, RefusedError, UnavailableError
-from shadowq.contrib.traces import current_trace
+from shadowq.contrib.sqs_client import TIMEOUT_S, NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 
 BATCH_MAX: Final = 10
 NAME_CHARACTERS_MAX: Final = 80
@@ -60,7 +60,7 @@ class Delivery:
 class Queues:
     """Methods take names that ``name_for`` has made. They raise RefusedError or UnavailableError."""
 
-    def __init__(self, managers: Managers, attributes: Mapping[str, object]) -> None:
+    def __init__(self, managers: SqsClient, attributes: Mapping[str, object]) -> None:
         """``attributes``: for the queues that it creates."""
         self.managers = managers
         self._attributes = {RETENTION: RETENTION_S_MAX, "UniqueSeconds": UNIQUE_S, **attributes}

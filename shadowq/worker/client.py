@@ -15,15 +15,15 @@ import grpc
 
 from shadowq.client.attempts import invocation_headers
 from shadowq.client.redirect import GRPC_REDIRECT
+from shadowq.client.tracing import span
 from shadowq.quoting import excerpt
 from shadowq.settings import variable
 from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
-from shadowq.worker.managers import ClientError, Manager, Managers, client_error
+from shadowq.worker.channels import Channels, ClientError, Manager, client_error
 from shadowq.worker.task import text_of
 from shadowq.worker.tokens import Key, key_from_environment
-from shadowq.worker.tracing import span
 
 LOCAL_MANAGERS = "127.0.0.1:9724,127.0.0.1:9725,127.0.0.1:9726"
 """Those of ``shadowq up``."""
@@ -163,16 +163,16 @@ class Client:
         patience_s: float = PATIENCE_S,
     ) -> None:
         self.target = Target.of(managers, key, ca_file, patience_s)
-        self._managers = Managers(self.target.managers, self.target.key, self.target.ca_file)
+        self._managers = Channels(self.target.managers, self.target.key, self.target.ca_file)
         self._patience_s = patience_s
-        self._redirected: tuple[str, Managers] | None = None
+        self._redirected: tuple[str, Channels] | None = None
 
     @property
-    def managers(self) -> Managers:
+    def managers(self) -> Channels:
         if not (address := variable(GRPC_REDIRECT)):
             return self._managers
         if self._redirected is None or self._redirected[0] != address:
-            self._redirected = address, Managers([address], None, None)
+            self._redirected = address, Channels([address], None, None)
         return self._redirected[1]
 
     async def __aenter__(self) -> Self:

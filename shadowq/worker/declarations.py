@@ -15,8 +15,8 @@ from hashlib import sha256
 from itertools import takewhile
 
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX
+from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, NewTask
-from shadowq.worker.managers import ClientError
 
 SCHEDULE_PREFIX = "Schedule.function-"
 DEAD_LETTER_RETENTION_S = 14 * 86_400

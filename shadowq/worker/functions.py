@@ -16,10 +16,10 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from shadowq.quoting import excerpt
 from shadowq.v1 import FUNCTION, FUNCTIONS
-from shadowq.worker.background import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
 from shadowq.worker.declarations import SCHEDULE_PREFIX, Declaration, names_in
+from shadowq.worker.fork_safety import Call
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, NotHere, check_function, check_range
 from shadowq.worker.jobs import Job
 from shadowq.worker.signatures import Signature, json_text, read_body

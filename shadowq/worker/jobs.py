@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Generic, TypeVar, cast
+from typing import Generic, NoReturn, TypeVar, cast
 
 from shadowq.protocol.errors import ShadowQError
 from shadowq.worker.blocking import BlockingClient, run_async
 from shadowq.worker.client import Client, Status
-from shadowq.worker.outputs import Output
+
+MISUSE = "job.output has no value here: pass it to submit as a whole argument, or in a list of only outputs"
 
 R_co = TypeVar("R_co", covariant=True)
 
@@ -71,3 +72,27 @@ class Job(Generic[R_co]):
         if status.state != "done":
             raise TaskFailed(status)
         return self._decode(status.result)
+
+
+class Output:
+    """Stands for a result among the next task's arguments. Type checkers take it for that, so other uses must fail."""
+
+    def __init__(self, queue: str, group: str, task: str) -> None:
+        self._origin = queue, group, task
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(MISUSE)
+
+    def _refuse(self, *_: object) -> NoReturn:
+        raise TypeError(MISUSE)
+
+    __bool__ = __str__ = __iter__ = __getitem__ = __eq__ = __hash__ = _refuse
+
+
+def task_of(output: Output, queue: str, group: str) -> str:
+    """Its task's id, for a task of this queue and group. Raises TypeError."""
+    its_queue, its_group, task = output._origin
+    if (its_queue, its_group) != (queue, group):
+        where = f"queue {its_queue}" if its_queue != queue else f"group {its_group!r}"
+        raise TypeError(f"it is the output of a task of {where}, but steps must share their queue and group")
+    return task

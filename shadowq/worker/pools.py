@@ -27,7 +27,7 @@ from queue import SimpleQueue
 from typing import Any
 
 from shadowq.worker.current import TARGET, TASK
-from shadowq.worker.failures import traceback_of
+from shadowq.worker.outcomes import traceback_of
 from shadowq.worker.process_logs import forward_logs, log_levels
 from shadowq.worker.task import Task, unstorable
 

@@ -14,25 +14,22 @@ import os
 import re
 import socket
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
-from shadowq import v1
-from shadowq.client.suspects import is_suspect
+from shadowq.client.poison_tasks import is_suspect
+from shadowq.client.tracing import is_traced, span
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.v1.texts import fitted
+from shadowq.worker import outcomes
+from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client
+from shadowq.worker.concurrency import STALLED_S, Held, Slots
 from shadowq.worker.current import TARGET, TASK
-from shadowq.worker.failures import failure_of
 from shadowq.worker.handler import Handler, NotHere
-from shadowq.worker.leases import Lease
-from shadowq.worker.link import Link
-from shadowq.worker.managers import ClientError
-from shadowq.worker.places import STALLED_S, Held, Places
+from shadowq.worker.heartbeats import Lease
 from shadowq.worker.pools import Processes, Threads
-from shadowq.worker.task import Fail, Retry, Task, short_text_of, unstorable
-from shadowq.worker.tracing import is_traced, span
+from shadowq.worker.task import Task
+from shadowq.worker.work_stream import Link
 
 if TYPE_CHECKING:
     from shadowq.worker.worker import Worker
@@ -42,7 +39,6 @@ GIVE_BACK_S = 4.0
 IDLE_LOOK_S = 0.01
 PASS_ON_S = 5
 """The delay of a task that is left to other workers. Without one, it would come right back."""
-NO_ATTEMPT_LEFT = "no attempt is left"
 
 Next = Callable[[Task], Awaitable[object]]
 Middleware = Callable[[Task, Next], Awaitable[object]]
@@ -65,8 +61,8 @@ class Run:
         self._over = asyncio.Event()
         self._threads = Threads()
         self._processes = Processes(self._threads)
-        self._places = Places(worker.concurrency, worker.processes)
-        self._links = self._places.links.values()
+        self._slots = Slots(worker.concurrency, worker.processes)
+        self._links = self._slots.links.values()
 
     async def run(self) -> None:
         self._preparing = asyncio.create_task(self._queues())
@@ -81,11 +77,11 @@ class Run:
 
     async def _work(self, queues: list[str]) -> None:
         for process in {self._worker.handlers[queue].process for queue in queues} or {False}:
-            self._places.links[process] = self._link(queues, process)
+            self._slots.links[process] = self._link(queues, process)
         links = [asyncio.create_task(link.run()) for link in self._links]
         ended = asyncio.create_task(asyncio.wait(links, return_when=asyncio.FIRST_EXCEPTION))
         ended.add_done_callback(lambda _: self._over.set())
-        looking = asyncio.create_task(self._places.keep_looking())
+        looking = asyncio.create_task(self._slots.keep_looking())
         try:
             if self._failures is not None:
                 await self._until_idle(queues)
@@ -132,7 +128,7 @@ class Run:
             {queue: handlers[queue].weight for queue in queues if handlers[queue].process == process},
             name=re.sub(r"[^!-~]", "", f"{socket.gethostname():.100}:{os.getpid()}"),
             heartbeat_s=self._worker.heartbeat_s,
-            room=partial(self._places.room, process),
+            room=partial(self._slots.room, process),
             take=self._take,
             refused=self._refused,
         )
@@ -140,7 +136,7 @@ class Run:
     def _refused(self, error: ClientError) -> None:
         self._refusal = self._refusal or error
         if not self._stopping:
-            if self._places.held:
+            if self._slots.held:
                 log.error("stopping, within %g s: %s", self._worker.grace_s, error)
             self._stop()
 
@@ -151,7 +147,7 @@ class Run:
         self._loop.call_later(0 if self._stopping else self._worker.grace_s, self._over.set)
         self._stopping = True
         self._preparing.cancel()
-        self._places.give_back_waiting()
+        self._slots.give_back_waiting()
         for link in self._links:
             link.stop()
 
@@ -168,7 +164,7 @@ class Run:
         self._over.set()
         self._stop()
         self._threads.close()
-        tasks = [held.running for held in self._places.held]
+        tasks = [held.running for held in self._slots.held]
         for running in tasks:
             running.cancel()
         try:
@@ -188,7 +184,7 @@ class Run:
         deadline_s = None
         if given.HasField("time_left"):
             deadline_s = self._loop.time() + given.time_left.ToMilliseconds() / 1000
-        held, leases = Held(task, given.receipt, handler.process), self._places.links[handler.process].leases
+        held, leases = Held(task, given.receipt, handler.process), self._slots.links[handler.process].leases
         if task.queue in self._worker.queues:
             handler = self._worker.queues[task.queue].handler_of(task)
         exhausted = handler.is_exhausted(task.attempt, given.lost_attempts)
@@ -197,40 +193,40 @@ class Run:
         lease = Lease(task.queue, held.receipt, partial(_lost, held))
         task.on_save = lambda progress: self._loop.call_soon_threadsafe(leases.save, lease, progress)
         leases.add(lease)
-        self._places.add(held, suspect=suspect and not exhausted)
+        self._slots.add(held, suspect=suspect and not exhausted)
         self._taken += 1
         held.running.add_done_callback(lambda _: leases.finish(lease, self._finish(handler, held)))
         if self._over.is_set():
             held.running.cancel()
 
     def _finish(self, handler: Handler, held: Held) -> pb.Report:
-        self._places.remove(held)
+        self._slots.remove(held)
         held.task.on_save = None  # a reference cycle, which would keep the body until the next garbage collection
         if not held.began:
-            return _unstarted(PASS_ON_S if held.passed_on else 0)
+            return outcomes.unstarted(PASS_ON_S if held.passed_on else 0)
         if held.running.cancelled() or held.running.exception() is not None:
             if self._over.is_set():
-                return _retry(0, pb.Failure(error="interrupted: its worker has stopped"))
-            return _retry(handler.backoff.after(held.task.attempt), pb.Failure(error="interrupted"))
+                return outcomes.retry(0, pb.Failure(error="interrupted: its worker has stopped"))
+            return outcomes.retry(handler.backoff.after(held.task.attempt), pb.Failure(error="interrupted"))
         return held.running.result()
 
     async def _outcome(self, handler: Handler, held: Held, deadline_s: float | None) -> pb.Report:
-        await self._places.take_place(held)
+        await self._slots.acquire(held)
         try:
-            return _done(await self._attempt(handler, held.task, deadline_s))
+            return outcomes.done(await self._attempt(handler, held.task, deadline_s))
         except NotHere as reason:
             if self._loop.time() >= self._quiet_until_s:
                 self._quiet_until_s = self._loop.time() + STALLED_S
                 log.warning("%s: its tasks wait for a worker that has it", reason)
-            return _unstarted(PASS_ON_S)
+            return outcomes.unstarted(PASS_ON_S)
         except BaseException as error:
             if _is_interruption(error):
                 raise
             if self._failures is not None:
                 self._failures.append(error)
-            return _failed(handler, held.task, error)
+            return outcomes.failed(handler, held.task, error)
         finally:
-            self._places.leave_place(held)
+            self._slots.release(held)
 
     async def _attempt(self, handler: Handler, task: Task, deadline_s: float | None) -> object:
         if handler.prepare is not None:
@@ -275,43 +271,10 @@ def _through(middleware: Middleware, call_next: Next, task: Task) -> Awaitable[o
     return middleware(task, call_next)
 
 
-def _done(result: object) -> pb.Report:
-    report = pb.Report()
-    try:
-        report.done.result = "" if result is None else short_text_of(result)
-    except (TypeError, ValueError, RecursionError) as error:
-        raise unstorable(error) from None
-    return report
-
-
-def _failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:
-    if isinstance(error, Fail):
-        log.warning("task %s of %s has failed permanently: %s", task.id, task.queue, error)
-        return pb.Report(failed=pb.Failed(reason=fitted(str(error), v1.TEXT_BYTES_MAX), failure=failure_of(error)))
-    delay_s = handler.backoff.after(task.attempt)
-    if not isinstance(error, Retry):
-        log.error("attempt %d at task %s of %s has failed", task.attempt, task.id, task.queue, exc_info=error)
-    elif error.delay_s is not None:
-        delay_s = error.delay_s
-    if 0 < handler.attempts <= task.attempt:
-        return pb.Report(failed=pb.Failed(reason=NO_ATTEMPT_LEFT, failure=failure_of(error)))
-    return _retry(delay_s, failure_of(error))
-
-
 async def _give_up(held: Held) -> pb.Report:
     held.began = True
-    log.warning("task %s of %s has failed permanently: %s", held.task.id, held.task.queue, NO_ATTEMPT_LEFT)
-    return pb.Report(failed=pb.Failed(reason=NO_ATTEMPT_LEFT))
-
-
-def _unstarted(delay_s: int) -> pb.Report:
-    return pb.Report(retry=pb.Retry(unstarted=True, delay={"seconds": delay_s}))
-
-
-def _retry(delay_s: float, failure: pb.Failure) -> pb.Report:
-    report = pb.Report(retry=pb.Retry(failure=failure))
-    report.retry.delay.FromTimedelta(timedelta(seconds=delay_s))
-    return report
+    log.warning("task %s of %s has failed permanently: %s", held.task.id, held.task.queue, outcomes.NO_ATTEMPT_LEFT)
+    return pb.Report(failed=pb.Failed(reason=outcomes.NO_ATTEMPT_LEFT))
 
 
 def _lost(held: Held, reason: str) -> None:

@@ -16,8 +16,7 @@ import msgspec
 
 from shadowq.quoting import excerpt
 from shadowq.v1.texts import NOT_TEXT
-from shadowq.worker.jobs import Job
-from shadowq.worker.outputs import MISUSE, Output, task_of
+from shadowq.worker.jobs import MISUSE, Job, Output, task_of
 from shadowq.worker.task import Fail, unstorable
 
 _BAD_VALUE = (TypeError, ValueError, RecursionError, msgspec.MsgspecError)

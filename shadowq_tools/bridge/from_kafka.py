@@ -27,8 +27,8 @@ from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge import metrics
 from shadowq_tools.bridge.kafka import TIMEOUT_S, BridgeError, Kafka, Topic
+from shadowq_tools.bridge.kafka_route import IDLE_S, Route
 from shadowq_tools.bridge.records import Envelope, Header, Record, note_for, to_message
-from shadowq_tools.bridge.route import IDLE_S, Route
 
 POLL_S: Final = 1.0
 """An idle route looks at its topic and its queue this often."""

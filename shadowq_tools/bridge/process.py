@@ -16,7 +16,7 @@ from shadowq.protocol.errors import ConfigError
 
 if TYPE_CHECKING:
     from shadowq_tools.bridge.kafka import Kafka
-    from shadowq_tools.bridge.route import Route
+    from shadowq_tools.bridge.kafka_route import Route
 
 SIGNAL_DELAY_S_MAX: Final = 0.5
 """A signal that another thread has got is handled only when the main thread wakes."""

@@ -21,8 +21,8 @@ from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Fetch
 from shadowq.protocol.commands import OutboxMessage
 from shadowq.protocol.ids import message_id
 from shadowq_tools.bridge.kafka import TIMEOUT_S, BridgeError
+from shadowq_tools.bridge.kafka_route import IDLE_S, Route
 from shadowq_tools.bridge.records import to_record
-from shadowq_tools.bridge.route import IDLE_S, Route
 
 ID_HEADER: Final = "sqs.message-id"
 STUCK_S: Final = 30.0

@@ -131,8 +131,8 @@ def _run_sqs(options: argparse.Namespace) -> int:
     _check_no_cycle(inbound, [(queue, url) for queue, urls in options.to_sqs for url in urls], "")
     need_extra()
     from shadowq_tools.bridge import process  # noqa: PLC0415 - slow to import
+    from shadowq_tools.bridge.sqs.preflight import checked_routes  # noqa: PLC0415 - needs the extra
     from shadowq_tools.bridge.sqs.route import Rules  # noqa: PLC0415
-    from shadowq_tools.bridge.sqs.routes import checked_routes  # noqa: PLC0415 - needs the extra
 
     log_to_stderr("INFO", LOG_LINES_PER_SECOND, as_text=not options.json)
     rules, stop = Rules(options.visibility_timeout, options.depth_max), Event()

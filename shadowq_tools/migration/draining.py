@@ -15,8 +15,8 @@ from typing import Final
 
 from shadowq.protocol.limits import MIB
 from shadowq_tools.bridge.process import run_threads
-from shadowq_tools.bridge.sqs.budget import Budget
 from shadowq_tools.bridge.sqs.ends import End, EndError
+from shadowq_tools.bridge.sqs.memory_budget import Budget
 from shadowq_tools.bridge.sqs.route import Route, Rules
 
 POLL_S: Final = 1.0

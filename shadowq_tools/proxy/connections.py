@@ -20,7 +20,7 @@ from shadowq.net.name_resolution import Resolver
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import KIB, MIB
-from shadowq_tools.proxy.budget import Share
+from shadowq_tools.proxy.memory_budget import Share
 from shadowq_tools.proxy.sqs import Answer, Fields
 
 ANSWER_BYTES_MAX: Final = 64 * MIB

@@ -21,11 +21,11 @@ from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import KIB
 from shadowq_tools.proxy import sqs
-from shadowq_tools.proxy.budget import CALL_BYTES, Budget, Share
 from shadowq_tools.proxy.config import ProxyConfig
 from shadowq_tools.proxy.connections import PIECE_BYTES, Connections, Request, end_to_end
-from shadowq_tools.proxy.heads import HeadGuard
-from shadowq_tools.proxy.managers import Managers, UnansweredError
+from shadowq_tools.proxy.forwarding import Forwarder, UnansweredError
+from shadowq_tools.proxy.header_limits import HeadGuard
+from shadowq_tools.proxy.memory_budget import CALL_BYTES, Budget, Share
 
 CONNECTIONS_MAX: Final = 4096
 TARGET_BYTES_MAX: Final = 32 * KIB
@@ -56,7 +56,7 @@ class Proxy:
         self._config = config
         self._budget = budget or Budget()
         self._connections = Connections(config.tls())
-        self._managers = Managers(config.endpoints, self._connections)
+        self._forwarder = Forwarder(config.endpoints, self._connections)
         self._health = HealthListener(self)
         self._listener: asyncio.Server | None = None
         self._stopping = False
@@ -103,14 +103,14 @@ class Proxy:
             self._listener.close()
         await self._runner.cleanup()
         await self._health.stop()
-        await self._managers.close()
+        await self._forwarder.close()
         await self._connections.close()
 
     def not_alive(self) -> str:
-        return "it no longer watches its endpoints" if self._managers.watching.done() else ""
+        return "it no longer watches its endpoints" if self._forwarder.watching.done() else ""
 
     def not_ready(self) -> str:
-        return "this proxy is stopping" if self._stopping else self._managers.not_ready()
+        return "this proxy is stopping" if self._stopping else self._forwarder.not_ready()
 
     def _accept(self) -> asyncio.Protocol:
         server = self._runner.server
@@ -158,7 +158,7 @@ class Proxy:
         action = sqs.action_of(request.headers, url.raw_query_string, body)
         passed_on = Request(request.method, url.raw_path, url.raw_query_string, fields, body)
         try:
-            answer = await self._managers.call(passed_on, share, idempotent=action in sqs.IDEMPOTENT)
+            answer = await self._forwarder.call(passed_on, share, idempotent=action in sqs.IDEMPOTENT)
         except UnansweredError as error:
             raise _RefusedError(503, "ServiceUnavailable", printable(str(error))) from error
         return sqs.with_urls_at(request.headers.get("host", ""), answer) if action in sqs.WITH_QUEUE_URLS else answer

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
-from shadowq.contrib.managers import Address, Managers
 from shadowq.contrib.queues import Queues
+from shadowq.contrib.sqs_client import Address, SqsClient
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
@@ -80,7 +80,7 @@ class Workers:
 
 
 def queues_at(url: str) -> Queues:
-    return Queues(Managers(Address.parse(url)), {})
+    return Queues(SqsClient(Address.parse(url)), {})
 
 
 def is_empty(queues: Queues, queue: str) -> bool:

@@ -21,7 +21,7 @@ from kombu import pools
 from kombu.exceptions import EncodeError, OperationalError
 
 from shadowq.contrib.celery.store import LIFETIMES, QUEUE, VALUE_BYTES_MAX
-from shadowq.contrib.managers import Managers, UnavailableError
+from shadowq.contrib.sqs_client import SqsClient, UnavailableError
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.distances import Distances
@@ -136,7 +136,7 @@ def test_a_lifetime_may_be_a_string_but_must_be_a_number(url: str) -> None:
 
 def test_a_bare_200_is_no_proof_of_a_result(app: Celery, monkeypatch: pytest.MonkeyPatch) -> None:
     app.backend.set("key", b"first")
-    monkeypatch.setattr(Managers, "call", lambda *_, **__: {})
+    monkeypatch.setattr(SqsClient, "call", lambda *_, **__: {})
     for call in (lambda: app.backend.set("key", b"second"), lambda: app.backend.get("key")):
         with pytest.raises(OperationalError, match="not from an SQS endpoint"):
             call()
@@ -165,16 +165,16 @@ def test_tasks_that_end_together_send_one_body(dev: ShadowQ, app: Celery) -> Non
 def test_a_death_or_an_outage_at_any_call_loses_no_body(
     dev: ShadowQ, app: Celery, monkeypatch: pytest.MonkeyPatch, failure: type[BaseException]
 ) -> None:
-    real_call, countdown, counts = Managers.call, -1, []
+    real_call, countdown, counts = SqsClient.call, -1, []
 
-    def call(managers: Managers, action: str, **request: Any) -> Any:
+    def call(managers: SqsClient, action: str, **request: Any) -> Any:
         nonlocal countdown
         countdown -= 1
         if countdown == 0:
             raise failure
         return real_call(managers, action, **request)
 
-    monkeypatch.setattr(Managers, "call", call)
+    monkeypatch.setattr(SqsClient, "call", call)
     monkeypatch.setattr("shadowq.contrib.celery.backend.RETRY_PAUSE_S", 0)
     app.send_task("connects", [None])
     for step in itertools.count(1):

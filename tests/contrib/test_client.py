@@ -9,8 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from shadowq.contrib.leases import Leases
-from shadowq.contrib.managers import Address
+from shadowq.contrib.lease_renewal import LeaseRenewer
+from shadowq.contrib.sqs_client import Address
 from shadowq_dev.settings import ANY_PORT, Settings
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.ports import free_ports
@@ -85,7 +85,7 @@ def test_a_delay_may_be_longer_than_the_queue_allows(dev: ShadowQ, url: str, mon
 
 def test_a_message_that_comes_back_to_its_holder_does_not_run_twice(dev: ShadowQ, url: str) -> None:
     queues = queues_at(url)
-    leases = Leases(queues.managers, 600)
+    leases = LeaseRenewer(queues.managers, 600)
     queues.create("q")
     queues.send("q", "x", {})
     (held,) = leases.hold(queues.receive("q", 1, 600))

@@ -14,9 +14,9 @@ import pytest
 from kombu import Connection, Queue
 
 from shadowq.contrib.kombu.topology import EXPIRY_S_MIN
-from shadowq.contrib.leases import Leases
-from shadowq.contrib.managers import UnavailableError
+from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.queues import DUE
+from shadowq.contrib.sqs_client import UnavailableError
 from shadowq_dev.testing import ShadowQ
 from tests.contrib.conftest import queues_at
 from tests.waiting import wait_for
@@ -54,7 +54,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def relay(dev: ShadowQ, url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Relay]:
-    monkeypatch.setattr("shadowq.contrib.managers.ROUND_PAUSES_S", (0,))
+    monkeypatch.setattr("shadowq.contrib.sqs_client.ROUND_PAUSES_S", (0,))
     queues_at(url).create("q")
     with Relay(dev.url.removeprefix("http://")) as server:
         threading.Thread(target=server.serve_forever, args=[0.02]).start()
@@ -89,7 +89,7 @@ def test_renewals_go_on_after_a_call_was_forbidden(relay: Relay) -> None:
     queues, renewal = queues_at(relay.url), "ChangeMessageVisibilityBatch"
     relay.instead[renewal] = 403, "AccessDeniedException"
     queues.send("q", "x", {})
-    with contextlib.closing(Leases(queues.managers, 2)) as leases:
+    with contextlib.closing(LeaseRenewer(queues.managers, 2)) as leases:
         leases.hold(queues.receive("q", 1, 60))
         wait_for(lambda: relay.actions.count(renewal) > 1, WAIT_S)
 

@@ -15,7 +15,7 @@ from celery import Celery
 from kombu import Connection, Exchange, Queue
 
 from shadowq.contrib.kombu import events
-from shadowq.contrib.managers import Managers, UnavailableError
+from shadowq.contrib.sqs_client import SqsClient, UnavailableError
 from tests.contrib.conftest import WAIT_S, is_empty, queues_at
 from tests.contrib.test_kombu import declared, drained
 from tests.waiting import wait_for
@@ -42,9 +42,9 @@ class Calls:
 
 @pytest.fixture
 def calls(monkeypatch: pytest.MonkeyPatch) -> Calls:
-    seen, real = Calls(), Managers.call
+    seen, real = Calls(), SqsClient.call
 
-    def call(managers: Managers, action: str, **request: Any) -> Any:
+    def call(managers: SqsClient, action: str, **request: Any) -> Any:
         gate = seen.gates.get(action)
         seen.made[action].append(request)
         answer = real(managers, action, **request)
@@ -56,7 +56,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Calls:
             raise UnavailableError("the answer is lost")
         return answer
 
-    monkeypatch.setattr(Managers, "call", call)
+    monkeypatch.setattr(SqsClient, "call", call)
     return seen
 
 
@@ -98,7 +98,7 @@ def numbers(queue: Queue) -> list[int]:
 def test_a_prefetch_is_refilled_in_one_round_trip_and_goes_back_at_close(
     url: str, one: Connection, calls: Calls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shadowq.contrib.inbox.HANG_UP_S", WAIT_S)
+    monkeypatch.setattr("shadowq.contrib.prefetch.HANG_UP_S", WAIT_S)
     fill(url, "q", 200)
     got, closing = consume(one, "q", 66, prefetch_count=66), threading.Thread(target=one.close)
     (subscription,) = one.default_channel._subscriptions.values()
@@ -141,7 +141,7 @@ def test_without_a_prefetch_limit_the_order_is_kept(url: str, one: Connection, c
 def test_acknowledgements_fill_their_batches_and_leave_at_close(
     url: str, one: Connection, calls: Calls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shadowq.contrib.leases.ROUND_S_MIN", 10 * WAIT_S)
+    monkeypatch.setattr("shadowq.contrib.lease_renewal.ROUND_S_MIN", 10 * WAIT_S)
     fill(url, "q", 30)
     for message in consume(one, "q", 30):
         message.ack()

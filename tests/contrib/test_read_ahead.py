@@ -11,11 +11,12 @@ from unittest.mock import Mock, patch
 import pytest
 from kombu import Connection, Queue
 
-from shadowq.contrib import inbox, read_ahead
+from shadowq.contrib import prefetch as prefetching
+from shadowq.contrib import read_ahead
 from shadowq.contrib.kombu import transport
-from shadowq.contrib.managers import Managers, RefusedError, UnavailableError
 from shadowq.contrib.queues import Delivery, Queues
 from shadowq.contrib.read_ahead import ReadAhead
+from shadowq.contrib.sqs_client import RefusedError, SqsClient, UnavailableError
 from tests.contrib.conftest import WAIT_S, queues_at
 from tests.contrib.test_pipelining import fill
 from tests.waiting import wait_for
@@ -93,14 +94,16 @@ class Worker:
 @pytest.fixture
 def far(url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Connection]:
     """Every consumer counts as quick, and every round trip as long. A surplus ages only by ``let_time_pass``."""
-    adapt = inbox.Subscription.adapt
+    adapt = prefetching.Subscription.adapt
 
-    def adapt_far(subscription: inbox.Subscription, count: int, deliveries: list[Delivery], ahead_s: float) -> None:
+    def adapt_far(
+        subscription: prefetching.Subscription, count: int, deliveries: list[Delivery], ahead_s: float
+    ) -> None:
         adapt(subscription, count, deliveries, ahead_s and math.inf)
         subscription.received_s += WAIT_S
 
-    monkeypatch.setattr(inbox.Subscription, "adapt", adapt_far)
-    monkeypatch.setattr(inbox, "SURPLUS_S", 0.01)
+    monkeypatch.setattr(prefetching.Subscription, "adapt", adapt_far)
+    monkeypatch.setattr(prefetching, "SURPLUS_S", 0.01)
     monkeypatch.setattr(read_ahead, "TURNOVER_S_MAX", math.inf)
     fill(url, "q", TASKS)
     with Connection(url, transport_options={"lease_seconds": 600}) as connection:
@@ -150,7 +153,7 @@ def test_a_surplus_goes_back_after_an_outage(
 
     worker = Worker(far)
     with monkeypatch.context() as outage:
-        outage.setattr(Managers, "call", fail)
+        outage.setattr(SqsClient, "call", fail)
         worker.let_time_pass()
         wait_for(lambda: "will keep trying" in caplog.text and not worker.waiting, WAIT_S)
     wait_for(lambda: queues_at(url).count("q") == TASKS - QUICK - PREFETCH, WAIT_S)
@@ -174,7 +177,7 @@ def test_a_surplus_stays_if_it_would_use_up_an_attempt(url: str, far: Connection
     allow_one_attempt(url)
     session.queues._rules_until.clear()
     with patch.object(session.inbox, "look_again") as looks:
-        wait_for(lambda: looks.call_count > inbox.RECEIVES_MAX, WAIT_S)
+        wait_for(lambda: looks.call_count > prefetching.RECEIVES_MAX, WAIT_S)
         worker.let_time_pass()
         looks.reset_mock()
         wait_for(lambda: looks.called, WAIT_S)
@@ -183,9 +186,9 @@ def test_a_surplus_stays_if_it_would_use_up_an_attempt(url: str, far: Connection
 
 @pytest.mark.parametrize(("other_width", "count"), [(1, 10), (2, 0)], ids=["idle", "busy"])
 def test_no_queue_reads_ahead_beside_a_busy_one_that_may_not(other_width: int, count: int) -> None:
-    box, room = inbox.Inbox(Mock(), Mock()), lambda: PREFETCH
-    free = inbox.Subscription("free", room, Mock(), Mock(), ahead=PREFETCH, width=4, asked=[10, 10])
-    box._subscriptions = [free, inbox.Subscription("ruled", room, Mock(), Mock(), width=other_width)]
+    box, room = prefetching.Inbox(Mock(), Mock()), lambda: PREFETCH
+    free = prefetching.Subscription("free", room, Mock(), Mock(), ahead=PREFETCH, width=4, asked=[10, 10])
+    box._subscriptions = [free, prefetching.Subscription("ruled", room, Mock(), Mock(), width=other_width)]
     assert box._next_count(free) == count
 
 

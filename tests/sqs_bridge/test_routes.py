@@ -14,8 +14,8 @@ import pytest
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.transfers import STORED, Attribute, Message
 from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
+from shadowq_tools.bridge.sqs.preflight import checked_routes
 from shadowq_tools.bridge.sqs.route import Rules
-from shadowq_tools.bridge.sqs.routes import checked_routes
 from shadowq_tools.cli import main
 from tests.sqs_bridge.servers import WAIT_S, Queue, Server, Sqs
 from tests.waiting import wait_for

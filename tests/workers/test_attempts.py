@@ -14,8 +14,8 @@ import boto3
 import pytest
 
 from shadowq import Backoff, Client, ClientError, NewTask, Retry, Task, Worker, redrive_policy
-from shadowq.contrib.managers import Address, Managers
 from shadowq.contrib.queues import Queues
+from shadowq.contrib.sqs_client import Address, SqsClient
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
 from tests.workers.handlers import in_process
@@ -103,7 +103,7 @@ async def test_only_a_crash_alone_uses_up_a_last_attempt(client: Client, attempt
 async def test_a_long_task_holds_up_neither_a_suspect_nor_its_worker(
     client: Client, shadowq: ShadowQ, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("shadowq.worker.places.ALONE_WAIT_S", 0.1)
+    monkeypatch.setattr("shadowq.worker.concurrency.ALONE_WAIT_S", 0.1)
     busy, idle, may_end, began = Worker(heartbeat_s=60), Worker(), asyncio.Event(), []
 
     @busy.task("q")
@@ -125,7 +125,7 @@ async def test_a_long_task_holds_up_neither_a_suspect_nor_its_worker(
     await until(lambda: busy._run._taken > 3)
     assert caplog.text.count("will run alone") == 1
     busy.stop()
-    monkeypatch.setattr("shadowq.worker.places.ALONE_WAIT_S", 60)
+    monkeypatch.setattr("shadowq.worker.concurrency.ALONE_WAIT_S", 60)
     idle.task("q")(lambda _: may_end.is_set())
     other = asyncio.create_task(idle.run(client))
     while not (status := await client.status("q", suspect)).ended:
@@ -178,7 +178,7 @@ async def test_a_hung_thread_and_a_stalled_worker_are_reported(
     client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("shadowq.worker.pools.HUNG_S", 0.2)
-    monkeypatch.setattr("shadowq.worker.places.STALLED_S", 0)
+    monkeypatch.setattr("shadowq.worker.concurrency.STALLED_S", 0)
     app, may_end = Worker(concurrency=1), threading.Event()
     app.task("q", timeout_s=0.01, backoff=Backoff(600, 600))(lambda _: may_end.wait())
     task = await client.submit("q", "x")
@@ -226,7 +226,7 @@ def test_one_loop_may_follow_another(shadowq: ShadowQ) -> None:
 
 async def test_attributes_are_set_and_removed(client: Client, shadowq: ShadowQ) -> None:
     nightly = {"Schedule.nightly": {"cron": "0 3 * * *", "body": "x"}}
-    Queues(Managers(Address.parse(shadowq.url.replace("http", "shadowq"))), nightly).create("celery")
+    Queues(SqsClient(Address.parse(shadowq.url.replace("http", "shadowq"))), nightly).create("celery")
     await client.set_attributes("dead", MaxRate=5, **nightly)
     await client.set_attributes("dead", MaxRate=None)
     stored = (await client.attributes("celery"))["Schedule.nightly"]

@@ -18,7 +18,7 @@ from distribution_manager.queues.errors import UnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq import Client, ClientError, NewTask, Task, Worker
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.worker import managers
+from shadowq.worker import channels
 from shadowq_dev.testing import ShadowQ
 from tests.silent_relay import SilentRelay
 from tests.waiting import until
@@ -29,7 +29,7 @@ NEVER_S = 600
 @pytest.fixture
 def relay(shadowq: ShadowQ, client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[SilentRelay]:
     monkeypatch.setattr("shadowq.worker.client.ATTEMPT_S", NEVER_S)
-    monkeypatch.setitem(managers.OPTIONS, "grpc.keepalive_time_ms", 1000 * NEVER_S)
+    monkeypatch.setitem(channels.OPTIONS, "grpc.keepalive_time_ms", 1000 * NEVER_S)
     with SilentRelay(shadowq.grpc) as running:
         yield running
 
@@ -208,7 +208,7 @@ async def test_the_next_manager_recalls_the_tasks_that_were_on_their_way(
         attempts.append((int(task.body), task.attempt))
         await finish.wait()
 
-    def note_stream(manager: managers.Manager, abandon: Any) -> Any:
+    def note_stream(manager: channels.Manager, abandon: Any) -> Any:
         if abandon.__qualname__ == "_Stream._abandon":
             abandons.append(abandon)
         return attempt(manager, abandon)

@@ -17,7 +17,7 @@ from grpc_health.v1.health_pb2_grpc import HealthStub
 from distribution_manager.queues.errors import UnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq import Backoff, Client, ClientError, NewTask, Retry, Task, Worker
-from shadowq.worker.managers import RETRY_S
+from shadowq.worker.channels import RETRY_S
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until
 from tests.workers.handlers import in_process

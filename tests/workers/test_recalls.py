@@ -10,7 +10,7 @@ import pytest
 from distribution_manager.frontends.grpc.demand import Demand, Receive, Source
 from distribution_manager.frontends.grpc.recalling import searches
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.worker.recalls import Seen
+from shadowq.worker.stream_recovery import Seen
 
 
 @pytest.mark.parametrize("seed", range(40))

@@ -18,8 +18,8 @@ import boto3
 import pytest
 
 from shadowq import Backoff, Client, Fail, NewTask, Retry, Task, Worker
-from shadowq.worker.leases import Heartbeat
-from shadowq.worker.places import Held, Places
+from shadowq.worker.concurrency import Held, Slots
+from shadowq.worker.heartbeats import Heartbeat
 from shadowq_dev.testing import ShadowQ
 from tests.waiting import until, wait_for
 from tests.workers.handlers import in_process
@@ -84,14 +84,14 @@ async def test_weights_middleware_and_concurrency(client: Client) -> None:
 
 
 async def test_a_task_that_is_cancelled_while_it_waits_keeps_no_process() -> None:
-    places, first = Places(concurrency=1, processes=1), Held(Task("x"), "a", process=False)
-    await places.take_place(first)
+    slots, first = Slots(concurrency=1, processes=1), Held(Task("x"), "a", process=False)
+    await slots.acquire(first)
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
-            await places.take_place(Held(Task("x"), "b", process=True))
-    places.leave_place(first)
+            await slots.acquire(Held(Task("x"), "b", process=True))
+    slots.release(first)
     async with asyncio.timeout(0):
-        await places.take_place(last := Held(Task("x"), "c", process=True))
+        await slots.acquire(last := Held(Task("x"), "c", process=True))
     assert last.began
 
 

@@ -26,8 +26,8 @@ from kombu.utils.functional import retry_over_time
 
 from shadowq.contrib.celery.chords import Header, Run
 from shadowq.contrib.celery.store import Store
-from shadowq.contrib.managers import DEFAULT_REGION, Address, managers_at
 from shadowq.contrib.queues import RETENTION_S_MAX
+from shadowq.contrib.sqs_client import DEFAULT_REGION, Address, managers_at
 
 RETRY_PAUSE_S: Final = 2
 EXPIRED: Final = "The chord {} is no longer stored. If it needs more time, raise result_chord_expires."

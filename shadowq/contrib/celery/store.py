@@ -20,8 +20,8 @@ from typing import Final, TypeVar
 from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import EncodeError, OperationalError
 
-from shadowq.contrib.managers import Managers, NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.queues import BATCH_MAX, Queues
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import in_parallel
 from shadowq.v1 import TEXT_BYTES_MAX
 
@@ -43,7 +43,7 @@ class Store:
     Methods raise OperationalError if no manager answers, and ImproperlyConfigured if one refuses.
     """
 
-    def __init__(self, managers: Managers, lifetime_s: int) -> None:
+    def __init__(self, managers: SqsClient, lifetime_s: int) -> None:
         self._queues = Queues(managers, dict.fromkeys(LIFETIMES, lifetime_s) | {"OnDeadline": "drop"})
         self._queue = self._queues.name_for(QUEUE)
         self._lifetime_s = lifetime_s

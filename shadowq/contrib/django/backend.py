@@ -21,10 +21,12 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
+from shadowq.client.tracing import current_trace
 from shadowq.contrib.django.framework import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
-from shadowq.contrib.leases import LEASE_S, checked_lease_s
-from shadowq.contrib.managers import (
+from shadowq.contrib.lease_renewal import LEASE_S, checked_lease_s
+from shadowq.contrib.queues import Queues
+from shadowq.contrib.sqs_client import (
     DEFAULT_REGION,
     Address,
     NoSuchQueueError,
@@ -32,8 +34,6 @@ from shadowq.contrib.managers import (
     UnavailableError,
     managers_at,
 )
-from shadowq.contrib.queues import Queues
-from shadowq.contrib.traces import current_trace
 
 LEVEL_STARTS: Final = (-100, -49, 0, 1, 50)
 """The lowest of Django's priorities for each of ShadowQ's five."""

@@ -20,15 +20,15 @@ from django.db import close_old_connections
 from django.utils.crypto import get_random_string
 from msgspec.structs import replace
 
-from shadowq.client.suspects import is_suspect
+from shadowq.client.poison_tasks import is_suspect
+from shadowq.client.tracing import consumer_span
 from shadowq.contrib.django.backend import ShadowQBackend, TaskAbandoned
 from shadowq.contrib.django.framework import base, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
-from shadowq.contrib.inbox import Inbox, Subscription
-from shadowq.contrib.leases import Leases
-from shadowq.contrib.managers import NoSuchQueueError, UnavailableError
+from shadowq.contrib.lease_renewal import LeaseRenewer
+from shadowq.contrib.prefetch import Inbox, Subscription
 from shadowq.contrib.queues import Delivery
-from shadowq.contrib.traces import consumer_span
+from shadowq.contrib.sqs_client import NoSuchQueueError, UnavailableError
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
 """During a deployment, a newer worker may know the task."""
@@ -46,7 +46,7 @@ class Worker:
         self._cluster = backend.cluster
         self._queues = [self._cluster.name_for(name) for name in queue_names]
         self._threads = threads
-        self._leases = Leases(self._cluster.managers, backend.lease_s)
+        self._leases = LeaseRenewer(self._cluster.managers, backend.lease_s)
         self._inbox = Inbox(self._cluster, self._leases)
         self._running: set[Delivery] = set()
         self._pool = ThreadPoolExecutor(threads, "shadowq-task")

@@ -17,14 +17,14 @@ from amqp.protocol import queue_declare_ok_t
 from kombu.transport import base, virtual
 from kombu.utils import json
 
-from shadowq.contrib.inbox import Subscription
 from shadowq.contrib.kombu import messages
 from shadowq.contrib.kombu.events import Event
 from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.kombu.topology import Binding, Declaration
-from shadowq.contrib.managers import NoSuchQueueError, RefusedError, UnavailableError
+from shadowq.contrib.prefetch import Subscription
 from shadowq.contrib.queues import BATCH_MAX, Delivery
 from shadowq.contrib.read_ahead import ReadAhead
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.threads import in_parallel
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX
 

@@ -28,8 +28,8 @@ from kombu.utils.encoding import ensure_bytes
 
 from shadowq.contrib.kombu.messages import LEVELS, TRANSIENT, Envelope
 from shadowq.contrib.kombu.topology import Binding, Topology
-from shadowq.contrib.managers import RefusedError, UnavailableError
 from shadowq.contrib.queues import UNIQUE_S
+from shadowq.contrib.sqs_client import RefusedError, UnavailableError
 from shadowq.contrib.threads import in_parallel
 
 BUFFER_BYTES_MAX: Final = 8 * 1024 * 1024

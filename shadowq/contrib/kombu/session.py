@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
-from shadowq.contrib.inbox import Inbox
 from shadowq.contrib.kombu.events import Events
 from shadowq.contrib.kombu.topology import Topology
-from shadowq.contrib.leases import LEASE_S, Leases, checked_lease_s
-from shadowq.contrib.managers import DEFAULT_PORT, DEFAULT_REGION, Address, managers_at
+from shadowq.contrib.lease_renewal import LEASE_S, LeaseRenewer, checked_lease_s
+from shadowq.contrib.prefetch import Inbox
 from shadowq.contrib.queues import Queues
+from shadowq.contrib.sqs_client import DEFAULT_PORT, DEFAULT_REGION, Address, managers_at
 
 
 @dataclass(frozen=True)
@@ -62,7 +62,7 @@ class Session:
         self.pid = os.getpid()
         self.options = options
         self.queues = Queues(managers_at(address), options.queue_attributes)
-        self.leases = Leases(self.queues.managers, options.lease_seconds)
+        self.leases = LeaseRenewer(self.queues.managers, options.lease_seconds)
         self.inbox = Inbox(self.queues, self.leases)
         self.topology = Topology(self.queues)
         self.events = Events(self.topology)

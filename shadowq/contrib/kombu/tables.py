@@ -9,8 +9,8 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from shadowq.contrib.managers import NoSuchQueueError, RefusedError
 from shadowq.contrib.queues import NAME_CHARACTERS_MAX, Queues, digest
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError
 
 ROWS_PER_PAGE: Final = 40
 """Less than 50, which leaves room for writers that fill a page at the same time."""

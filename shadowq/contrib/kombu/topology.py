@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from shadowq.contrib.kombu.tables import VALUE_CHARACTERS_MAX, Table
-from shadowq.contrib.managers import NoSuchQueueError, RefusedError
 from shadowq.contrib.queues import Queues, digest
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError
 from shadowq.protocol.errors import ShadowQError
 
 TEMPORARY_TAG: Final = "kombu:temporary"

@@ -16,10 +16,10 @@ from typing import Any, Final
 from amqp.exceptions import RecoverableConnectionError
 from kombu.transport import virtual
 
-from shadowq.contrib.inbox import Inbox
 from shadowq.contrib.kombu.channel import EXCHANGE_TYPES, Channel, amqp_errors
 from shadowq.contrib.kombu.session import Options, Session, address_of
-from shadowq.contrib.managers import DEFAULT_PORT, RefusedError
+from shadowq.contrib.prefetch import Inbox
+from shadowq.contrib.sqs_client import DEFAULT_PORT, RefusedError
 from shadowq.version import VERSION
 
 TURN_S: Final = 0.01

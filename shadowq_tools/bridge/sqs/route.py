@@ -25,10 +25,10 @@ from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.protocol.transfers import Message, Outcome
 from shadowq_tools.bridge import metrics
 from shadowq_tools.bridge.sqs import task_rules
-from shadowq_tools.bridge.sqs.budget import RECEIVE_BYTES_MAX, Budget
 from shadowq_tools.bridge.sqs.ends import End, EndError, ThrottledError, is_fifo
-from shadowq_tools.bridge.sqs.leases import PARKED_BYTES_MAX, Lease, Leases
-from shadowq_tools.bridge.sqs.targets import RETRY_GAP_S_MAX, Target, choose
+from shadowq_tools.bridge.sqs.held_messages import PARKED_BYTES_MAX, HeldMessages, Lease
+from shadowq_tools.bridge.sqs.memory_budget import RECEIVE_BYTES_MAX, Budget
+from shadowq_tools.bridge.sqs.target_failover import RETRY_GAP_S_MAX, Target, choose
 
 TICK_S: Final = 0.2
 PROBE_INTERVAL_S: Final = 2.0
@@ -85,7 +85,7 @@ class Route:
         self._targets = [Target(end) for end in targets]
         self._rules = rules
         self._stop = stop
-        self._leases = Leases(source, rules.visibility_s, rules.parking)
+        self._leases = HeldMessages(source, rules.visibility_s, rules.parking)
         self._running = rules.lanes + 1
         self._has_backlog = Event()
         """Without one, only the first lane polls: SQS charges for each call."""

@@ -15,7 +15,7 @@ from shadowq.protocol.transfers import STORED, Message
 from shadowq_tools.bridge.sqs.endpoint import CredentialsError, Endpoint, region_of
 from shadowq_tools.bridge.sqs.ends import UnreachableError
 from shadowq_tools.bridge.sqs.route import Route, Rules
-from shadowq_tools.bridge.sqs.targets import FAILBACK_S, FAILOVER_S, Target, choose
+from shadowq_tools.bridge.sqs.target_failover import FAILBACK_S, FAILOVER_S, Target, choose
 from shadowq_tools.cli.program import build_parser
 from shadowq_tools.migration.draining import HELD_BYTES_MAX, drain
 from shadowq_tools.migration.plan import Found, Move

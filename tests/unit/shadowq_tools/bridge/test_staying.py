@@ -12,10 +12,10 @@ from shadowq.protocol.commands import shard_key
 from shadowq.protocol.ids import encode_handle
 from shadowq.protocol.tasks import Loan
 from shadowq.protocol.transfers import STORED, Attribute, Message, Outcome
-from shadowq_tools.bridge.sqs import leases, route, task_rules
-from shadowq_tools.bridge.sqs.budget import Budget
+from shadowq_tools.bridge.sqs import held_messages, route, task_rules
 from shadowq_tools.bridge.sqs.endpoint import CredentialsError
 from shadowq_tools.bridge.sqs.ends import EndError
+from shadowq_tools.bridge.sqs.memory_budget import Budget
 
 NOW_UNIX_MS = 1_800_000_000_000
 
@@ -30,7 +30,7 @@ class World:
         self.now_s, self.visible_s = 0.0, dict.fromkeys(map(str, range(30)), 0.0)
         self.receives, self.arrived = Counter[str](), list[str]()
         self.verdict, self.is_counted, self.may_renew, self.expiring = "failed", True, True, ""
-        for module in (leases, route):
+        for module in (held_messages, route):
             monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now_s, time=lambda: 0))
 
     def run(self, parked_bytes_max: int = 1_000) -> None:
@@ -108,7 +108,7 @@ def test_a_route_that_may_not_renew_stops_receiving(world: World) -> None:
 
 
 def test_refused_messages_are_bounded_and_released_at_the_end(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leases, "PARKED_MESSAGES_MAX", 20)
+    monkeypatch.setattr(held_messages, "PARKED_MESSAGES_MAX", 20)
     world.verdict = "refused"
     world.run(parked_bytes_max=0)
     assert (world.receives.total(), world.arrived) == (20, [])
@@ -120,7 +120,7 @@ def test_refused_messages_are_bounded_and_released_at_the_end(world: World, monk
 @pytest.mark.parametrize(("loan", "now_s", "kept"), [(Loan.LENT, 29, 0), (Loan.LENT, 31, 1), (Loan.NONE, 31, 0)])
 def test_a_loan_is_not_deleted_after_its_timeout(world: World, loan: Loan, now_s: int, kept: int) -> None:
     world.now_s, world.visible_s = now_s, {"0": 30}
-    lease = leases.Lease(30, [Message("0", "0", "x", loan=loan)], stored=["0"])
+    lease = held_messages.Lease(30, [Message("0", "0", "x", loan=loan)], stored=["0"])
     route.Route(world, [world], ("in", "virtual", "q"), route.Rules(30), world)._delete(lease)
     assert (len(world.visible_s), lease.messages, lease.stored) == (kept, [], [])
 

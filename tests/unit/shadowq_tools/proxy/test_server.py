@@ -17,9 +17,9 @@ from aiohttp import web
 from shadowq.client import failover
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.limits import MIB
-from shadowq_tools.proxy import heads, managers, server, sqs
-from shadowq_tools.proxy.budget import Budget, Share
+from shadowq_tools.proxy import forwarding, header_limits, server, sqs
 from shadowq_tools.proxy.config import ProxyConfig
+from shadowq_tools.proxy.memory_budget import Budget, Share
 from shadowq_tools.proxy.server import Proxy
 
 BUDGET_BYTES = 12 * MIB
@@ -155,7 +155,7 @@ async def test_a_long_poll_stays_until_its_manager_is_cut_off(site: Site) -> Non
 async def test_a_long_poll_returns_to_a_manager_that_failed_long_ago(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(managers, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.1)
     site.a.calls, site.b.calls = "drop", "hold"
     poll = asyncio.create_task(site.call("ReceiveMessage"))
     await until(lambda: site.b.seen)
@@ -165,13 +165,13 @@ async def test_a_long_poll_returns_to_a_manager_that_failed_long_ago(
 
 async def test_a_call_that_fails_late_everywhere_ends(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def attempt(*_: object) -> sqs.Answer:
-        clock.append(clock[-1] + managers.ATTEMPT_S_MAX / 4)
+        clock.append(clock[-1] + forwarding.ATTEMPT_S_MAX / 4)
         assert len(clock) < 10
-        raise managers.NoAnswerError("reset")
+        raise forwarding.NoAnswerError("reset")
 
     clock = [0.0]
-    monkeypatch.setattr(site.proxy._managers, "_attempt", attempt)
-    monkeypatch.setattr(site.proxy._managers, "_now_s", lambda: clock[-1])
+    monkeypatch.setattr(site.proxy._forwarder, "_attempt", attempt)
+    monkeypatch.setattr(site.proxy._forwarder, "_now_s", lambda: clock[-1])
     assert (await site.call("ReceiveMessage"))[0] == 503
 
 
@@ -202,7 +202,7 @@ async def test_a_call_outlasts_a_moment_without_any_manager(site: Site) -> None:
 
 @pytest.mark.parametrize("calls", ["dark", "drop"])
 async def test_a_purge_is_never_sent_twice(site: Site, calls: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(managers, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.2)
     site.a.calls = calls
     status, body = await site.ask("GET /?Action=PurgeQueue")
     assert status == 503
@@ -219,11 +219,11 @@ async def test_a_call_that_stalls_each_manager_ends(site: Site, monkeypatch: pyt
         if stay_s > 1:
             return sqs.Answer(200, [], b"done")
         clock.append(clock[-1] + stay_s + 0.01)
-        raise managers.NoAnswerError("silent")
+        raise forwarding.NoAnswerError("silent")
 
     clock = [0.0]
-    monkeypatch.setattr(site.proxy._managers, "_attempt", attempt)
-    monkeypatch.setattr(site.proxy._managers, "_now_s", lambda: clock[-1])
+    monkeypatch.setattr(site.proxy._forwarder, "_attempt", attempt)
+    monkeypatch.setattr(site.proxy._forwarder, "_now_s", lambda: clock[-1])
     assert await site.call("SendMessage") == (200, b"done")
     assert stays_s == pytest.approx([0.3, 0.6, 1.2])
 
@@ -235,7 +235,7 @@ async def test_a_purge_is_not_sent_into_the_dark(site: Site) -> None:
 
 
 async def test_without_managers_the_error_names_each(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(managers, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.1)
     site.a.dark = site.b.dark = True
     status, body = await site.call("SendMessage")
     error = json.loads(body)
@@ -303,13 +303,13 @@ async def test_a_request_for_credentials_fails_over(site: Site) -> None:
 @pytest.mark.parametrize("is_first", [True, False])
 async def test_an_unfinished_head_has_a_deadline(site: Site, is_first: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     if is_first:
-        monkeypatch.setattr(heads, "HEAD_S_MAX", 0.01)
+        monkeypatch.setattr(header_limits, "HEAD_S_MAX", 0.01)
         reader, writer = await asyncio.open_connection(*site.address)
     else:
         site.a.calls = "hold"
         reader, writer = await site.send("POST /", b"{}", *json_fields("ListQueues"))
         await until(lambda: site.a.seen)
-        monkeypatch.setattr(heads, "HEAD_S_MAX", 0.01)
+        monkeypatch.setattr(header_limits, "HEAD_S_MAX", 0.01)
         site.a.release.set()
     writer.write(b"POST / HTTP/1.1\r\nHost")
     with suppress(ConnectionError):

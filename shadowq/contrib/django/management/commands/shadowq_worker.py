@@ -12,7 +12,7 @@ from django.core.management.base import BaseCommand, CommandError
 from shadowq.contrib.django.backend import ShadowQBackend
 from shadowq.contrib.django.framework import task_backends
 from shadowq.contrib.django.worker import Worker
-from shadowq.contrib.managers import RefusedError
+from shadowq.contrib.sqs_client import RefusedError
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 

@@ -15,8 +15,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from shadowq.contrib.managers import Managers, NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.queues import BATCH_MAX, Delivery
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import Pool
 
 LEASE_S: Final = 10
@@ -29,7 +29,7 @@ ROUND_S_MIN: Final = 0.02
 CALLS_MAX: Final = 32
 """At once, for one queue. More than an inbox has receives, so that acknowledgements do not fall behind."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("shadowq.contrib.leases")  # as released: log settings may name it
 
 
 class _Step(NamedTuple):
@@ -46,10 +46,10 @@ def checked_lease_s(value: object, setting: str) -> int:
     return value
 
 
-class Leases:
+class LeaseRenewer:
     """For one process. Threads may share it. Only ``flush`` and ``close`` wait for the network."""
 
-    def __init__(self, managers: Managers, lease_s: int) -> None:
+    def __init__(self, managers: SqsClient, lease_s: int) -> None:
         self.lease_s = lease_s
         self._interval_s = lease_s / HEARTBEATS_PER_LEASE
         self._managers = managers

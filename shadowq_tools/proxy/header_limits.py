@@ -14,7 +14,7 @@ from typing import Final, cast
 
 from aiohttp import StreamReader
 
-from shadowq_tools.proxy.budget import Budget, Share
+from shadowq_tools.proxy.memory_budget import Budget, Share
 
 HEAD_S_MAX: Final = 75.0
 """From a connection's start, or its last answer, to the end of the next head. Managers keep an idle one as long."""

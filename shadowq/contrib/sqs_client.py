@@ -90,7 +90,7 @@ class Address:
         return cls(hosts, tls, ca_file, key, secret, prefix)
 
 
-class Managers:
+class SqsClient:
     """Threads may share it, and it survives a fork. Raises ValueError if ``ca_file`` is unusable."""
 
     def __init__(self, address: Address) -> None:
@@ -141,12 +141,12 @@ class Managers:
 
 
 @functools.cache
-def managers_at(address: Address) -> Managers:
+def managers_at(address: Address) -> SqsClient:
     """Frameworks make many clients. They share connections, and only one has to find out that a manager is silent."""
-    return Managers(address)
+    return SqsClient(address)
 
 
-_of_test = functools.lru_cache(maxsize=1)(Managers)
+_of_test = functools.lru_cache(maxsize=1)(SqsClient)
 
 
 def _decode(status: int, body: bytes) -> dict[str, Any]:

@@ -35,7 +35,7 @@ _PASSING: Final = (BridgeError, ClusterError, KafkaException, ProtocolError)
 
 B = TypeVar("B")
 T = TypeVar("T")
-log = logging.getLogger(__name__)
+log = logging.getLogger("shadowq_tools.bridge.route")  # as released: log settings may name it
 
 
 class Route(ABC):

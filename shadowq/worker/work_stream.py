@@ -21,9 +21,9 @@ import grpc
 
 from shadowq.client.attempts import Attempt
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.worker.leases import Heartbeat, Leases
-from shadowq.worker.managers import ClientError, Manager, Managers, client_error
-from shadowq.worker.recalls import Recalls, Seen
+from shadowq.worker.channels import Channels, ClientError, Manager, client_error
+from shadowq.worker.heartbeats import Heartbeat, Reports
+from shadowq.worker.stream_recovery import Recalls, Seen
 
 LOOKS_PER_HEARTBEAT = 10
 COMPLAIN_S = 10.0
@@ -40,7 +40,7 @@ class Link:
 
     def __init__(
         self,
-        managers: Managers,
+        managers: Channels,
         queues: Mapping[str, int],
         *,
         name: str,
@@ -50,7 +50,7 @@ class Link:
         refused: Callable[[ClientError], None],
     ) -> None:
         self.changed = asyncio.Event()
-        self.leases = Leases(self.changed.set)
+        self.leases = Reports(self.changed.set)
         self.heartbeat = Heartbeat(heartbeat_s)
         self.recalls = Recalls()
         self.managers = managers

@@ -1,7 +1,7 @@
 """Which of the tasks that a worker holds may begin, and how many more it asks for.
 
-Model: handlers in processes have a link of their own, so that their backlog does not take the places of the others.
-A task that finds no place goes back, and loses no attempt. A *suspect* may have crashed earlier workers.
+Model: handlers in processes have a link of their own, so that their backlog does not take the slots of the others.
+A task that finds no slot goes back, and loses no attempt. A *suspect* may have crashed earlier workers.
 If the other tasks do not end in time, suspects are passed on until those have. The next one waits twice as long, so
 one runs in the end even if all tasks are long.
 Invariant: a suspect begins only when the queues know how all other tasks have ended, except those that hang.
@@ -15,11 +15,11 @@ import time
 from dataclasses import dataclass, field
 
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.worker.link import Link
 from shadowq.worker.task import Task
+from shadowq.worker.work_stream import Link
 
 WAIT_S_MAX = 1.0
-"""For a place. Another worker may have one, and a crash would cost the task an attempt."""
+"""For a slot. Another worker may have one, and a crash would cost the task an attempt."""
 ALONE_WAIT_S = 10.0
 """How long a suspect waits for the other tasks, at first."""
 LOOK_S = 0.5
@@ -43,7 +43,7 @@ class Held:
     running: asyncio.Task[pb.Report] = field(init=False)
 
 
-class Places:
+class Slots:
     """``links``: by whether their handlers run in processes."""
 
     def __init__(self, concurrency: int, processes: int) -> None:
@@ -60,7 +60,7 @@ class Places:
         self._wary = False
         """The latest task was a suspect. More may follow, so tasks are taken one by one."""
         self._passed_over: bool | None = None
-        """The link whose task has found no place. It may ask first for the next."""
+        """The link whose task has found no slot. It may ask first for the next."""
         self._moved_s = time.monotonic()
         """When a task last began or ended."""
 
@@ -97,8 +97,8 @@ class Places:
             self._suspect = None
         self._wake()
 
-    async def take_place(self, held: Held) -> None:
-        """Unless this is cancelled, ``leave_place`` must follow."""
+    async def acquire(self, held: Held) -> None:
+        """Unless this is cancelled, ``release`` must follow."""
         if held is self._suspect:
             log.warning("task %s of %s may have crashed a worker: it will run alone", held.task.id, held.task.queue)
             while not self._is_alone(held):  # noqa: ASYNC110 - it is rare, and has many causes
@@ -114,7 +114,7 @@ class Places:
             raise
         held.began, self._moved_s = True, time.monotonic()
 
-    def leave_place(self, held: Held) -> None:
+    def release(self, held: Held) -> None:
         self._slots.release()
         if held.process:
             self._process_slots.release()

@@ -45,7 +45,7 @@ class Lease:
     last: pb.Report | None = None
 
 
-class Leases:
+class Reports:
     """``wake``: called when there is something to send."""
 
     def __init__(self, wake: Callable[[], None]) -> None:

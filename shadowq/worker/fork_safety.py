@@ -22,13 +22,13 @@ from concurrent.futures import Future
 from multiprocessing.spawn import get_executable
 from typing import Any, TypeVar
 
+from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, Target
-from shadowq.worker.managers import ClientError
 
 CLIENTS_MAX = 16
 """For different targets. The others lose their connections."""
 _LENGTH_BYTES = 8
-_DELEGATE = "import sys; sys.path[:] = sys.argv[1:]; from shadowq.worker.background import serve; serve()"
+_DELEGATE = "import sys; sys.path[:] = sys.argv[1:]; from shadowq.worker.fork_safety import serve; serve()"
 
 T = TypeVar("T")
 Call = Callable[[Client], Awaitable[T]]

@@ -109,7 +109,7 @@ class Manager:
         await self.channel.close()
 
 
-class Managers:
+class Channels:
     """Raises ConfigError. The channels are opened by the first call, on its event loop."""
 
     _loop: asyncio.AbstractEventLoop

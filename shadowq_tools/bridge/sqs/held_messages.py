@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.transfers import TRANSFER_MESSAGES_MAX, Message
-from shadowq_tools.bridge.sqs.budget import Budget
 from shadowq_tools.bridge.sqs.endpoint import CredentialsError
 from shadowq_tools.bridge.sqs.ends import End, EndError, is_fifo
+from shadowq_tools.bridge.sqs.memory_budget import Budget
 
 PARKED_MESSAGES_MAX: Final = 1_000
 """A route that has to renew so many receives no more."""
@@ -58,7 +58,7 @@ class Lease:
         return [receipt for receipt in self.stored if receipt not in expired]
 
 
-class Leases:
+class HeldMessages:
     """Threads may share it."""
 
     def __init__(self, source: End, visibility_s: int, parking: Budget) -> None:

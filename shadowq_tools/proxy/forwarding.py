@@ -20,8 +20,8 @@ from typing import Final
 from shadowq.background_tasks import BackgroundTasks
 from shadowq.client.failover import PROBE_TIMEOUT_S, SILENCE_S_MIN, TICK_S, Failover, is_ready
 from shadowq.logs import printable
-from shadowq_tools.proxy.budget import Share
 from shadowq_tools.proxy.connections import Connections, NoAnswerError, Request
+from shadowq_tools.proxy.memory_budget import Share
 from shadowq_tools.proxy.sqs import Answer
 
 PATIENCE_S: Final = 5.0
@@ -35,7 +35,7 @@ _ID: Final = "shadowq-invocation-id"
 _RETRY: Final = "shadowq-retry"
 _PROBE: Final = Request("GET", "/readyz")
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("shadowq_tools.proxy.managers")  # as released: log settings may name it
 
 
 class UnansweredError(Exception):
@@ -53,7 +53,7 @@ class _Attempt:
     down_s: float = 0.0
 
 
-class Managers:
+class Forwarder:
     """Needs a running loop. Probes until ``close``."""
 
     def __init__(self, endpoints: Sequence[str], connections: Connections) -> None:

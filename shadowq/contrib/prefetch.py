@@ -21,10 +21,10 @@ from queue import Empty, Queue
 from typing import Final
 
 from shadowq.contrib.connections import HangUp
-from shadowq.contrib.leases import Leases
-from shadowq.contrib.managers import NoSuchQueueError, UnavailableError
+from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.queues import BATCH_MAX, Delivery, Queues
 from shadowq.contrib.read_ahead import ReadAhead
+from shadowq.contrib.sqs_client import NoSuchQueueError, UnavailableError
 from shadowq.contrib.threads import in_parallel
 
 POLL_S: Final = 10
@@ -36,7 +36,7 @@ HANG_UP_S: Final = 2.0
 SURPLUS_S: Final = 1.0
 """What was read ahead, and has no room so long after the last receive, goes back."""
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("shadowq.contrib.inbox")  # as released: log settings may name it
 
 
 @dataclass(eq=False)
@@ -95,7 +95,7 @@ class Subscription:
 class Inbox:
     """For one process, and one thread that calls ``deliver_one``."""
 
-    def __init__(self, queues: Queues, leases: Leases) -> None:
+    def __init__(self, queues: Queues, leases: LeaseRenewer) -> None:
         self.on_ready: Callable[[], object] = lambda: None
         """Called, by any thread, when ``deliver_one`` would not have to wait."""
         self._queues = queues

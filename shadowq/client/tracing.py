@@ -1,10 +1,12 @@
-"""A span for each submission and each run of a task, if the application has set OpenTelemetry up."""
+"""Carries the application's trace from sender to worker. Without OpenTelemetry in the process, this does nothing."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+
+_HEADERS = ("traceparent", "tracestate")
 
 
 def is_traced() -> bool:
@@ -31,3 +33,23 @@ def span(operation: str, queue: str, *, task_id: str = "", parent: str = "") -> 
     ):
         w3c.inject(headers)
         yield headers
+
+
+def current_trace() -> dict[str, str]:
+    """W3C's headers for the current span."""
+    if not is_traced():
+        return {}
+    from opentelemetry import propagate  # noqa: PLC0415 - optional
+
+    carrier: dict[str, str] = {}
+    propagate.inject(carrier)
+    return {name: carrier[name] for name in _HEADERS if name in carrier}
+
+
+def consumer_span(name: str, parent: Mapping[str, str]) -> contextlib.AbstractContextManager[object]:
+    """``parent``: the sender's ``current_trace()``."""
+    if not is_traced():
+        return contextlib.nullcontext()
+    from opentelemetry import propagate, trace  # noqa: PLC0415 - optional
+
+    return trace.get_tracer("shadowq").start_as_current_span(name, propagate.extract(parent), trace.SpanKind.CONSUMER)

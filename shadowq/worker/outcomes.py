@@ -1,0 +1,67 @@
+"""How an attempt at a task ends: done, to be retried after its backoff, or failed for good."""
+
+from __future__ import annotations
+
+import logging
+import os
+from datetime import timedelta
+from traceback import TracebackException
+
+from shadowq.v1 import ERROR_BYTES_MAX, TEXT_BYTES_MAX, TRACEBACK_BYTES_MAX
+from shadowq.v1 import tasks_pb2 as pb
+from shadowq.v1.texts import fitted
+from shadowq.worker.handler import Handler
+from shadowq.worker.task import Fail, Retry, Task, short_text_of, unstorable
+
+NO_ATTEMPT_LEFT = "no attempt is left"
+_OWN_FILES = os.path.dirname(__file__) + os.sep
+
+log = logging.getLogger("shadowq.worker")
+
+
+def traceback_of(error: BaseException) -> str:
+    """Without the worker's own frames."""
+    told = TracebackException.from_exception(error)
+    told.stack[:] = [frame for frame in told.stack if not frame.filename.startswith(_OWN_FILES)]
+    return "".join(told.format())
+
+
+def failure_of(error: BaseException) -> pb.Failure:
+    text = TracebackException(type(error), error, None, compact=True)  # the exception's own __str__ may raise
+    summary = f"{type(error).__qualname__}: {text}".removesuffix(": ")
+    return pb.Failure(
+        error=fitted(summary, ERROR_BYTES_MAX), traceback=fitted(traceback_of(error), TRACEBACK_BYTES_MAX)
+    )
+
+
+def done(result: object) -> pb.Report:
+    report = pb.Report()
+    try:
+        report.done.result = "" if result is None else short_text_of(result)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise unstorable(error) from None
+    return report
+
+
+def failed(handler: Handler, task: Task, error: BaseException) -> pb.Report:
+    if isinstance(error, Fail):
+        log.warning("task %s of %s has failed permanently: %s", task.id, task.queue, error)
+        return pb.Report(failed=pb.Failed(reason=fitted(str(error), TEXT_BYTES_MAX), failure=failure_of(error)))
+    delay_s = handler.backoff.after(task.attempt)
+    if not isinstance(error, Retry):
+        log.error("attempt %d at task %s of %s has failed", task.attempt, task.id, task.queue, exc_info=error)
+    elif error.delay_s is not None:
+        delay_s = error.delay_s
+    if 0 < handler.attempts <= task.attempt:
+        return pb.Report(failed=pb.Failed(reason=NO_ATTEMPT_LEFT, failure=failure_of(error)))
+    return retry(delay_s, failure_of(error))
+
+
+def unstarted(delay_s: int) -> pb.Report:
+    return pb.Report(retry=pb.Retry(unstarted=True, delay={"seconds": delay_s}))
+
+
+def retry(delay_s: float, failure: pb.Failure) -> pb.Report:
+    report = pb.Report(retry=pb.Retry(failure=failure))
+    report.retry.delay.FromTimedelta(timedelta(seconds=delay_s))
+    return report
