@@ -15,7 +15,7 @@ import re
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import is_traced, span
@@ -25,14 +25,12 @@ from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client
 from shadowq.worker.concurrency import STALLED_S, Held, Slots
 from shadowq.worker.current import TARGET, TASK
+from shadowq.worker.functions import Queue
 from shadowq.worker.handler import Handler, NotHere
 from shadowq.worker.heartbeats import Lease
 from shadowq.worker.pools import Processes, Threads
 from shadowq.worker.task import Task
 from shadowq.worker.work_stream import Link
-
-if TYPE_CHECKING:
-    from shadowq.worker.worker import Worker
 
 GIVE_BACK_S = 4.0
 """How long a worker that stops waits for the answers to its last reports."""
@@ -46,10 +44,22 @@ Middleware = Callable[[Task, Next], Awaitable[object]]
 log = logging.getLogger("shadowq.worker")
 
 
+class Application(Protocol):
+    """What a run reads of its ``Worker``."""
+
+    concurrency: int
+    processes: int
+    heartbeat_s: float
+    grace_s: float
+    handlers: dict[str, Handler]
+    queues: dict[str, Queue]
+    middlewares: list[Middleware]
+
+
 class Run:
     """``failures``: None, unless the worker only drains its queues."""
 
-    def __init__(self, worker: Worker, client: Client, failures: list[BaseException] | None) -> None:
+    def __init__(self, worker: Application, client: Client, failures: list[BaseException] | None) -> None:
         self.client = client
         self._worker = worker
         self._failures = failures
