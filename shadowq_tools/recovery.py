@@ -22,11 +22,12 @@ from shadowq.admin.recovery import (
     QueueRow,
 )
 from shadowq.client.admin import AdminClient, ClusterError, Record
+from shadowq.client.backoff import Backoff, pauses
 from shadowq.protocol.errors import ProtocolError
 
 DELAY_S_MAX: Final = 45.0
 """For etcd's new start, and then for the leases of the lost managers to end."""
-RETRY_S: Final = 0.5
+BACKOFF: Final = Backoff(0.5, 0.5)
 
 
 class Planned(NamedTuple):
@@ -90,7 +91,7 @@ def carry_out(planned: Planned, without: list[str], on_delay: Callable[[str], No
     """Returns when the recovered queues have owners. ``on_delay`` hears once of each delay. Raises ClusterError."""
     deadline_s, told = time.monotonic() + DELAY_S_MAX, set[str]()
     begun = not planned.plan.last_finished
-    while True:
+    for pause_s in pauses(BACKOFF):
         try:
             attempt = planned.admin.call(routes.RECOVER({"without": ",".join(without)}))
         except (ClusterError, ProtocolError) as error:
@@ -107,7 +108,7 @@ def carry_out(planned: Planned, without: list[str], on_delay: Callable[[str], No
         if attempt.delay not in told:
             told.add(attempt.delay)
             on_delay(attempt.delay)
-        time.sleep(RETRY_S)
+        time.sleep(pause_s)
 
 
 def history(admin: AdminClient) -> list[QueueRow]:

@@ -9,12 +9,15 @@ A stream that breaks continues at another manager, after the last record that wa
 from __future__ import annotations
 
 import http.client
+import math
+import random
 import ssl
 import time
 from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import copy
+from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeVar, Unpack, cast
 from urllib.parse import urlencode, urlsplit
 
@@ -28,6 +31,8 @@ from shadowq.admin.queues import QueueShards, ShardAttributes
 from shadowq.admin.rollbacks import PutBack, PutBackQuery, RolledBackShard, UnlistedQueue, WithoutQuery
 from shadowq.admin.route import Q, Request, Route
 from shadowq.admin.status import Health, UpgradeState
+from shadowq.client.failover import Failover
+from shadowq.client.retry_policy import ADMIN_CALL, ADMIN_STREAM, AttemptError, Cause, Retries
 from shadowq.client.roll_call import ANSWER_S, RollCall
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.answers import decode_json
@@ -39,10 +44,6 @@ TIMEOUT_S: Final = 20.0
 HEALTH_TIMEOUT_S: Final = 5.0
 STREAM_SILENCE_S: Final = 30.0
 """A stream without data for this long is broken: managers send empty lines to keep it alive."""
-STREAM_ROUNDS_MAX: Final = 5
-"""How often a stream tries all managers without getting a record, before it fails."""
-STREAM_PAUSE_S: Final = 1.0
-"""Between two rounds."""
 
 T = TypeVar("T")
 L = TypeVar("L", bound=Line)
@@ -54,11 +55,11 @@ class ClusterError(ShadowQError):
     """A command on a cluster failed. The message is one line that says why, and what to do."""
 
 
-class _UnavailableError(Exception):
+class _UnavailableError(AttemptError):
     """This manager cannot answer, but another one may. ``reason`` is the manager's own, or "" if it is unreachable."""
 
     def __init__(self, url: str, problem: object, reason: str = "") -> None:
-        super().__init__(f"{url}: {problem}")
+        super().__init__(f"{url}: {problem}", Cause.TIMED_OUT if isinstance(problem, TimeoutError) else Cause.FAILED)
         self.reason = reason
 
 
@@ -87,6 +88,8 @@ class AdminClient:
         ``tls``: for https URLs. ``hint`` says what to do if no manager answers, ``secret_hint`` if one refuses us.
         """
         self._urls = list(urls)
+        self._policy = ADMIN_CALL
+        self._failover = Failover(len(self._urls), probes=False)
         self._headers = {} if secret is None else secret.headers
         self._tls = tls
         self._hint = hint
@@ -110,6 +113,17 @@ class AdminClient:
         client._roll_call, client._on_answer = RollCall(self._urls, self._ping, answer_s, patient=patient), on_answer
         return client
 
+    def sticky(self, slow_s: float = math.inf) -> AdminClient:
+        """A client for long-running work. Once a request times out or takes ``slow_s``, that manager is asked last."""
+        client = self._at(self._urls)
+        client._policy = replace(ADMIN_CALL, avoids=(Cause.TIMED_OUT,), slow_s=slow_s)
+        return client
+
+    def _at(self, urls: list[str]) -> AdminClient:
+        client = copy(self)
+        client._urls, client._failover = urls, Failover(len(urls), probes=False)
+        return client
+
     @property
     def answer_s(self) -> float:
         """Timeout for a manager's first response."""
@@ -127,9 +141,10 @@ class AdminClient:
             return None if isinstance(error.__cause__, TimeoutError) else {}
 
     def _managers(self) -> Iterator[tuple[str, Health]]:
+        urls = [self._urls[index] for index in self._failover.ranked(time.monotonic())]
         if self._roll_call is None or (self._is_pinned and self._has_answer):
-            return ((url, {}) for url in self._urls)
-        return self._roll_call.answering(self._urls)
+            return ((url, {}) for url in urls)
+        return self._roll_call.answering(urls)
 
     def _answered(self, health: Health) -> None:
         self._has_answer = True
@@ -159,15 +174,11 @@ class AdminClient:
 
     def rotated(self) -> AdminClient:
         """A client that asks our first manager last."""
-        client = copy(self)
-        client._urls = self._urls[1:] + self._urls[:1]
-        return client
+        return self._at(self._urls[1:] + self._urls[:1])
 
     def without(self, addresses: Container[str]) -> AdminClient:
         """A client that leaves these managers out, unless we have no others."""
-        client = copy(self)
-        client._urls = [url for url in self._urls if urlsplit(url).netloc not in addresses] or self._urls
-        return client
+        return self._at([url for url in self._urls if urlsplit(url).netloc not in addresses] or self._urls)
 
     def post_bytes(self, path: str, query: Record, body: bytes, *, timeout_s: float = TIMEOUT_S) -> bytes:
         """Only for idempotent requests: it may be retried."""
@@ -183,8 +194,8 @@ class AdminClient:
 
     def _only(self, url: str) -> AdminClient:
         """Its errors say only what is wrong: what to do is for whoever asks all managers."""
-        client = copy(self)
-        client._urls, client._hint, client._secret_hint = [url], "", ""
+        client = self._at([url])
+        client._hint = client._secret_hint = ""
         client._is_pinned, client._has_answer = True, False
         return client
 
@@ -331,43 +342,55 @@ class AdminClient:
         return self._read(request, lambda response: decode(response.read()))
 
     def _read(self, request: _Request, take: Callable[[http.client.HTTPResponse], T]) -> T:
-        failures: list[_UnavailableError] = []
-        for url, health in self._managers():
+        retries, failures = Retries(self._policy, self._failover, time.monotonic()), list[_UnavailableError]()
+        for url, health in self._attempts(retries, failures):
             try:
                 with self._open(url, request) as response:
                     self._answered(health)
-                    return take(response)
+                    answer = take(response)
+                retries.succeeded(time.monotonic())
+                return answer
             except _UnavailableError as error:
                 failures.append(error)
         raise self._no_answer(failures)
 
     def _stream(self, route: Route[Q, None, L], query: Q, continue_after: Callable[[Q, L], Q]) -> Iterator[L]:
         """``continue_after``: from a query and the last record read, the query for what follows this record."""
-        failures: list[_UnavailableError] = []
-        rounds, has_begun = 0, self._roll_call is None
-        while rounds < STREAM_ROUNDS_MAX:
-            rounds += 1
-            for url, health in self._managers():
-                request = _Request(route.method, route.path, route(query).query, STREAM_SILENCE_S)
-                try:
-                    with self._open(url, request) as response:
-                        has_begun = True
-                        self._answered(health)
-                        # an incomplete last line is left out: the manager died while it wrote
-                        lines = (line for line in response if line.strip() and line[-1:] == b"\n")
-                        for record in map(route.decode_answer, lines):
-                            query = continue_after(query, record)
-                            rounds = 0
-                            failures.clear()
-                            yield record
-                            if record["type"] in {"end", "failed"}:
-                                return
-                except _UnavailableError as error:
-                    failures.append(error)
-            if not has_begun:
-                break
-            time.sleep(STREAM_PAUSE_S)
+        policy = ADMIN_STREAM if self._roll_call is None else ADMIN_CALL  # a command that cannot begin says so at once
+        retries, failures = Retries(policy, self._failover, time.monotonic()), list[_UnavailableError]()
+        for url, health in self._attempts(retries, failures):
+            request = _Request(route.method, route.path, route(query).query, STREAM_SILENCE_S)
+            try:
+                with self._open(url, request) as response:
+                    retries.policy = ADMIN_STREAM
+                    self._answered(health)
+                    # an incomplete last line is left out: the manager died while it wrote
+                    lines = (line for line in response if line.strip() and line[-1:] == b"\n")
+                    for record in map(route.decode_answer, lines):
+                        query = continue_after(query, record)
+                        retries.progressed()
+                        failures.clear()
+                        yield record
+                        if record["type"] in {"end", "failed"}:
+                            return
+                raise _UnavailableError(url, "the stream has broken off")
+            except _UnavailableError as error:
+                failures.append(error)
         raise self._no_answer(failures)
+
+    def _attempts(self, retries: Retries, failures: list[_UnavailableError]) -> Iterator[tuple[str, Health]]:
+        """The manager for each attempt. Before the caller takes the next, it adds to ``failures``."""
+        while True:
+            for url, health in self._managers():
+                retries.begin(time.monotonic(), self._urls.index(url))
+                yield url, health
+                if (pause_s := retries.failed(failures[-1].cause, time.monotonic(), random.random())) != 0:
+                    break
+            else:
+                pause_s = retries.end_round(time.monotonic(), random.random())
+            if pause_s is None:
+                return
+            time.sleep(pause_s)
 
     @contextmanager
     def _open(self, url: str, request: _Request) -> Iterator[http.client.HTTPResponse]:

@@ -1,4 +1,4 @@
-"""The attempts that a client library has in flight, and the headers that make their retries idempotent.
+"""The attempts that a client has in flight, and when one is abandoned because its endpoint is down.
 
 Model: ``Failover`` is ticked only while calls are made, so an idle client sends nothing. Nor does one that has a
 single endpoint. This file does no I/O and reads no clock.
@@ -7,37 +7,33 @@ Invariant: one ticker runs for as long as an attempt is in flight, and there are
 
 from __future__ import annotations
 
-import itertools
-import secrets
+import math
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from shadowq.client.failover import SILENCE_S_MIN, Failover
+from shadowq.client.failover import SILENCE_S_MIN, TICK_S, Failover
 
 GRACE_S: Final = SILENCE_S_MIN
 """No attempt is abandoned sooner. A manager that is stopping is not ready, but still finishes its calls."""
 
-
-def invocation_headers() -> Iterator[dict[str, str]]:
-    """For each attempt of one call, in turn."""
-    first = {"shadowq-invocation-id": secrets.token_hex(16)}
-    yield first
-    for retry in itertools.count(1):
-        yield first | {"shadowq-retry": str(retry)}
+Abandon = Callable[[str], object]
+"""Gets the reason, at each tick until the attempt ends. It must not block."""
 
 
 @dataclass(eq=False)
 class Attempt:
-    """``abandon``: gets the reason, at each tick until the attempt ends. It must not block.
+    """``began_s``: a stream moves it to its oldest unanswered request.
 
-    ``began_s``: a stream moves it to its oldest unanswered request.
+    If its endpoint is down, it leaves for another once it is ``grace_s`` old, and in any case after ``down_s_max``.
     """
 
     index: int
     began_s: float
-    abandon: Callable[[str], object]
+    grace_s: float = GRACE_S
+    down_s_max: float = math.inf
+    down_s: float = 0.0
 
 
 class Attempts:
@@ -45,36 +41,41 @@ class Attempts:
 
     def __init__(self, endpoints: int) -> None:
         self.failover = Failover(endpoints)
+        self.ticks_always = False
+        """The user has a ticker that never ends."""
         self._alone = endpoints == 1
-        self._in_flight: set[Attempt] = set()
+        self._in_flight: dict[Attempt, Abandon] = {}
         self._begun = False
         """Since the last tick."""
         self._ticking = False
         self._lock = threading.Lock()
 
-    def begin(self, attempt: Attempt) -> bool:
+    def begin(self, attempt: Attempt, abandon: Abandon) -> bool:
         """True: the caller has to start a ticker, which calls ``tick`` now and every TICK_S."""
         with self._lock:
-            self._in_flight.add(attempt)
-            starts = not (self._ticking or self._alone)
+            self._in_flight[attempt] = abandon
+            starts = not (self._ticking or self._alone or self.ticks_always)
             self._begun = self._ticking = True
             return starts
 
     def end(self, attempt: Attempt) -> None:
         with self._lock:
-            self._in_flight.discard(attempt)
+            self._in_flight.pop(attempt, None)
 
     def tick(self, now_s: float) -> list[int] | None:
         """Returns the endpoints to probe, as ``Failover.tick`` does. None: the ticker has to end."""
         with self._lock:
-            attempts = list(self._in_flight)
+            attempts = self._in_flight.copy()
             self._ticking, self._begun = self._begun or bool(attempts), False
-            if not self._ticking:
+            if not (self._ticking or self.ticks_always):
                 return None
         due = self.failover.tick(now_s, [(one.index, one.began_s) for one in attempts])
-        for one in attempts:
-            if now_s - one.began_s >= GRACE_S and self.failover.should_leave(one.index):
-                one.abandon(self.failover.problem(one.index) or "it was unreachable")
+        for one, abandon in attempts.items():
+            problem = self.failover.problem(one.index)
+            one.down_s = one.down_s + TICK_S if problem else 0.0
+            leaves = now_s - one.began_s >= one.grace_s and self.failover.should_leave(one.index)
+            if leaves or one.down_s >= one.down_s_max:
+                abandon(problem or "it was unreachable")
         return due
 
     def no_ticker(self) -> None:

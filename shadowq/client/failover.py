@@ -86,21 +86,29 @@ class Failover:
     Threads may share it. The child of a fork needs a new one: the probes in flight are its parent's.
     """
 
-    def __init__(self, count: int) -> None:
-        assert count > 0
+    def __init__(self, count: int, *, probes: bool = True) -> None:
+        """Without ``probes`` nothing tells that an avoided endpoint is back, so its probation has no end."""
+        self._probes = probes
         self._endpoints = [_Endpoint() for _ in range(count)]
         self._ticked_s = -math.inf
         self._lock = threading.Lock()
 
     def choose(self, now_s: float, tried: Collection[int] = ()) -> int:
         """Where a call goes. ``tried``: where it has failed. If it gets one of those again, it should pause first."""
+        first = self._endpoints[0]
+        if self._probes and not (tried or first.problem or now_s < first.trusted_from_s):
+            return 0  # nearly every call
+        return self.ranked(now_s, tried)[0]
+
+    def ranked(self, now_s: float, tried: Collection[int] = ()) -> list[int]:
+        """All endpoints, the best first."""
 
         def rank(index: int) -> tuple[bool, bool, bool, float]:
             one = self._endpoints[index]
-            probation_left_s = 0.0 if one.problem else max(one.trusted_from_s - now_s, 0.0)
-            return bool(one.problem), one.silent, index in tried, probation_left_s
+            trusted_from_s = max(one.trusted_from_s, now_s) if self._probes else one.trusted_from_s
+            return bool(one.problem), one.silent, index in tried, 0.0 if one.problem else trusted_from_s
 
-        return min(range(len(self._endpoints)), key=rank)
+        return sorted(range(len(self._endpoints)), key=rank)
 
     def should_leave(self, index: int) -> bool:
         """Whether calls in flight there are to be given up and retried elsewhere. Ask after each tick."""

@@ -21,6 +21,7 @@ from typing import Final
 
 from shadowq.client.attempts import Attempt, Attempts
 from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S, is_ready
+from shadowq.client.retry_policy import AttemptError, Cause
 from shadowq.contrib.http_messages import encode_request, read_response
 
 CONNECT_S_MAX: Final = 5.0
@@ -98,18 +99,20 @@ class Connections:
         weakref.finalize(self, _close, self._idle)
 
     def post(
-        self, index: int, headers: Mapping[str, str], body: bytes, timeout_s: float, hang_up: HangUp
+        self, attempt: Attempt, headers: Mapping[str, str], body: bytes, timeout_s: float, hang_up: HangUp
     ) -> tuple[int, bytes]:
-        """Returns the status and the body. Raises OSError."""
+        """Returns the status and the body. Raises AttemptError."""
         request = _Request("POST", "/", body, headers)
-        attempt = Attempt(index, time.monotonic(), request.abandon)
         try:
-            if self._attempts.begin(attempt) and not _start(self._keep_ticking):
+            if self._attempts.begin(attempt, request.abandon) and not _start(self._keep_ticking):
                 self._attempts.no_ticker()
-            answer = self._exchange(index, request, timeout_s, hang_up)
+            answer = self._exchange(attempt.index, request, timeout_s, hang_up)
+        except OSError as error:
+            cause = Cause.TIMED_OUT if isinstance(error, TimeoutError) else Cause.FAILED
+            raise AttemptError(str(error), cause) from error
         finally:
             self._attempts.end(attempt)
-        self.failover.heard(index)
+        self.failover.heard(attempt.index)
         return answer
 
     def _keep_ticking(self) -> None:

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from queue import Empty, Queue
 from typing import Final
 
+from shadowq.client.backoff import Backoff
 from shadowq.contrib.connections import HangUp
 from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.queues import BATCH_MAX, Delivery, Queues
@@ -30,7 +31,7 @@ from shadowq.contrib.threads import in_parallel
 POLL_S: Final = 10
 RECEIVES_MAX: Final = 16
 """At once, for one subscription."""
-RETRY_S: Final = 1.0
+BACKOFF: Final = Backoff(1, 1.5)
 HANG_UP_S: Final = 2.0
 """How long a consumer waits for its receives to end."""
 SURPLUS_S: Final = 1.0
@@ -59,7 +60,8 @@ class Subscription:
     """How many messages it may ask for beyond ``room``."""
     has_read_ahead: bool = False
     cancelled: bool = False
-    failing: bool = False
+    failures: int = 0
+    """Of receives, in a row."""
     width: int = 1
     """How many receives may be under way. 1: a long poll."""
     asked: list[int] = field(default_factory=list)
@@ -253,22 +255,23 @@ class Inbox:
             self._give_back(subscription)
 
     def _poll(self, subscription: Subscription, count: int) -> None:
-        if subscription.failing:
-            subscription.hang_up.wanted.wait(RETRY_S)
+        if subscription.failures:
+            subscription.hang_up.wanted.wait(BACKOFF.after(subscription.failures))
         deliveries, failing, may_read_ahead, began_s = [], True, False, time.monotonic()
         try:
             if subscription.read_ahead and subscription.width > 1:
                 may_read_ahead = not self._queues.rules_on_receives(subscription.queue)
             deliveries, failing = self._leases.hold(self._receive(subscription, count)), False
         except UnavailableError as error:
-            if not subscription.failing:
+            if not subscription.failures:
                 log.warning("cannot receive from %s, and will keep trying: %s", subscription.queue, error)
         except Exception as error:
             subscription.error = error
         with self._changed:
-            if subscription.failing and not failing and not subscription.cancelled:
+            if subscription.failures and not failing and not subscription.cancelled:
                 log.info("receiving from %s again", subscription.queue)
-            subscription.failing, subscription.received_s = failing, time.monotonic()
+            subscription.failures = subscription.failures + 1 if failing else 0
+            subscription.received_s = time.monotonic()
             subscription.asked.remove(count)
             subscription.waiting.extend(deliveries)
             subscription.adapt(count, deliveries, subscription.received_s - began_s if may_read_ahead else 0)

@@ -1,7 +1,7 @@
 """Blocking calls to the SQS endpoints of several managers, for programs that have threads and fork.
 
-Model: ``Failover`` chooses the manager. A call that fails there, or is abandoned, is retried at the next under the same
-invocation id. Older clusters ignore that id, so callers make only calls that are safe to retry.
+Model: a call that fails is retried under the same invocation id, as client/retry_policy.py says. Older clusters ignore
+that id, so callers make only calls that are safe to retry.
 boto3 is not used: it knows one endpoint, and cannot end a long poll early.
 """
 
@@ -12,6 +12,7 @@ import hashlib
 import hmac
 import json
 import os
+import random
 import ssl
 import time
 from collections.abc import Mapping, Sequence
@@ -19,8 +20,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from shadowq.client.attempts import invocation_headers
+from shadowq.client.idempotency import attempt_headers
 from shadowq.client.redirect import SQS_REDIRECT
+from shadowq.client.retry_policy import SQS_CALL, SQS_CAUSES, AttemptError, Cause, Retries
 from shadowq.contrib import quick_json
 from shadowq.contrib.connections import Connections, HangUp, authority_of
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
@@ -30,12 +32,6 @@ DEFAULT_PORT: Final = 9324
 DEFAULT_REGION: Final = "us-east-1"
 TIMEOUT_S: Final = 5.0
 """For one attempt. It is longer than a takeover, during which managers hold their calls."""
-ROUND_PAUSES_S: Final = (0.0, 0.1, 0.5)
-"""Before each round through all managers."""
-ROUNDS_S_MAX: Final = 10.0
-"""No further round begins after this time."""
-TRANSIENT_CODES: Final = frozenset({"OverLimit", "QueueDeletedRecently", "RequestThrottled", "RequestTimeoutException"})
-"""Refusals that pass with time. They must not end a worker."""
 URL_FORM: Final = "shadowq://KEY:SECRET@HOST:PORT/PREFIX, or shadowqs:// for TLS. Separate several URLs with ;"
 
 
@@ -116,28 +112,25 @@ class SqsClient:
             return _of_test(other).call(action, timeout_s=timeout_s, hang_up=hang_up, headers=headers, **request)
         if self._connections.pid != os.getpid():
             self._connections = Connections(self.address.hosts, self._tls)
-        body, hang_up, invocation = json.dumps(request).encode(), hang_up or HangUp(), invocation_headers()
-        began_s, problems, connections = time.monotonic(), {}, self._connections
-        for pause_s in ROUND_PAUSES_S:
-            if time.monotonic() - began_s > ROUNDS_S_MAX:
-                break
-            if pause_s:
-                hang_up.wanted.wait(pause_s)
-            tried: set[int] = set()
-            while (index := connections.failover.choose(time.monotonic(), tried)) not in tried:
-                if hang_up.wanted.is_set():
-                    return {}
-                tried.add(index)
-                authority = self.address.authority(index)
-                head = {**(headers or {}), **next(invocation), **_signed_headers(self.address, authority, action, body)}
-                try:
-                    return _decode(*connections.post(index, head, body, timeout_s, hang_up))
-                except (OSError, UnavailableError) as error:
-                    problems[authority] = f"{authority}: {error}"
-                    connections.failover.failed(index)
-                    if isinstance(error, TimeoutError):
-                        connections.failover.avoid(index, time.monotonic())
-        raise UnavailableError(f"no ShadowQ manager could do {action}: {'; '.join(problems.values())}")
+        body, hang_up, connections = json.dumps(request).encode(), hang_up or HangUp(), self._connections
+        invocation, problems = attempt_headers(headers.items() if headers else ()), {}
+        retries = Retries(SQS_CALL, connections.failover, time.monotonic())
+        while not hang_up.wanted.is_set():
+            attempt = retries.begin(time.monotonic())
+            authority = self.address.authority(attempt.index)
+            head = dict(next(invocation)) | _signed_headers(self.address, authority, action, body)
+            try:
+                answer = _decode(*connections.post(attempt, head, body, timeout_s, hang_up))
+            except AttemptError as error:
+                problems[authority] = f"{authority}: {error}"
+                pause_s = retries.failed(error.cause, time.monotonic(), random.random())
+            else:
+                retries.succeeded(time.monotonic())
+                return answer
+            if pause_s is None:
+                raise UnavailableError(f"no ShadowQ manager could do {action}: {'; '.join(problems.values())}")
+            hang_up.wanted.wait(pause_s)
+        return {}
 
 
 @functools.cache
@@ -155,12 +148,12 @@ def _decode(status: int, body: bytes) -> dict[str, Any]:
     except ValueError:
         answer = None
     if not isinstance(answer, dict):
-        raise UnavailableError(f"HTTP {status}, and not from an SQS endpoint")
+        raise AttemptError(f"HTTP {status}, and not from an SQS endpoint")
     if status == 200:
         return answer
     code, message = answer.get("__type", "").rpartition("#")[2], answer.get("message", f"HTTP {status}")
-    if status >= 500 or not code or code in TRANSIENT_CODES:
-        raise UnavailableError(message)
+    if status >= 500 or not code or code in SQS_CAUSES:
+        raise AttemptError(message, SQS_CAUSES.get(code, Cause.FAILED))
     raise (NoSuchQueueError if code == "QueueDoesNotExist" else RefusedError)(message, code, status)
 
 

@@ -1,12 +1,13 @@
 """The worker library. ``run.py`` runs tasks, ``work_stream.py`` gets and reports them, ``client.py`` submits."""
 
+from shadowq.client.backoff import Backoff
 from shadowq.worker.blocking import BlockingClient
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, Counts, Failure, NewTask, Status, redrive_policy
 from shadowq.worker.current import current_task
 from shadowq.worker.functions import Function, Queue
 from shadowq.worker.jobs import Job, TaskFailed
-from shadowq.worker.task import Backoff, Fail, Retry, Task
+from shadowq.worker.task import Fail, Retry, Task
 from shadowq.worker.tokens import watch_token
 from shadowq.worker.worker import Next, Worker
 

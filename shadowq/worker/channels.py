@@ -1,4 +1,4 @@
-"""The managers that a client may call.
+"""The gRPC channels to the managers that a client may call, and their errors.
 
 Model: ``Failover`` chooses among them, by gRPC's health checks. Those have a connection of their own, so that they do
 not wait behind a large request.
@@ -7,9 +7,9 @@ not wait behind a large request.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import random
 import time
-from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +18,10 @@ from google.rpc import error_details_pb2, status_pb2
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
-from shadowq.client.attempts import Attempt, Attempts
-from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S, Failover
+from shadowq.client.failover import PROBE_TIMEOUT_S, Failover
 from shadowq.client.forks import disable_grpc_fork_handlers
+from shadowq.client.health_probes import Prober
+from shadowq.client.retry_policy import GRPC_CAUSES, Cause, Retries
 from shadowq.protocol.addresses import parse_address
 from shadowq.protocol.errors import ConfigError, ShadowQError
 from shadowq.text_files import read_key_bytes
@@ -41,8 +42,6 @@ OPTIONS = {
     "grpc.enable_retries": 0,
 }
 """Keepalive only finds a single dead connection. Managers allow one ping a second, and none without a call."""
-_PASSING = frozenset({"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN"})
-"""Proxies report a broken connection with any of these."""
 
 
 class ClientError(ShadowQError):
@@ -57,7 +56,7 @@ class ClientError(ShadowQError):
         self.code = code
         self.text = text
         self.request_id = ""
-        self.retry_after_s = RETRY_S if code in _PASSING else None
+        self.retry_after_s = RETRY_S if code in GRPC_CAUSES else None
         self.stored: list[str] = []
 
     def __str__(self) -> str:
@@ -76,6 +75,14 @@ def client_error(failure: Any) -> ClientError:
         elif detail.Unpack(stored := pb.SubmitResponse()):
             error.stored = list(stored.ids)
     return error
+
+
+def pause_before_retry(retries: Retries, error: ClientError) -> float | None:
+    """As ``Retries.failed``."""
+    if error.retry_after_s is None:
+        return None
+    cause = GRPC_CAUSES.get(error.code, Cause.THROTTLED)
+    return retries.failed(cause, time.monotonic(), random.random(), error.retry_after_s)
 
 
 class Manager:
@@ -113,6 +120,7 @@ class Channels:
     """Raises ConfigError. The channels are opened by the first call, on its event loop."""
 
     _loop: asyncio.AbstractEventLoop
+    prober: Prober
 
     def __init__(self, addresses: Sequence[str], key: Key | None, ca_file: str | Path | None) -> None:
         if not addresses:
@@ -121,61 +129,37 @@ class Channels:
         self._targets = [_target(address.strip(), ca_file) for address in addresses]
         self._tokens = None if key is None else GrpcTokens(key)
         self._all: list[Manager] = []
-        self._attempts = Attempts(len(addresses))
-        self._background: set[asyncio.Task[None]] = set()
-
-    @property
-    def failover(self) -> Failover:
-        return self._attempts.failover
 
     def metadata(self) -> list[tuple[str, str]]:
         return [] if self._tokens is None else [("authorization", f"Bearer {self._tokens.current()}")]
 
-    def choose(self, tried: Collection[int] = ()) -> Manager:
-        """As ``Failover.choose``."""
+    def open(self) -> list[Manager]:
+        """Also sets ``prober``. It is idempotent."""
         if self._all and self._loop is not asyncio.get_running_loop():
             if not self._loop.is_closed():
                 raise RuntimeError(OTHER_LOOP)
-            self._all, self._attempts, self._background = [], Attempts(len(self._targets)), set()
+            self._all = []
         if not self._all:
             self._loop = asyncio.get_running_loop()
-            self._all = [Manager(index, *target) for index, target in enumerate(self._targets)]
-        return self._all[self.failover.choose(time.monotonic(), tried)]
+            managers = self._all = [Manager(index, *target) for index, target in enumerate(self._targets)]
+            self.prober = Prober(len(managers), lambda index: managers[index].probe())
+        return self._all
 
-    @contextlib.contextmanager
-    def attempt(self, manager: Manager, abandon: Callable[[str], object]) -> Iterator[Attempt]:
-        """Probes the managers meanwhile. ``abandon``: as for ``Attempt``."""
-        attempts, attempt = self._attempts, Attempt(manager.index, time.monotonic(), abandon)
-        if attempts.begin(attempt):
-            self._start(self._keep_ticking())
-        try:
-            yield attempt
-        finally:
-            attempts.end(attempt)
+    @property
+    def failover(self) -> Failover:
+        self.open()
+        return self.prober.failover
+
+    def choose(self, tried: Collection[int] = ()) -> Manager:
+        """As ``Failover.choose``."""
+        return self.open()[self.prober.failover.choose(time.monotonic(), tried)]
 
     async def close(self) -> None:
-        managers, background = self._all, list(self._background)
-        self._all, self._attempts = [], Attempts(len(self._targets))
-        for task in background:
-            task.cancel()
-        await asyncio.gather(*background, return_exceptions=True)
+        managers, self._all = self._all, []
+        if managers:
+            await self.prober.close()
         for manager in managers:
             await manager.close()
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.create_task(work)
-        self._background.add(task)
-        task.add_done_callback(self._background.discard)
-
-    async def _keep_ticking(self) -> None:
-        while (due := self._attempts.tick(time.monotonic())) is not None:
-            for index in due:
-                self._start(self._probe(self._all[index]))
-            await asyncio.sleep(TICK_S)
-
-    async def _probe(self, manager: Manager) -> None:
-        problem = await manager.probe()
-        self.failover.probed(manager.index, time.monotonic(), problem)
 
 
 def _channel(address: str, credentials: Any) -> Any:

@@ -13,15 +13,17 @@ from typing import Any, NamedTuple, Self, TypedDict, TypeVar, Unpack
 
 import grpc
 
-from shadowq.client.attempts import invocation_headers
+from shadowq.client.attempts import Attempt
+from shadowq.client.idempotency import Headers, attempt_headers
 from shadowq.client.redirect import GRPC_REDIRECT
+from shadowq.client.retry_policy import GRPC_CALL, AttemptError, Cause, Retries
 from shadowq.client.tracing import span
 from shadowq.quoting import excerpt
 from shadowq.settings import variable
 from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
-from shadowq.worker.channels import Channels, ClientError, Manager, client_error
+from shadowq.worker.channels import Channels, ClientError, Manager, client_error, pause_before_retry
 from shadowq.worker.task import text_of
 from shadowq.worker.tokens import Key, key_from_environment
 
@@ -220,11 +222,11 @@ class Client:
         self, queue: str, tasks: list[pb.NewTask], headers: Mapping[str, str], ids: list[str]
     ) -> None:
         """Appends to ``ids``. What is left after an error keeps the invocation id: some of it may be stored, too."""
-        invocation, end = invocation_headers(), len(ids) + len(tasks)
+        invocation, end = attempt_headers(headers.items()), len(ids) + len(tasks)
         while (first := len(ids)) < end:
             request = pb.SubmitRequest(queue=queue, tasks=tasks[first - end :])
             try:
-                ids.extend((await self._call("Submit", request, ({**one, **headers} for one in invocation))).ids)
+                ids.extend((await self._call("Submit", request, invocation)).ids)
             except ClientError as error:
                 ids.extend(error.stored)
                 if not error.stored or error.retry_after_s is None:
@@ -246,6 +248,7 @@ class Client:
         told: dict[str, Status | None] = dict.fromkeys(tasks)
         while told:
             request = pb.WatchRequest(queue=queue, tasks=list(told), group=group)
+            managers = self.managers
             manager, stream, found = await self._begin_watch(request)
             try:
                 while found is not grpc.aio.EOF:
@@ -254,7 +257,9 @@ class Client:
                         yield status
                     if status.ended:
                         del told[status.task]
-                    found = await self._attempt(manager, stream.read(), None)
+                    attempt = Attempt(manager.index, time.monotonic())
+                    found = await _answer(managers, manager, attempt, stream.read(), None)
+                    managers.prober.failover.heard(manager.index)
             except ClientError:
                 continue  # a new stream tells whether the error lasts
             finally:
@@ -270,63 +275,45 @@ class Client:
             stream = manager.methods["Watch"](request, metadata=self.managers.metadata())
             return manager, stream, await stream.read()
 
-        return await self._patiently(begin)
+        return await self._with_retries(begin)
 
-    async def _call(self, method: str, request: object, headers: Iterator[dict[str, str]] | None = None) -> Any:
+    async def _call(self, method: str, request: object, headers: Iterator[Headers] | None = None) -> Any:
         """``headers``: for each attempt, in turn."""
-        headers = headers or invocation_headers()
+        headers = headers or attempt_headers()
 
         def call(manager: Manager) -> Any:
-            metadata = [*self.managers.metadata(), *next(headers).items()]
+            metadata = [*self.managers.metadata(), *next(headers)]
             return manager.methods[method](request, metadata=metadata)
 
-        return await self._patiently(call)
+        return await self._with_retries(call)
 
-    async def _patiently(self, call: Callable[[Manager], Awaitable[T]]) -> T:
-        until_s, tried = time.monotonic() + self._patience_s, set[int]()
+    async def _with_retries(self, call: Callable[[Manager], Awaitable[T]]) -> T:
         managers = self.managers  # a retry that outlives its test stays with the fixture
+        until_s = time.monotonic() + self._patience_s
+        retries = Retries(GRPC_CALL, managers.failover, time.monotonic(), deadline_s=until_s)
         while True:
-            manager = managers.choose(tried)
-            timeout_s = min(until_s - time.monotonic(), ATTEMPT_S) if self._patience_s > 0 else ATTEMPT_S
+            attempt = retries.begin(time.monotonic())
+            manager = managers.open()[attempt.index]
+            timeout_s = min(until_s - attempt.began_s, ATTEMPT_S) if self._patience_s > 0 else ATTEMPT_S
             try:
-                return await self._attempt(manager, call(manager), timeout_s)
+                answer = await _answer(managers, manager, attempt, call(manager), timeout_s)
             except ClientError as error:
-                if error.retry_after_s is None or error.stored:
+                if error.stored or (pause_s := pause_before_retry(retries, error)) is None:
                     raise
-                pause_s = error.retry_after_s
-                if error.code != "RESOURCE_EXHAUSTED":
-                    managers.failover.failed(manager.index)
-                    if error.code == "DEADLINE_EXCEEDED":
-                        managers.failover.avoid(manager.index, time.monotonic())
-                    tried.add(manager.index)
-                    if managers.choose(tried).index in tried:
-                        tried.clear()
-                    else:
-                        pause_s = 0
-                if time.monotonic() + pause_s >= until_s:
-                    raise
+            else:
+                retries.succeeded(time.monotonic())
+                return answer
             await asyncio.sleep(pause_s)
 
-    async def _attempt(self, manager: Manager, call: Awaitable[T], timeout_s: float | None) -> T:
-        problem = ""
 
-        def abandon(reason: str) -> None:
-            nonlocal problem
-            if not (problem or timeout.expired()):
-                problem = reason
-                timeout.reschedule(0)
-
-        try:
-            async with asyncio.timeout(timeout_s) as timeout:
-                with self.managers.attempt(manager, abandon):
-                    answer = await call
-        except grpc.aio.AioRpcError as failure:
-            raise client_error(failure) from None
-        except TimeoutError:
-            code = "UNAVAILABLE" if problem else "DEADLINE_EXCEEDED"
-            raise ClientError(code, f"manager {manager.address}: {problem or 'no answer in time'}") from None
-        self.managers.failover.heard(manager.index)
-        return answer
+async def _answer(managers: Channels, at: Manager, attempt: Attempt, call: Awaitable[T], timeout_s: float | None) -> T:
+    try:
+        return await managers.prober.run(attempt, call, timeout_s)
+    except grpc.aio.AioRpcError as failure:
+        raise client_error(failure) from None
+    except AttemptError as error:
+        code = "DEADLINE_EXCEEDED" if error.cause is Cause.TIMED_OUT else "UNAVAILABLE"
+        raise ClientError(code, f"manager {at.address}: {error}") from None
 
 
 def _renumbered(text: str, first: int) -> str:

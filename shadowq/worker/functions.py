@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial, update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
+from shadowq.client.backoff import Backoff
 from shadowq.quoting import excerpt
 from shadowq.v1 import FUNCTION, FUNCTIONS
 from shadowq.worker.blocking import BlockingClient, run, run_async
@@ -23,7 +24,7 @@ from shadowq.worker.fork_safety import Call
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, NotHere, check_function, check_range
 from shadowq.worker.jobs import Job
 from shadowq.worker.signatures import Signature, json_text, read_body
-from shadowq.worker.task import Backoff, Fail, Task, text_of
+from shadowq.worker.task import Fail, Task, text_of
 
 ATTEMPTS_DEFAULT = 5
 ATTEMPTS_MAX = 999

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
+from shadowq.client.backoff import Backoff
 from shadowq.worker.client import Client
-from shadowq.worker.task import Backoff, Task
+from shadowq.worker.task import Task
 
 DEFAULT_BACKOFF = Backoff()
 

@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Protocol
 
+from shadowq.client.backoff import Backoff, pauses
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import is_traced, span
 from shadowq.v1 import tasks_pb2 as pb
@@ -34,6 +35,7 @@ from shadowq.worker.work_stream import Link
 
 GIVE_BACK_S = 4.0
 """How long a worker that stops waits for the answers to its last reports."""
+OUTAGE_BACKOFF = Backoff(0.2, 1)
 IDLE_LOOK_S = 0.01
 PASS_ON_S = 5
 """The delay of a task that is left to other workers. Without one, it would come right back."""
@@ -113,14 +115,14 @@ class Run:
         return [queue for queue in self._worker.handlers if self._failures is None or await self._exists(queue)]
 
     async def _despite_outages(self, call: Callable[[Client], Awaitable[None]]) -> None:
-        while True:
+        for pause_s in pauses(OUTAGE_BACKOFF):
             try:
                 return await call(self.client)
             except ClientError as error:
                 if error.retry_after_s is None or self._failures is not None:
                     raise
                 log.warning("the cluster does not answer, trying again: %s", error)
-                await asyncio.sleep(error.retry_after_s)
+                await asyncio.sleep(max(pause_s, error.retry_after_s))
 
     async def _exists(self, queue: str) -> bool:
         try:

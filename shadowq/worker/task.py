@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import json
-import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Self
 
 import msgspec
 
+from shadowq.client.backoff import Backoff as Backoff  # noqa: PLC0414 - its released import path
 from shadowq.v1 import RETRY_S_MAX, TEXT_BYTES_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.texts import NOT_TEXT
-
-DOUBLINGS_MAX = 64
 
 
 def text_of(value: object) -> str:
@@ -86,18 +84,3 @@ class Retry(Exception):
 
 class Fail(Exception):
     """Raise it to fail the task without a retry. It goes to the dead-letter queue; without one, it is dropped."""
-
-
-@dataclass(frozen=True)
-class Backoff:
-    """Exponential backoff: the delay doubles from ``first_s`` to ``longest_s``. Jitter shortens it by up to half."""
-
-    first_s: float = 2.0
-    longest_s: float = 900.0
-
-    def __post_init__(self) -> None:
-        if not 0 <= self.first_s <= self.longest_s <= RETRY_S_MAX:
-            raise ValueError(f"a backoff needs 0 <= first_s <= longest_s <= {RETRY_S_MAX}")
-
-    def after(self, attempt: int) -> float:
-        return min(self.first_s * 2.0 ** min(attempt - 1, DOUBLINGS_MAX), self.longest_s) * random.uniform(0.5, 1)

@@ -20,8 +20,9 @@ from typing import Any
 import grpc
 
 from shadowq.client.attempts import Attempt
+from shadowq.client.retry_policy import WORK_STREAM, Retries
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.worker.channels import Channels, ClientError, Manager, client_error
+from shadowq.worker.channels import Channels, ClientError, Manager, client_error, pause_before_retry
 from shadowq.worker.heartbeats import Heartbeat, Reports
 from shadowq.worker.stream_recovery import Recalls, Seen
 
@@ -66,8 +67,6 @@ class Link:
         self._name = name
         self._refused = refused
         self._streams: set[asyncio.Task[ClientError | None]] = set()
-        self._tried: set[int] = set()
-        """The managers whose streams have just failed."""
         self._complained_s = -math.inf
 
     @property
@@ -81,25 +80,25 @@ class Link:
 
     async def run(self) -> None:
         """A worker that stops names no queues. So it can still report when one of them is deleted, or forbidden."""
+        retries = Retries(WORK_STREAM, self.managers.failover, time.monotonic())
         try:
             while self.leases.held or not self.stopping:
-                stream = self._stream = _Stream(self, self.managers.choose(self._tried))
+                stream = self._stream = _Stream(self, retries.begin(time.monotonic()))
                 queues = None if self.stopping else self.queues
                 recalls = [seen.recall for seen in self.recalls.streams]
                 first = pb.WorkRequest(queues=queues, worker=self._name, recallable=True, recalls=recalls)
                 error = await self._use(stream, first)
                 if stream.seen is not None and stream.seen.recall.asked and error is not None:
                     self.recalls.streams.append(stream.seen)
-                if error is None or time.monotonic() > stream.began_s + COMPLAIN_S:
-                    self._tried.clear()
                 if error is None:
-                    continue
-                if error.retry_after_s is not None:
-                    await self._fail_over(stream.manager, error, error.retry_after_s)
-                    continue
-                self._refused(error)
-                if queues is None:
-                    return
+                    retries.progressed()
+                elif (pause_s := pause_before_retry(retries, error)) is not None:
+                    self._complain(stream.manager, error)
+                    await asyncio.sleep(pause_s)
+                else:
+                    self._refused(error)
+                    if queues is None:
+                        return
         finally:
             self._stream = None
             for running in self._streams:
@@ -116,29 +115,24 @@ class Link:
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         return running.result() if running.done() else ClientError("UNAVAILABLE", stream.abandoned.result())
 
-    async def _fail_over(self, failed: Manager, error: ClientError, pause_s: float) -> None:
+    def _complain(self, failed: Manager, error: ClientError) -> None:
         now_s = time.monotonic()
         if now_s > self._complained_s + COMPLAIN_S:
             self._complained_s = now_s
             log.warning("manager %s has failed, trying the next: %s", failed.address, error)
-        self.managers.failover.failed(failed.index)
-        self.managers.failover.avoid(failed.index, now_s)
-        self._tried.add(failed.index)
-        if self.managers.choose(self._tried).index in self._tried:
-            self._tried.clear()
-            await asyncio.sleep(pause_s)
 
 
 class _Stream:
-    def __init__(self, link: Link, manager: Manager) -> None:
-        self.manager = manager
+    def __init__(self, link: Link, attempt: Attempt) -> None:
+        self.manager = link.managers.open()[attempt.index]
         self.answered = False
         self.seen: Seen | None = None
         """None: it cannot be recalled."""
-        self.began_s = time.monotonic()
         self.abandoned: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         self._link = link
-        self._call: Any = manager.methods["Work"](metadata=link.managers.metadata())
+        self._attempt = attempt
+        self._prober = link.managers.prober
+        self._call: Any = self.manager.methods["Work"](metadata=link.managers.metadata())
         self._asked = 0
         self._beat_s = -math.inf
         self._silent_since_s = time.monotonic()
@@ -152,18 +146,18 @@ class _Stream:
 
     async def run(self, first: pb.WorkRequest) -> ClientError | None:
         """None: the worker has stopped or paused, or a nearer manager is back."""
-        with self._link.managers.attempt(self.manager, self._abandon) as attempt:
-            works = self._keep_writing(first, attempt), self._keep_reading(), self._watch()
-            parts = [asyncio.create_task(work) for work in works]
-            try:
-                await next(iter((await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED))[0]))
-            except ClientError as error:
-                return error
-            finally:
-                for part in parts:
-                    part.cancel()
-                self._call.cancel()
-                await asyncio.gather(*parts, return_exceptions=True)
+        self._prober.begin(self._attempt, self._abandon)
+        parts = [asyncio.create_task(work) for work in (self._keep_writing(first), self._keep_reading(), self._watch())]
+        try:
+            await next(iter((await asyncio.wait(parts, return_when=asyncio.FIRST_COMPLETED))[0]))
+        except ClientError as error:
+            return error
+        finally:
+            self._prober.end(self._attempt)
+            for part in parts:
+                part.cancel()
+            self._call.cancel()
+            await asyncio.gather(*parts, return_exceptions=True)
         return None
 
     def _abandon(self, reason: str) -> None:
@@ -171,7 +165,7 @@ class _Stream:
             self.abandoned.set_result(reason)
             self._link.changed.set()
 
-    async def _keep_writing(self, request: pb.WorkRequest, attempt: Attempt) -> None:
+    async def _keep_writing(self, request: pb.WorkRequest) -> None:
         link = self._link
         while not (self._stopped and (self.abandoned.done() or not (link.stopping and link.leases.held))):
             link.changed.clear()
@@ -179,7 +173,7 @@ class _Stream:
             if not request.ByteSize():
                 await link.changed.wait()
                 continue
-            attempt.began_s = self._silent_since_s = min(self._silent_since_s, time.monotonic())
+            self._attempt.began_s = self._silent_since_s = min(self._silent_since_s, time.monotonic())
             # the reader gets the reason
             with contextlib.suppress(grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
                 await self._call.write(request)
@@ -216,7 +210,7 @@ class _Stream:
                     link.takes_back = bool(response.stream)
                     link.changed.set()
                 self.answered, self._silent_since_s, self._stopped = True, math.inf, response.stopped
-                link.managers.failover.heard(self.manager.index)
+                self._prober.failover.heard(self.manager.index)
                 for answer in () if self.abandoned.done() else response.answers:
                     link.leases.answered(answer)
                 self._asked -= len(response.tasks)

@@ -8,13 +8,14 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from shadowq import v1
+from shadowq.client.backoff import Backoff
 from shadowq.worker.client import Client
 from shadowq.worker.declarations import Declaration
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, check_range
 from shadowq.worker.run import Middleware, Run
 from shadowq.worker.run import Next as Next  # noqa: PLC0414
-from shadowq.worker.task import Backoff, Task
+from shadowq.worker.task import Task
 
 RESULTS_S = 7 * 86_400
 

@@ -19,6 +19,7 @@ from distribution_manager.admin.backup_messages import LOG_BEGINS_LATER, Mark, d
 from shadowq.admin import routes
 from shadowq.admin.backup import CopyQuery, MarkQuery
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.client.backoff import Backoff
 from shadowq.net.copy_stream import (
     BrokenStreamError,
     SnapshotEnd,
@@ -46,7 +47,7 @@ SMALL_PIECE_BYTES = 32 * KIB
 LOG_BYTES_MIN = 2 * CHECKPOINT_LOG_BYTES_MAX
 """A shorter log is not worth a new snapshot: the node's checkpoint may be half as far behind."""
 ATTEMPTS_MAX = 3
-RETRY_SECONDS = 1.0
+BACKOFF = Backoff(2, 4)
 WRITE_POLLS_MAX = 100
 WRITE_POLL_SECONDS = 0.05
 """A node sends an entry only once it has written it."""
@@ -99,7 +100,7 @@ class ShardCopier:
         self.took_snapshot = False
         for attempt in range(0 if self.failure else ATTEMPTS_MAX):
             self._work.advance()
-            time.sleep(attempt * RETRY_SECONDS)
+            time.sleep(BACKOFF.after(attempt) if attempt else 0)
             self._attempt, self.failure = attempt, ""
             try:
                 self.copy, self._is_first = self._caught_up(), False

@@ -7,10 +7,8 @@ Invariant: what a session delivers depends on nothing that an earlier one knew. 
 from __future__ import annotations
 
 import logging
-import random
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 from contextlib import suppress
 from threading import Event
 from typing import ClassVar, Final, TypeVar
@@ -21,6 +19,7 @@ from shadowq.admin import routes
 from shadowq.admin.queues import BridgedQueue, BridgeQuery
 from shadowq.admin.route import Post
 from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError
+from shadowq.client.backoff import Backoff
 from shadowq.protocol.errors import ProtocolError
 from shadowq_tools.bridge import metrics
 from shadowq_tools.bridge.kafka import BridgeError, Kafka, reason_of
@@ -28,9 +27,8 @@ from shadowq_tools.bridge.kafka import BridgeError, Kafka, reason_of
 IDLE_S: Final = 0.2
 """How long a route waits before it looks at a queue again that is empty, or too deep."""
 MEASURE_INTERVAL_S: Final = 2.0
-PAUSE_S_MIN: Final = 0.5
-PAUSE_S_MAX: Final = 15.0
-"""The pause after a failure doubles up to this. It is short again after a session that lasted longer."""
+BACKOFF: Final = Backoff(1, 15)
+"""Between sessions. It starts over after one that lasted longer than its longest pause."""
 _PASSING: Final = (BridgeError, ClusterError, KafkaException, ProtocolError)
 
 B = TypeVar("B")
@@ -47,7 +45,7 @@ class Route(ABC):
         self.messages = 0
         """How many this process has delivered."""
         self._kafka = kafka
-        self._admin = admin
+        self._admin = admin.sticky(slow_s=TIMEOUT_S / 4)
         self._stop = stop
         self._queue_id = ""
         self._labels = (self.direction, topic, queue)
@@ -66,7 +64,7 @@ class Route(ABC):
 
     def run(self) -> None:
         """Until the bridge stops. Raises ConfigError if only a person can tell how to go on."""
-        pause_s = PAUSE_S_MIN
+        failures = 0
         while not self._stop.is_set():
             began_s = time.monotonic()
             try:
@@ -76,8 +74,8 @@ class Route(ABC):
                 log.warning("%s pauses: %s", str(self), reason_of(error))
                 metrics.UP.labels(*self._labels).set(0)
                 metrics.FAILURES.labels(*self._labels).inc()
-                pause_s = PAUSE_S_MIN if time.monotonic() - began_s > PAUSE_S_MAX else min(2 * pause_s, PAUSE_S_MAX)
-                self._stop.wait(random.uniform(pause_s / 2, pause_s))
+                failures = 1 if time.monotonic() - began_s > BACKOFF.longest_s else failures + 1
+                self._stop.wait(BACKOFF.after(failures))
 
     def measure(self) -> None:
         """Until the bridge stops. It has its own thread, since the lag matters most when the route is stuck."""
@@ -98,16 +96,7 @@ class Route(ABC):
         metrics.UP.labels(*self._labels).set(1)
 
     def _look_at_queue(self) -> BridgedQueue:
-        return self._ask(lambda admin: admin.call(routes.BRIDGE_QUEUE({"queue": self.queue})))
+        return self._admin.call(routes.BRIDGE_QUEUE({"queue": self.queue}))
 
     def _post(self, route: Post[BridgeQuery, B, T], body: B) -> T:
-        request = route({"queue": self.queue, "id": self._queue_id}, body)
-        return self._ask(lambda admin: admin.call(request))
-
-    def _ask(self, question: Callable[[AdminClient], T]) -> T:
-        """A first manager that is frozen or cut off would make every request wait. So it loses its place."""
-        admin, began_s = self._admin, time.monotonic()
-        answer = question(admin)
-        if time.monotonic() - began_s > TIMEOUT_S / 4:
-            self._admin = admin.rotated()
-        return answer
+        return self._admin.call(route({"queue": self.queue, "id": self._queue_id}, body))

@@ -20,6 +20,7 @@ from shadowq.admin import routes
 from shadowq.admin.status import EtcdState, ProcessRow, WithVerdicts
 from shadowq.admin.traffic import Activity, ManagerActivity, QueueActivity
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.client.backoff import Backoff, pauses
 from shadowq.logs import printable
 from shadowq.protocol.limits import MIB
 from shadowq.terminal import fail
@@ -29,7 +30,7 @@ from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import table
 
 KEY_WAIT_MS: Final = 200
-RETRY_S: Final = 1.0
+BACKOFF: Final = Backoff(1, 1)
 ANSWER_S_MAX: Final = 12.0
 """Longer than a manager waits for the others."""
 STALE_S: Final = 7.0
@@ -89,14 +90,14 @@ class _Feed:
 
     def follow(self) -> None:
         """Stays with a manager while it answers. So one that hangs delays one report, and not each."""
-        while True:
+        for pause_s in pauses(BACKOFF):
             for manager in self._admin.each().values():
                 try:
                     while True:
                         self._ask(manager)
                 except ClusterError as error:
                     self._problem = str(error)
-            time.sleep(RETRY_S)
+            time.sleep(pause_s)
 
     @property
     def warning(self) -> str:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from shadowq.client.admin import ClusterError
+from shadowq.client.backoff import Backoff, pauses
 from shadowq_tools.local_cluster.embedded_etcd import LINE_MAX, EmbeddedEtcdError, find_etcd
 from shadowq_tools.local_cluster.etcd_leader import call_etcd
 from shadowq_tools.local_cluster.ports import LOOPBACK
@@ -25,7 +26,7 @@ from shadowq_tools.local_cluster.state import ClusterState, Member, save_state
 DATABASE: Final = "member/snap/db"
 ADMIT_S_MAX: Final = 30.0
 """etcd refuses a member for five seconds after the one before."""
-RETRY_S: Final = 0.25
+BACKOFF: Final = Backoff(0.25, 0.5)
 
 
 def check_survivor(state: ClusterState, member: Member, data_dir: Path) -> None:
@@ -69,7 +70,7 @@ def admit(state: ClusterState, member: Member, data_dir: Path) -> None:
     if stopped := [one.name for one in present if not _runs(one)]:
         raise ClusterError(f"{member.name} cannot join etcd: first restart {' '.join(stopped)}")
     _move_aside(data_dir / member.name)
-    deadline_s = time.monotonic() + ADMIT_S_MAX
+    deadline_s, pauses_s = time.monotonic() + ADMIT_S_MAX, pauses(BACKOFF)
     while member.dropped:
         try:
             if not any(url in one["peerURLs"] for one in call_etcd(present[0], "cluster/member/list", {})["members"]):
@@ -78,7 +79,7 @@ def admit(state: ClusterState, member: Member, data_dir: Path) -> None:
         except ClusterError as error:
             if time.monotonic() >= deadline_s:
                 raise ClusterError(f"etcd does not accept {member.name}: {error}") from error
-            time.sleep(RETRY_S)
+            time.sleep(next(pauses_s))
 
 
 def _restore(database: Path, options: list[str]) -> None:

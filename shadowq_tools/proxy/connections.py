@@ -15,6 +15,7 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
+from shadowq.client.retry_policy import AttemptError, Cause
 from shadowq.net.connection_errors import explain
 from shadowq.net.name_resolution import Resolver
 from shadowq.protocol.addresses import Address
@@ -43,14 +44,6 @@ class Request(NamedTuple):
     query: str = ""
     fields: Fields = []
     body: bytes = b""
-
-
-class NoAnswerError(Exception):
-    """``sent``: whether the endpoint may have got the request."""
-
-    def __init__(self, problem: str, *, sent: bool = True) -> None:
-        super().__init__(problem)
-        self.sent = sent
 
 
 def end_to_end(fields: Iterable[tuple[str, str]]) -> Fields:
@@ -86,7 +79,7 @@ class Connections:
     async def ask(
         self, endpoint: str, request: Request, share: Share | None = None, heard: Callable[[], None] = lambda: None
     ) -> Answer:
-        """Raises NoAnswerError. ``heard`` is called for each piece of the answer.
+        """Raises AttemptError. ``heard`` is called for each piece of the answer.
 
         Without ``share`` it is a probe: short, and sent again if its connection was stale.
         """
@@ -105,14 +98,15 @@ class Connections:
                     heard()
                     size = body.tell() + len(piece)
                     if size > (PIECE_BYTES if share is None else ANSWER_BYTES_MAX):
-                        raise NoAnswerError("its answer is too long for an SQS endpoint")
+                        raise AttemptError("its answer is too long for an SQS endpoint")
                     if share is not None:
                         await share.hold_answer(size)
                     body.write(piece)
                 closes = response.headers.get("connection", "").lower() == "close"
                 return Answer(response.status, end_to_end(response.headers.items()), body.getvalue(), closes)
         except (aiohttp.ClientError, OSError) as error:
-            raise NoAnswerError(explain(error), sent=not isinstance(error, aiohttp.ClientConnectorError)) from error
+            cause = Cause.NOT_SENT if isinstance(error, aiohttp.ClientConnectorError) else Cause.FAILED
+            raise AttemptError(explain(error), cause) from error
 
 
 async def _only_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
@@ -122,7 +116,7 @@ async def _only_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandler
     except aiohttp.ClientConnectorError:
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
-        raise NoAnswerError(explain(error)) from error
+        raise AttemptError(explain(error)) from error
 
 
 def _socket(address: tuple[Any, ...]) -> socket.socket:

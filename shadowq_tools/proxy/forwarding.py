@@ -1,38 +1,30 @@
-"""Gets a request answered by one of several managers. shadowq/client/failover.py says which.
+"""Gets a request answered by one of several managers. shadowq/client/retry_policy.py says which, and when.
 
-Model: a call makes one attempt at a time. Each tick ends the attempts at endpoints that are down. An idempotent call
-then goes on at the next endpoint. Any other call first probes its endpoint, and once it is sent, stays there.
-Invariants: all attempts of a call have one invocation id, and each retry has a higher number. A call that is not
-idempotent reaches at most one manager, once.
+Invariant: a call that is not idempotent reaches at most one manager, once. It first probes its endpoint, and once it is
+sent, stays there.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import math
-import uuid
-from collections.abc import Sequence
-from dataclasses import dataclass
+import random
+import time
+from collections.abc import Awaitable, Sequence
 from functools import partial
 from typing import Final
 
-from shadowq.background_tasks import BackgroundTasks
-from shadowq.client.failover import PROBE_TIMEOUT_S, SILENCE_S_MIN, TICK_S, Failover, is_ready
+from shadowq.client.attempts import Attempt
+from shadowq.client.failover import PROBE_TIMEOUT_S, is_ready
+from shadowq.client.health_probes import Prober
+from shadowq.client.idempotency import attempt_headers
+from shadowq.client.retry_policy import PROXY, PROXY_ATTEMPT_S_MAX, AttemptError, Cause, Retries, proxied_cause
 from shadowq.logs import printable
-from shadowq_tools.proxy.connections import Connections, NoAnswerError, Request
+from shadowq_tools.proxy.connections import Connections, Request
 from shadowq_tools.proxy.memory_budget import Share
 from shadowq_tools.proxy.sqs import Answer
 
-PATIENCE_S: Final = 5.0
-"""How long a call is retried after its first failure, or waits at an endpoint that is down and that it cannot leave."""
-ATTEMPT_S_MAX: Final = 55.0
-"""Longer than a long poll and a manager's own deadline; shorter than boto3's read timeout."""
-ROUND_PAUSE_S: Final = 0.1
 REASON_BYTES_MAX: Final = 200
-_TRY_ANOTHER: Final = frozenset({502, 503, 504})
-_ID: Final = "shadowq-invocation-id"
-_RETRY: Final = "shadowq-retry"
 _PROBE: Final = Request("GET", "/readyz")
 
 log = logging.getLogger("shadowq_tools.proxy.managers")  # as released: log settings may name it
@@ -42,34 +34,21 @@ class UnansweredError(Exception):
     """Its text is for the client."""
 
 
-@dataclass(eq=False)
-class _Attempt:
-    """``stay_s``: how long it stays at least, if its endpoint is down and another is not."""
-
-    index: int
-    began_s: float
-    stay_s: float
-    deadline: asyncio.Timeout
-    down_s: float = 0.0
-
-
 class Forwarder:
     """Needs a running loop. Probes until ``close``."""
 
     def __init__(self, endpoints: Sequence[str], connections: Connections) -> None:
         self._endpoints = endpoints
         self._connections = connections
-        self._failover = Failover(len(endpoints))
-        self._now_s = asyncio.get_running_loop().time
-        self._attempts: set[_Attempt] = set()
+        self._prober = Prober(len(endpoints), self._probe)
+        self._failover = self._prober.failover
         self._was_ready: set[int] = set()
         self._logged_down: set[int] = set()
         self._logged_choice = 0
-        self._tasks = BackgroundTasks(log, "watching the endpoints failed")
-        self.watching = self._tasks.start(self._watch())
+        self.watching = self._prober.probe_always(self._log_changes)
 
     async def close(self) -> None:
-        await self._tasks.cancel()
+        await self._prober.close()
 
     def not_ready(self) -> str:
         """Why no endpoint can serve, or ""."""
@@ -80,99 +59,51 @@ class Forwarder:
 
     async def call(self, request: Request, share: Share, *, idempotent: bool) -> Answer:
         """Raises UnansweredError."""
-        request = _with_id(request)
-        problems: dict[int, str] = {}
-        tried: set[int] = set()
-        # a manager that is about to stop is not ready, but still answers: a young attempt stays
-        give_up_s, stay_s = math.inf, SILENCE_S_MIN if idempotent else math.inf
-        renews_until_s = self._now_s() + ATTEMPT_S_MAX
+        retries = Retries(PROXY, self._failover, time.monotonic(), idempotent=idempotent)
+        headers, problems = attempt_headers(request.fields), dict[int, str]()
         while True:
-            began_s, refusal = self._now_s(), None
-            index = self._failover.choose(began_s, tried)
+            attempt, refusal = retries.begin(time.monotonic()), None
             try:
                 if not idempotent:
-                    await self._check(index)
-                answer = await self._attempt(index, request, share, stay_s)
-                if answer.status not in _TRY_ANOTHER or not idempotent:
+                    await self._check(attempt.index)
+                answer = await self._attempt(attempt, request._replace(fields=next(headers)), share)
+                if (cause := proxied_cause(answer.status, closes=answer.closes)) is None:
+                    retries.succeeded(time.monotonic())
                     return answer
-                problems[index], refusal = f"HTTP status {answer.status}", answer if answer.status == 503 else None
-            except NoAnswerError as error:
-                problems[index] = str(error)
-                if error.sent and not idempotent:
-                    text = f"{self._endpoints[index]}: {error}. The call is not idempotent, and may have taken effect."
-                    raise UnansweredError(text) from error
-            self._failover.failed(index)
-            request, now_s = _retry_of(request), self._now_s()
-            if began_s + PATIENCE_S <= now_s < renews_until_s and (refusal is None or refusal.closes):
-                tried, give_up_s = set(), math.inf  # a long poll: the earlier failures are outdated
-            tried.add(index)
-            if now_s - began_s >= stay_s:
-                stay_s *= 2  # the call itself may be what stalls each manager
-            give_up_s = min(give_up_s, now_s + PATIENCE_S)
-            following = self._failover.choose(now_s, tried)
-            if following not in tried and not self._failover.problem(following):
-                continue
-            # a manager that refuses and keeps the connection is healthy: the queue is the cause, and may be full
-            if refusal is not None and (not refusal.closes or now_s >= give_up_s):
-                return refusal
-            if now_s >= give_up_s or (now_s - began_s >= PATIENCE_S and self._failover.problem(following)):
-                raise UnansweredError(self._no_manager(problems))
-            if following in tried:
-                tried.clear()
-                await asyncio.sleep(ROUND_PAUSE_S)
+                problem = f"HTTP status {answer.status}"
+                refusal = answer if answer.status == 503 or not idempotent else None
+            except AttemptError as error:
+                problem, cause = str(error), error.cause
+            problems[attempt.index] = problem
+            if (pause_s := retries.failed(cause, time.monotonic(), random.random())) is None:
+                break
+            await asyncio.sleep(pause_s)
+        if refusal is not None:
+            return refusal
+        if idempotent or cause is Cause.NOT_SENT:
+            raise UnansweredError(self._no_manager(problems))
+        endpoint = self._endpoints[attempt.index]
+        raise UnansweredError(f"{endpoint}: {problem}. The call is not idempotent, and may have taken effect.")
 
     async def _check(self, index: int) -> None:
         """So that a call which cannot leave does not go to an endpoint that has just gone dark."""
-        try:
-            problem = _problem_in(await self._attempt(index, _PROBE, None, SILENCE_S_MIN))
-        except NoAnswerError as error:
-            problem = str(error)
-        if problem:
-            raise NoAnswerError(problem, sent=False)
+        attempt = Attempt(index, time.monotonic(), down_s_max=PROXY.outage_s_max)
+        if problem := await _problem_in(self._attempt(attempt, _PROBE, None), None):
+            raise AttemptError(problem, Cause.NOT_SENT)
 
-    async def _attempt(self, index: int, request: Request, share: Share | None, stay_s: float) -> Answer:
-        """Raises NoAnswerError."""
-        heard = partial(self._failover.heard, index)
-        try:
-            async with asyncio.timeout(ATTEMPT_S_MAX) as deadline:
-                attempt = _Attempt(index, self._now_s(), stay_s, deadline)
-                self._attempts.add(attempt)
-                try:
-                    return await self._connections.ask(self._endpoints[index], request, share, heard)
-                finally:
-                    self._attempts.discard(attempt)
-        except TimeoutError:
-            raise NoAnswerError(self._failover.problem(index) or "no answer in time") from None
+    async def _attempt(self, attempt: Attempt, request: Request, share: Share | None) -> Answer:
+        """Raises AttemptError."""
+        heard = partial(self._failover.heard, attempt.index)
+        asking = self._connections.ask(self._endpoints[attempt.index], request, share, heard)
+        return await self._prober.run(attempt, asking, PROXY_ATTEMPT_S_MAX)
 
-    async def _watch(self) -> None:
-        while True:
-            now_s = self._now_s()
-            for index in self._failover.tick(now_s, ((one.index, one.began_s) for one in self._attempts)):
-                self._tasks.start(self._probe(index))
-            self._log_changes(now_s)
-            for attempt in self._attempts:
-                attempt.down_s = attempt.down_s + TICK_S if attempt.index in self._logged_down else 0.0
-                if attempt.down_s and self._must_end(attempt, now_s) and not attempt.deadline.expired():
-                    attempt.deadline.reschedule(now_s)
-            await asyncio.sleep(TICK_S)
-
-    def _must_end(self, attempt: _Attempt, now_s: float) -> bool:
-        leaves = now_s - attempt.began_s >= attempt.stay_s and self._failover.should_leave(attempt.index)
-        return leaves or attempt.down_s >= PATIENCE_S
-
-    async def _probe(self, index: int) -> None:
-        problem = "no answer in time"
-        try:
-            async with asyncio.timeout(PROBE_TIMEOUT_S):
-                problem = _problem_in(await self._connections.ask(self._endpoints[index], _PROBE))
-        except (NoAnswerError, TimeoutError) as error:
-            problem = str(error) or problem
-        finally:
-            self._failover.probed(index, self._now_s(), problem)
+    async def _probe(self, index: int) -> str:
+        problem = await _problem_in(self._connections.ask(self._endpoints[index], _PROBE), PROBE_TIMEOUT_S)
         if not problem:
             self._was_ready.add(index)
+        return problem
 
-    def _log_changes(self, now_s: float) -> None:
+    def _log_changes(self) -> None:
         for index, endpoint in enumerate(self._endpoints):
             problem = self._failover.problem(index)
             if problem and index not in self._logged_down:
@@ -181,7 +112,7 @@ class Forwarder:
             elif not problem and index in self._logged_down:
                 self._logged_down.remove(index)
                 log.info("%s is up again", endpoint)
-        choice = self._failover.choose(now_s)
+        choice = self._failover.choose(time.monotonic())
         if choice != self._logged_choice and choice not in self._logged_down:
             log.warning("calls now go to %s, not %s", self._endpoints[choice], self._endpoints[self._logged_choice])
             self._logged_choice = choice
@@ -191,22 +122,12 @@ class Forwarder:
         return f"no manager can serve: {'; '.join(each)}"
 
 
-def _problem_in(answer: Answer) -> str:
-    """Of a probe."""
+async def _problem_in(probe: Awaitable[Answer], timeout_s: float | None) -> str:
+    try:
+        async with asyncio.timeout(timeout_s):
+            answer = await probe
+    except (AttemptError, TimeoutError) as error:
+        return str(error) or "no answer in time"
     if is_ready(answer.status, answer.body):
         return ""
     return f"HTTP status {answer.status}: {printable(answer.body[:REASON_BYTES_MAX].decode(errors='replace').strip())}"
-
-
-def _with_id(request: Request) -> Request:
-    if any(name.lower() in ("amz-sdk-invocation-id", _ID) for name, _ in request.fields):
-        return request
-    return request._replace(fields=[*request.fields, (_ID, str(uuid.uuid4()))])
-
-
-def _retry_of(request: Request) -> Request:
-    """Counts on from the client's own number, if it has one."""
-    last = next((value for name, value in request.fields if name.lower() == _RETRY), "")
-    number = int(last) + 1 if last.isdecimal() and len(last) < 10 else 1
-    others = [(name, value) for name, value in request.fields if name.lower() != _RETRY]
-    return request._replace(fields=[*others, (_RETRY, str(number))])

@@ -20,6 +20,7 @@ from celery.exceptions import ChordError, ImproperlyConfigured
 from kombu import pools
 from kombu.exceptions import EncodeError, OperationalError
 
+from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.store import LIFETIMES, QUEUE, VALUE_BYTES_MAX
 from shadowq.contrib.sqs_client import SqsClient, UnavailableError
 from shadowq_dev.testing import ShadowQ
@@ -175,7 +176,7 @@ def test_a_death_or_an_outage_at_any_call_loses_no_body(
         return real_call(managers, action, **request)
 
     monkeypatch.setattr(SqsClient, "call", call)
-    monkeypatch.setattr("shadowq.contrib.celery.backend.RETRY_PAUSE_S", 0)
+    monkeypatch.setattr("shadowq.contrib.celery.backend.BACKOFF", Backoff(0, 0))
     app.send_task("connects", [None])
     for step in itertools.count(1):
         begin_chord(app, str(step))

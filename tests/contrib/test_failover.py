@@ -15,6 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from shadowq.client.attempts import Attempt
+from shadowq.client.retry_policy import AttemptError
 from shadowq.contrib.connections import Connections, HangUp
 from shadowq.contrib.queues import Queues
 from shadowq_dev.testing import ShadowQ
@@ -74,8 +76,8 @@ def test_a_connection_is_abandoned_while_it_is_made(relay: SilentRelay, phase: s
             filler.connect(dark.getsockname())
         connections = Connections([dark.getsockname()] * 2, ssl.create_default_context())
         connections.failover.should_leave = lambda index: bool(connections.failover.problem(index))
-        with pytest.raises(ConnectionAbortedError, match="silent"):
-            connections.post(0, {}, b"", NEVER_S, HangUp())
+        with pytest.raises(AttemptError, match="silent"):
+            connections.post(Attempt(0, time.monotonic()), {}, b"", NEVER_S, HangUp())
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")

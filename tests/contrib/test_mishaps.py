@@ -8,11 +8,13 @@ import json
 import threading
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from kombu import Connection, Queue
 
+from shadowq.client.retry_policy import SQS_CALL
 from shadowq.contrib.kombu.topology import EXPIRY_S_MIN
 from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.queues import DUE
@@ -54,7 +56,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def relay(dev: ShadowQ, url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Relay]:
-    monkeypatch.setattr("shadowq.contrib.sqs_client.ROUND_PAUSES_S", (0,))
+    monkeypatch.setattr("shadowq.contrib.sqs_client.SQS_CALL", replace(SQS_CALL, rounds_max=1))
     queues_at(url).create("q")
     with Relay(dev.url.removeprefix("http://")) as server:
         threading.Thread(target=server.serve_forever, args=[0.02]).start()

@@ -14,6 +14,7 @@ import pytest
 from celery import Celery
 from kombu import Connection, Exchange, Queue
 
+from shadowq.client.backoff import Backoff
 from shadowq.contrib.kombu import events
 from shadowq.contrib.sqs_client import SqsClient, UnavailableError
 from tests.contrib.conftest import WAIT_S, is_empty, queues_at
@@ -183,7 +184,7 @@ def test_a_flush_ends_the_pause_between_rounds_of_events(one: Connection, monkey
 def test_an_event_arrives_once_after_an_outage(
     one: Connection, calls: Calls, action: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(events, "RETRY_S", 0)
+    monkeypatch.setattr(events, "BACKOFF", Backoff(0, 0))
     queue = monitor(one)
     calls.lose.add(action)
     with one.clone() as worker:

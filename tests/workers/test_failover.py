@@ -200,7 +200,7 @@ async def test_the_next_manager_recalls_the_tasks_that_were_on_their_way(
     client: Client, monkeypatch: pytest.MonkeyPatch, queue: str, tasks: int, passing: list[int]
 ) -> None:
     """The abandoned streams deliver all that they have, too."""
-    (held, late), abandons, attempt = hold_streams(monkeypatch, *passing), [], client.managers.attempt
+    (held, late), abandons, begin = hold_streams(monkeypatch, *passing), [], client.managers.prober.begin
     app, attempts, finish = Worker(heartbeat_s=NEVER_S, concurrency=50), [], asyncio.Event()
 
     @app.task(queue)
@@ -208,10 +208,10 @@ async def test_the_next_manager_recalls_the_tasks_that_were_on_their_way(
         attempts.append((int(task.body), task.attempt))
         await finish.wait()
 
-    def note_stream(manager: channels.Manager, abandon: Any) -> Any:
+    def note_stream(attempt: Any, abandon: Any) -> Any:
         if abandon.__qualname__ == "_Stream._abandon":
             abandons.append(abandon)
-        return attempt(manager, abandon)
+        return begin(attempt, abandon)
 
     await client.create_queue("q.fifo")
     await client.create_queue("spread", Shards=3)
@@ -219,7 +219,7 @@ async def test_the_next_manager_recalls_the_tasks_that_were_on_their_way(
         queue,
         [NewTask(str(n), group=f"g{n}", unique_key=f"k{n}") if "." in queue else NewTask(str(n)) for n in range(tasks)],
     )
-    monkeypatch.setattr(client.managers, "attempt", note_stream)
+    monkeypatch.setattr(client.managers.prober, "begin", note_stream)
     running = asyncio.create_task(app.run(client))
     async with asyncio.timeout(15):
         for failed in range(len(passing)):

@@ -24,12 +24,13 @@ from kombu.exceptions import OperationalError
 from kombu.utils.encoding import bytes_to_str, ensure_bytes
 from kombu.utils.functional import retry_over_time
 
+from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.chords import Header, Run
 from shadowq.contrib.celery.store import Store
 from shadowq.contrib.queues import RETENTION_S_MAX
 from shadowq.contrib.sqs_client import DEFAULT_REGION, Address, managers_at
 
-RETRY_PAUSE_S: Final = 2
+BACKOFF: Final = Backoff(2, 4)
 EXPIRED: Final = "The chord {} is no longer stored. If it needs more time, raise result_chord_expires."
 
 log = logging.getLogger(__name__)
@@ -137,9 +138,9 @@ class Backend(KeyValueStoreBackend):
             raise ChordError(f"Callback error: {error!r}") from error
 
     def _patiently(self, call: Callable[[], Any]) -> Any:
-        def pause_s(error: Exception, *_: object) -> int:
+        def pause_s(error: Exception, _: object, retries: int) -> float:
             log.warning("The outcome of a task is not stored yet. Trying again: %s", error)
-            return RETRY_PAUSE_S
+            return BACKOFF.after(retries + 1)
 
         return retry_over_time(call, OperationalError, errback=pause_s, max_retries=self.max_retries)
 

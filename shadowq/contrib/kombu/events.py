@@ -26,6 +26,7 @@ from kombu import serialization
 from kombu.utils import json
 from kombu.utils.encoding import ensure_bytes
 
+from shadowq.client.backoff import Backoff, pauses
 from shadowq.contrib.kombu.messages import LEVELS, TRANSIENT, Envelope
 from shadowq.contrib.kombu.topology import Binding, Topology
 from shadowq.contrib.queues import UNIQUE_S
@@ -41,7 +42,7 @@ COMPRESS_BYTES_MIN: Final = 4 * 1024
 """For a list. Between regions, a large message delays the receives behind it. kombu's consumers decompress it."""
 PAUSE_S: Final = 0.25
 """Between two rounds, unless somebody waits in ``flush``."""
-RETRY_S: Final = 1.0
+BACKOFF: Final = Backoff(1, 2)
 RETRYING_S_MAX: Final = UNIQUE_S / 2
 FLUSH_S_MAX: Final = 5.0
 
@@ -157,14 +158,14 @@ class Events:
 
 
 def _retrying(call: Callable[[], T]) -> T:
-    until_s = time.monotonic() + RETRYING_S_MAX
+    until_s, pauses_s = time.monotonic() + RETRYING_S_MAX, pauses(BACKOFF)
     while True:
         try:
             return call()
         except UnavailableError:
             if time.monotonic() >= until_s:
                 raise
-        time.sleep(RETRY_S)
+        time.sleep(next(pauses_s))
 
 
 def _lists(events: list[Event]) -> Iterator[list[Event]]:

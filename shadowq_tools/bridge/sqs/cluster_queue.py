@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -27,7 +26,7 @@ T = TypeVar("T")
 class ClusterQueue:
     def __init__(self, name: str, admin: AdminClient) -> None:
         self.name = name
-        self._admin = admin
+        self._admin = admin.sticky()
         self._query: BridgeQuery = {"queue": name}
 
     def __str__(self) -> str:
@@ -57,12 +56,7 @@ class ClusterQueue:
         return self._call(routes.BRIDGE_RECEIPTS(self._query, Receipts(receipts, visibility_s)))
 
     def _call(self, request: Request[T], timeout_s: float = SILENCE_S_MAX) -> T:
-        """A first manager that is silent loses its place: once, however many threads have waited for it."""
-        admin, began_s = self._admin, time.monotonic()
         try:
-            return admin.call(request, timeout_s=timeout_s)
+            return self._admin.call(request, timeout_s=timeout_s)
         except (ClusterError, ProtocolError) as error:
             raise EndError(str(error)) from error
-        finally:
-            if time.monotonic() - began_s >= timeout_s and self._admin is admin:
-                self._admin = admin.rotated()

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import logging
 import math
-import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -20,6 +19,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from shadowq.client.backoff import Backoff, pauses
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
 from shadowq.protocol.transfers import Message, Outcome
@@ -36,13 +36,13 @@ LAG_AGE_S_MAX: Final = 30.0
 """After that the lag is unknown. One failed count must not reset the timer of an alert."""
 POLL_S_MAX: Final = 5
 SHORT_POLL_INTERVAL_S: Final = 1.0
-PAUSE_S_MAX: Final = 4.0
+BACKOFF: Final = Backoff(TICK_S, 4)
 FAILING_TIMEOUTS_MAX: Final = 4
 """After failures for so many visibility timeouts, a lane gives uncounted messages back: another bridge may work."""
 ADDED_ATTRIBUTES: Final = (FAILURE_ATTRIBUTE, "shadowq.progress", "shadowq-progress")
 """ShadowQ adds them to a message that may be at its limits already. A refused message loses them in this order."""
 
-assert max(PAUSE_S_MAX, PROBE_INTERVAL_S) < RETRY_GAP_S_MAX
+assert max(BACKOFF.longest_s, PROBE_INTERVAL_S) < RETRY_GAP_S_MAX
 
 log = logging.getLogger(__name__)
 
@@ -53,13 +53,6 @@ class Rules(NamedTuple):
     lanes: int = 8
     budget: Budget = Budget()
     parking: Budget = Budget(PARKED_BYTES_MAX)
-
-
-def _pauses() -> Iterator[float]:
-    pause_s = TICK_S
-    while True:
-        yield random.uniform(pause_s / 2, pause_s)
-        pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
 
 def _added_attribute(message: Message) -> str | None:
@@ -167,7 +160,7 @@ class Route:
         self._leases.release_all()
 
     def _run_lane(self, lane: int) -> None:
-        budget, pauses = self._rules.budget, _pauses()
+        budget, pauses_s = self._rules.budget, pauses(BACKOFF)
         while not self._stop.is_set():
             if lane and not self._has_backlog.wait(TICK_S):
                 continue
@@ -181,7 +174,7 @@ class Route:
             size_bytes = sum(message.size_bytes for message in lease.messages)
             budget.release(RECEIVE_BYTES_MAX - size_bytes)
             if self._receives:
-                pauses = _pauses()
+                pauses_s = pauses(BACKOFF)
             if lease.messages:
                 self._leases.add(lease)
                 self._has_backlog.set()
@@ -190,7 +183,7 @@ class Route:
             else:
                 self._has_backlog.clear()
                 if not self._receives:
-                    self._stop.wait(next(pauses))
+                    self._stop.wait(next(pauses_s))
                 elif not wait_s:
                     self._stop.wait(SHORT_POLL_INTERVAL_S)
         self._leave()
@@ -212,7 +205,7 @@ class Route:
         lease.pending = list(self._leaving(lease))
         timeout_s = math.inf if lease.is_counted else FAILING_TIMEOUTS_MAX * self._rules.visibility_s
         give_up_s = time.monotonic() + timeout_s
-        for pause_s in _pauses():
+        for pause_s in pauses(BACKOFF):
             obstacle = None
             while lease.pending and obstacle is None:
                 obstacle = self._send(lease)

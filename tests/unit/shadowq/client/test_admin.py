@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import http.client
 import json
 import threading
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
@@ -13,6 +15,7 @@ import pytest
 
 from shadowq.client import admin
 from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.client.backoff import Backoff
 from shadowq.net.cluster_secret import ClusterSecret
 
 UNREACHABLE = "http://127.0.0.1:1"
@@ -56,7 +59,7 @@ class Manager:
 
 @pytest.fixture
 def start_manager(monkeypatch: pytest.MonkeyPatch) -> Iterator[StartManager]:
-    monkeypatch.setattr(admin, "STREAM_PAUSE_S", 0.0)
+    monkeypatch.setattr(admin, "ADMIN_STREAM", replace(admin.ADMIN_STREAM, backoff=Backoff(1e-6, 1e-6)))
     managers: list[Manager] = []
 
     def start(*answers: Answer) -> Manager:
@@ -141,7 +144,7 @@ def test_a_stream_that_no_manager_answers_fails(start_manager: StartManager) -> 
     failing = start_manager((500, "broken"))
     with pytest.raises(ClusterError, match=r"^broken$"):
         list(AdminClient([failing.url, UNREACHABLE]).read_log("orders", {}))
-    assert len(failing.requests) == admin.STREAM_ROUNDS_MAX
+    assert len(failing.requests) == admin.ADMIN_STREAM.rounds_max
     with pytest.raises(ClusterError, match=r"^no manager answers .*: start one$"):
         list(AdminClient([UNREACHABLE], hint="start one").read_log("orders", {}))
 
@@ -149,3 +152,21 @@ def test_a_stream_that_no_manager_answers_fails(start_manager: StartManager) -> 
 def test_silent_managers_are_named_by_their_addresses(start_manager: StartManager) -> None:
     answering = start_manager((200, '{"status": "ok"}'))
     assert AdminClient([answering.url, UNREACHABLE]).silent() == ["127.0.0.1:1"]
+
+
+@pytest.mark.parametrize(("sticky", "waits"), [(False, 3), (True, 1)])
+def test_a_sticky_client_waits_only_once_for_a_frozen_manager(
+    start_manager: StartManager, monkeypatch: pytest.MonkeyPatch, sticky: bool, waits: int
+) -> None:
+    connect, timeouts = http.client.HTTPConnection.connect, []
+
+    def connect_or_time_out(connection: http.client.HTTPConnection) -> None:
+        if connection.port == urlsplit(UNREACHABLE).port:
+            timeouts.append(connection)
+            raise TimeoutError
+        connect(connection)
+
+    monkeypatch.setattr(http.client.HTTPConnection, "connect", connect_or_time_out)
+    client = AdminClient([UNREACHABLE, start_manager((200, "{}")).url])
+    client = client.sticky() if sticky else client
+    assert ([client.get("/admin/status") for _ in range(3)], len(timeouts)) == ([{}] * 3, waits)

@@ -9,12 +9,15 @@ import logging
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
 
 from shadowq.client import failover
+from shadowq.client.attempts import Attempt
+from shadowq.client.retry_policy import PROXY, PROXY_ATTEMPT_S_MAX, AttemptError
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.limits import MIB
 from shadowq_tools.proxy import forwarding, header_limits, server, sqs
@@ -155,7 +158,7 @@ async def test_a_long_poll_stays_until_its_manager_is_cut_off(site: Site) -> Non
 async def test_a_long_poll_returns_to_a_manager_that_failed_long_ago(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(forwarding, "PROXY", replace(PROXY, outage_s_max=0.1, outdated_s=0.1))
     site.a.calls, site.b.calls = "drop", "hold"
     poll = asyncio.create_task(site.call("ReceiveMessage"))
     await until(lambda: site.b.seen)
@@ -165,13 +168,13 @@ async def test_a_long_poll_returns_to_a_manager_that_failed_long_ago(
 
 async def test_a_call_that_fails_late_everywhere_ends(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     async def attempt(*_: object) -> sqs.Answer:
-        clock.append(clock[-1] + forwarding.ATTEMPT_S_MAX / 4)
+        clock.append(clock[-1] + PROXY_ATTEMPT_S_MAX / 4)
         assert len(clock) < 10
-        raise forwarding.NoAnswerError("reset")
+        raise AttemptError("reset")
 
     clock = [0.0]
     monkeypatch.setattr(site.proxy._forwarder, "_attempt", attempt)
-    monkeypatch.setattr(site.proxy._forwarder, "_now_s", lambda: clock[-1])
+    monkeypatch.setattr(forwarding, "time", SimpleNamespace(monotonic=lambda: clock[-1]))
     assert (await site.call("ReceiveMessage"))[0] == 503
 
 
@@ -202,7 +205,7 @@ async def test_a_call_outlasts_a_moment_without_any_manager(site: Site) -> None:
 
 @pytest.mark.parametrize("calls", ["dark", "drop"])
 async def test_a_purge_is_never_sent_twice(site: Site, calls: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(forwarding, "PROXY", replace(PROXY, outage_s_max=0.2, outdated_s=0.2))
     site.a.calls = calls
     status, body = await site.ask("GET /?Action=PurgeQueue")
     assert status == 503
@@ -214,16 +217,16 @@ async def test_a_purge_is_never_sent_twice(site: Site, calls: str, monkeypatch: 
 async def test_a_call_that_stalls_each_manager_ends(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     stays_s = []
 
-    async def attempt(_: int, request: object, share: object, stay_s: float) -> sqs.Answer:
-        stays_s.append(stay_s)
-        if stay_s > 1:
+    async def attempt(made: Attempt, *_: object) -> sqs.Answer:
+        stays_s.append(made.grace_s)
+        if made.grace_s > 1:
             return sqs.Answer(200, [], b"done")
-        clock.append(clock[-1] + stay_s + 0.01)
-        raise forwarding.NoAnswerError("silent")
+        clock.append(clock[-1] + made.grace_s + 0.01)
+        raise AttemptError("silent")
 
     clock = [0.0]
     monkeypatch.setattr(site.proxy._forwarder, "_attempt", attempt)
-    monkeypatch.setattr(site.proxy._forwarder, "_now_s", lambda: clock[-1])
+    monkeypatch.setattr(forwarding, "time", SimpleNamespace(monotonic=lambda: clock[-1]))
     assert await site.call("SendMessage") == (200, b"done")
     assert stays_s == pytest.approx([0.3, 0.6, 1.2])
 
@@ -235,7 +238,7 @@ async def test_a_purge_is_not_sent_into_the_dark(site: Site) -> None:
 
 
 async def test_without_managers_the_error_names_each(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(forwarding, "PROXY", replace(PROXY, outage_s_max=0.1, outdated_s=0.1))
     site.a.dark = site.b.dark = True
     status, body = await site.call("SendMessage")
     error = json.loads(body)
