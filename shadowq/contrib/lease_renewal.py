@@ -13,8 +13,12 @@ import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple
 
+from shadowq.client.backoff import Backoff
+from shadowq.client.leases import Lease, LeaseTable
 from shadowq.contrib.queues import BATCH_MAX, Delivery
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import Pool
@@ -23,7 +27,8 @@ LEASE_S: Final = 10
 LEASE_S_RANGE: Final = range(2, 3601)
 HEARTBEATS_PER_LEASE: Final = 4
 """One interval is also the timeout of an attempt. So a lease outlasts two silent managers."""
-RETRY_S: Final = 0.2
+BACKOFF: Final = Backoff(0.2, 0.4)
+"""Shorter than the shortest interval."""
 ROUND_S_MIN: Final = 0.02
 """So a busy consumer's acknowledgements fill their batches. An idle one's leave at once, as do all on ``flush``."""
 CALLS_MAX: Final = 32
@@ -35,9 +40,27 @@ log = logging.getLogger("shadowq.contrib.leases")  # as released: log settings m
 class _Step(NamedTuple):
     """What to do with a message. ``visibility_s``: None deletes it. ``result``: for its status."""
 
-    delivery: Delivery
     visibility_s: int | None
     result: str = ""
+
+
+@dataclass(eq=False)
+class _Message(Lease[_Step]):
+    delivery: Delivery
+
+
+_Batch = list[tuple[_Message, _Step]]
+
+
+@dataclass
+class _Queue:
+    """``known``: by id, the messages that the application must not get again, even if their leases are lost."""
+
+    name: str
+    leases: LeaseTable[_Message] = field(default_factory=LeaseTable)
+    known: dict[str, _Message] = field(default_factory=dict)
+    has_news: bool = False
+    in_a_hurry: bool = False
 
 
 def checked_lease_s(value: object, setting: str) -> int:
@@ -54,113 +77,114 @@ class LeaseRenewer:
         self._interval_s = lease_s / HEARTBEATS_PER_LEASE
         self._managers = managers
         self._changed = threading.Condition()
-        self._held: dict[tuple[str, str], Delivery] = {}
-        self._lost: set[Delivery] = set()
-        self._ending: dict[Delivery, _Step] = {}
-        self._queues_with_thread: set[str] = set()
-        self._queues_with_news: set[str] = set()
-        self._queues_in_a_hurry: set[str] = set()
+        self._queues: dict[str, _Queue] = {}
+        """Each has a thread."""
+        self._ending: set[_Message] = set()
 
     def hold(self, deliveries: Iterable[Delivery]) -> list[Delivery]:
         """Returns those that are new. The others have come back because their leases ran out in an outage."""
         new = []
         with self._changed:
             for delivery in deliveries:
-                known = self._held.setdefault(_key(delivery), delivery)
-                known.handle = delivery.handle
-                self._lost.discard(known)
-                if known is delivery:
+                if (queue := self._queues.get(delivery.queue)) is None:
+                    queue = _Queue(delivery.queue)
+                    threading.Thread(target=self._run, args=[queue], name="shadowq-leases", daemon=True).start()
+                    self._queues[queue.name] = queue
+                known = queue.known.setdefault(delivery.message_id, _Message(delivery))
+                known.delivery.handle = delivery.handle
+                queue.leases.add(known)
+                if known.delivery is delivery:
                     new.append(delivery)
-                if known.queue not in self._queues_with_thread:
-                    threading.Thread(target=self._run, args=[known.queue], name="shadowq-leases", daemon=True).start()
-                    self._queues_with_thread.add(known.queue)
         return new
 
     def finish(self, delivery: Delivery, result: str = "") -> None:
-        self._end(_Step(delivery, None, result))
+        self._end(delivery, _Step(None, result))
 
     def give_back(self, delivery: Delivery, after_s: int = 0) -> None:
-        self._end(_Step(delivery, after_s))
+        self._end(delivery, _Step(after_s))
 
     def flush(self) -> bool:
         """Waits, for one lease at most, until the cluster knows what was finished or given back so far."""
         with self._changed:
             waiting = list(self._ending)
-            self._queues_in_a_hurry |= self._queues_with_news
+            for queue in self._queues.values():
+                queue.in_a_hurry |= queue.has_news
             self._changed.notify_all()
-            return self._changed.wait_for(lambda: self._ending.keys().isdisjoint(waiting), self.lease_s)
+            return self._changed.wait_for(lambda: self._ending.isdisjoint(waiting), self.lease_s)
 
     def close(self) -> None:
         """Gives back what is still held."""
         with self._changed:
-            for delivery in list(self._held.values()):
-                self.give_back(delivery)
+            for message in [one for queue in self._queues.values() for one in queue.known.values()]:
+                self.give_back(message.delivery)
             if not self.flush():
                 log.warning("ShadowQ is unreachable: %d messages will be delivered again", len(self._ending))
 
-    def _end(self, step: _Step) -> None:
+    def _end(self, delivery: Delivery, step: _Step) -> None:
         with self._changed:
-            if self._held.get(_key(step.delivery)) is step.delivery and step.delivery not in self._ending:
-                self._ending[step.delivery] = step
+            queue = self._queues.get(delivery.queue)
+            message = queue.known.get(delivery.message_id) if queue else None
+            if queue and message and message.delivery is delivery and not message.outcome:
+                message.outcome = step
+                self._ending.add(message)
+                queue.leases.add(message)  # even if it is lost
+                queue.leases.report_soon(message)
                 if step.visibility_s is not None:  # it may come back before the answer does
-                    del self._held[_key(step.delivery)]
-                if step.delivery.queue not in self._queues_with_news:
-                    self._queues_with_news.add(step.delivery.queue)
+                    del queue.known[delivery.message_id]
+                if not queue.has_news:
+                    queue.has_news = True
                     self._changed.notify_all()
 
-    def _run(self, queue: str) -> None:
+    def _run(self, queue: _Queue) -> None:
         with Pool(CALLS_MAX) as pool:
             self._make_rounds(queue, pool)
 
-    def _make_rounds(self, queue: str, pool: Pool) -> None:
-        """Ends when nothing is held at a heartbeat. One round at a time, so no renewal overtakes a giving back."""
-        heartbeat_s, began_s, failing = time.monotonic() + self._interval_s, 0.0, False
+    def _make_rounds(self, queue: _Queue, pool: Pool) -> None:
+        """Ends when nothing is held at a heartbeat."""
+        heartbeat_s, began_s, failures = time.monotonic() + self._interval_s, 0.0, 0
         while True:
             with self._changed:
-                if not failing:
-                    self._changed.wait_for(lambda: queue in self._queues_with_news, heartbeat_s - time.monotonic())
+                if failures:
+                    queue.leases.resend()
+                else:
+                    self._changed.wait_for(lambda: queue.has_news, heartbeat_s - time.monotonic())
                 pause_s = began_s + ROUND_S_MIN - time.monotonic() if began_s else 0
-                self._changed.wait_for(lambda: queue in self._queues_in_a_hurry, pause_s)
-                self._queues_with_news.discard(queue)
-                self._queues_in_a_hurry.discard(queue)
-                ending = {one: step for one, step in self._ending.items() if one.queue == queue}
-                held = [one for one in self._held.values() if one.queue == queue]
-                if not held and not ending:
-                    self._queues_with_thread.remove(queue)
+                self._changed.wait_for(lambda: queue.in_a_hurry, pause_s)
+                queue.has_news = queue.in_a_hurry = False
+                if not queue.known and not queue.leases.held:
+                    del self._queues[queue.name]
                     return
-                began_s = time.monotonic()
-                due = held if began_s >= heartbeat_s else ()
-                steps = {one: _Step(one, self.lease_s) for one in due if one not in self._lost} | ending
+                if (began_s := time.monotonic()) >= heartbeat_s:
+                    queue.leases.renew_all()
+                steps = [(one, one.outcome or _Step(self.lease_s)) for one in queue.leases.take_due(began_s)]
             try:
-                pool.run(self._carry_out, _batches(steps.values()))
+                pool.run(partial(self._carry_out, queue), _batches(steps))
             except UnavailableError as error:
-                if not failing:
+                if not failures:
                     log.warning("cannot renew or acknowledge messages, and will keep trying: %s", error)
-                failing = True
-                time.sleep(RETRY_S)
+                failures += 1
+                time.sleep(BACKOFF.after(failures))
             else:
-                failing = False
+                failures = 0
                 if began_s >= heartbeat_s:
                     heartbeat_s = began_s + self._interval_s
 
-    def _carry_out(self, batch: list[_Step]) -> None:
-        handles = [step.delivery.handle for step in batch]
-        refusals = self._call(batch, handles)
+    def _carry_out(self, queue: _Queue, batch: _Batch) -> None:
+        handles = [message.delivery.handle for message, _ in batch]
+        refusals = self._call(queue.name, [step for _, step in batch], handles)
         with self._changed:
-            for place, step in enumerate(batch):
-                delivery = step.delivery
-                refusal = refusals.get(place) if delivery.handle == handles[place] else None
+            for place, (message, step) in enumerate(batch):
+                refusal = refusals.get(place) if message.delivery.handle == handles[place] else None
                 if refusal:
-                    log.warning("message %s of %s may run twice: %s", delivery.message_id, delivery.queue, refusal)
-                    self._lost.add(delivery)
-                if self._ending.get(delivery) is step:
-                    del self._ending[delivery]
-                    self._lost.discard(delivery)
-                    if step.visibility_s is None:
-                        del self._held[_key(delivery)]
+                    log.warning("message %s of %s may run twice: %s", message.delivery.message_id, queue.name, refusal)
+                queue.leases.answered(message, refused=bool(refusal))
+                if step is message.outcome:
+                    self._ending.remove(message)
+                if step.visibility_s is None:
+                    del queue.known[message.delivery.message_id]
             self._changed.notify_all()
 
-    def _call(self, batch: list[_Step], handles: list[str]) -> dict[int, str]:
+    def _call(self, queue: str, batch: list[_Step], handles: list[str]) -> dict[int, str]:
         """Returns why steps were refused, by their places in the batch."""
         entries: list[dict[str, object]] = []
         for step, handle in zip(batch, handles, strict=True):
@@ -168,7 +192,6 @@ class LeaseRenewer:
             if step.visibility_s is not None:
                 entries[-1]["VisibilityTimeout"] = step.visibility_s
         action = "DeleteMessageBatch" if batch[0].visibility_s is None else "ChangeMessageVisibilityBatch"
-        queue = batch[0].delivery.queue
         try:
             answer = self._managers.call(action, timeout_s=self._interval_s, QueueUrl=queue, Entries=entries)
         except NoSuchQueueError:
@@ -185,13 +208,8 @@ class LeaseRenewer:
         return refusals
 
 
-def _key(delivery: Delivery) -> tuple[str, str]:
-    """Copies of a message in other queues have the same id."""
-    return delivery.queue, delivery.message_id
-
-
-def _batches(steps: Iterable[_Step]) -> list[list[_Step]]:
+def _batches(steps: _Batch) -> list[_Batch]:
     alike = defaultdict(list)
-    for step in steps:
-        alike[step.visibility_s is None].append(step)
+    for message, step in steps:
+        alike[step.visibility_s is None].append((message, step))
     return [some[start : start + BATCH_MAX] for some in alike.values() for start in range(0, len(some), BATCH_MAX)]

@@ -1,17 +1,12 @@
-"""The tasks that a worker holds, and what it still has to report. No I/O, and no knowledge of connections.
-
-Invariants: a task is held until the queue has confirmed its last report, or has said that it is lost. Each task has at
-most one report under way, so none overtakes another.
-"""
+"""A worker's reports on its leases (client/leases.py), and how often it renews them. No I/O."""
 
 from __future__ import annotations
 
 import enum
-import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import islice
 
+from shadowq.client.leases import Lease, LeaseTable
 from shadowq.v1 import HEARTBEAT_S_MAX
 from shadowq.v1 import tasks_pb2 as pb
 
@@ -35,86 +30,56 @@ _PASSING = frozenset({AnswerCode.RESOURCE_EXHAUSTED, AnswerCode.INTERNAL, Answer
 
 
 @dataclass(eq=False)
-class Lease:
-    """``on_lost``: gets the reason. ``unsaved``: progress that the queue has not confirmed. ``last``: the outcome."""
+class TaskLease(Lease[pb.Report]):
+    """``on_lost``: gets the reason. ``unsaved``: progress that the queue has not confirmed. ``sent``: the last sent."""
 
     queue: str
     receipt: str
     on_lost: Callable[[str], None]
     unsaved: str = ""
-    last: pb.Report | None = None
+    sent: str = ""
+
+    @property
+    def key(self) -> str:
+        return self.receipt
 
 
-class Reports:
-    """``wake``: called when there is something to send."""
-
-    def __init__(self, wake: Callable[[], None]) -> None:
-        self.held: dict[str, Lease] = {}
-        self._wake = wake
-        self._due: dict[Lease, None] = {}
-        self._sent: dict[Lease, tuple[pb.Report, float]] = {}
-
-    def add(self, lease: Lease) -> None:
-        self.held[lease.receipt] = lease
-
-    def save(self, lease: Lease, progress: str) -> None:
+class Reports(LeaseTable[TaskLease]):
+    def save(self, lease: TaskLease, progress: str) -> None:
         lease.unsaved = progress
-        self._report_soon(lease)
+        self.report_soon(lease)
 
-    def finish(self, lease: Lease, outcome: pb.Report) -> None:
+    def finish(self, lease: TaskLease, outcome: pb.Report) -> None:
         """That a task is done is reported even if its lease was lost: it may spare another worker the work."""
         outcome.queue, outcome.receipt = lease.queue, lease.receipt
-        lease.last = outcome
+        lease.outcome = outcome
         if outcome.HasField("done"):
             self.add(lease)
         elif outcome.HasField("retry"):
             outcome.retry.progress = lease.unsaved
-        self._report_soon(lease)
-
-    def renew_all(self) -> None:
-        for lease in self.held.values():
-            self._report_soon(lease)
-
-    def start_anew(self) -> None:
-        """What is under way will get no answer."""
-        self._sent.clear()
-        self.renew_all()
-
-    def _report_soon(self, lease: Lease) -> None:
-        if lease.receipt in self.held and lease not in self._sent:
-            self._due[lease] = None
-            self._wake()
+        self.report_soon(lease)
 
     def take_reports(self, now_s: float) -> list[pb.Report]:
         reports = []
-        for lease in list(islice(self._due, REPORTS_PER_REQUEST)):
-            del self._due[lease]
+        for lease in self.take_due(now_s, REPORTS_PER_REQUEST):
+            lease.sent = lease.unsaved
             reports.append(
-                lease.last or pb.Report(queue=lease.queue, receipt=lease.receipt, working={"progress": lease.unsaved})
+                lease.outcome or pb.Report(queue=lease.queue, receipt=lease.receipt, working={"progress": lease.sent})
             )
-            self._sent[lease] = reports[-1], now_s
         return reports
 
-    @property
-    def oldest_sent_s(self) -> float:
-        return next((sent_s for _, sent_s in self._sent.values()), math.inf)
-
-    def answered(self, answer: pb.Answer) -> None:
-        lease = self.held[answer.receipt]
-        report, _ = self._sent.pop(lease)
+    def take_answer(self, answer: pb.Answer) -> None:
+        lease, refused = self.held[answer.receipt], answer.code != AnswerCode.OK
         if answer.code in _PASSING:
-            return  # the next heartbeat repeats it
-        if lease.last is not None and report is not lease.last:
-            self._report_soon(lease)
-        elif answer.code != AnswerCode.OK:
-            del self.held[lease.receipt]
+            self.failed(lease)
+            return
+        self.answered(lease, refused=refused)
+        if refused and lease.receipt not in self.held:
             lease.on_lost(answer.message)
-        elif report is lease.last:
-            del self.held[lease.receipt]
-        elif report.working.progress == lease.unsaved:
+        elif lease.sent == lease.unsaved:
             lease.unsaved = ""
         else:
-            self._report_soon(lease)
+            self.report_soon(lease)
 
 
 class Heartbeat:

@@ -28,7 +28,7 @@ from shadowq.worker.concurrency import STALLED_S, Held, Slots
 from shadowq.worker.current import TARGET, TASK
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import Handler, NotHere
-from shadowq.worker.heartbeats import Lease
+from shadowq.worker.heartbeats import TaskLease
 from shadowq.worker.pools import Processes, Threads
 from shadowq.worker.task import Task
 from shadowq.worker.work_stream import Link
@@ -202,7 +202,7 @@ class Run:
         exhausted = handler.is_exhausted(task.attempt, given.lost_attempts)
         suspect = is_suspect(task.attempt, given.lost_attempts, handler.attempts or given.attempts_max)
         held.running = self._loop.create_task(_give_up(held) if exhausted else self._outcome(handler, held, deadline_s))
-        lease = Lease(task.queue, held.receipt, partial(_lost, held))
+        lease = TaskLease(task.queue, held.receipt, partial(_lost, held))
         task.on_save = lambda progress: self._loop.call_soon_threadsafe(leases.save, lease, progress)
         leases.add(lease)
         self._slots.add(held, suspect=suspect and not exhausted)

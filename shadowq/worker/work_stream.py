@@ -51,7 +51,7 @@ class Link:
         refused: Callable[[ClientError], None],
     ) -> None:
         self.changed = asyncio.Event()
-        self.leases = Reports(self.changed.set)
+        self.leases = Reports(wake=self.changed.set)
         self.heartbeat = Heartbeat(heartbeat_s)
         self.recalls = Recalls()
         self.managers = managers
@@ -107,7 +107,8 @@ class Link:
 
     async def _use(self, stream: _Stream, first: pb.WorkRequest) -> ClientError | None:
         """Until the stream ends, or is abandoned."""
-        self.leases.start_anew()
+        self.leases.resend()
+        self.leases.renew_all()
         running = asyncio.create_task(stream.run(first))
         self._streams.add(running)
         running.add_done_callback(self._streams.discard)
@@ -212,7 +213,7 @@ class _Stream:
                 self.answered, self._silent_since_s, self._stopped = True, math.inf, response.stopped
                 self._prober.failover.heard(self.manager.index)
                 for answer in () if self.abandoned.done() else response.answers:
-                    link.leases.answered(answer)
+                    link.leases.take_answer(answer)
                 self._asked -= len(response.tasks)
                 self._take(response)
                 if self._stopped:

@@ -10,11 +10,12 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
-from threading import Lock
+from threading import RLock
 from typing import Final
 
 from msgspec.structs import replace
 
+from shadowq.client.leases import Lease, LeaseTable
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.transfers import TRANSFER_MESSAGES_MAX, Message
 from shadowq_tools.bridge.sqs.endpoint import CredentialsError
@@ -29,13 +30,12 @@ NO_RECEIPT: Final = "none"
 
 
 @dataclass(eq=False)
-class Lease:
-    """``messages``: as received, and invisible until ``until_s`` at least. Collections are replaced, never changed.
+class BatchLease(Lease[None]):
+    """``messages``: as received. Collections are replaced, never changed.
 
     ``pending``: those that are still to be sent. ``stored``: receipts to delete. ``lost``: receipts that are invalid.
     """
 
-    until_s: float
     messages: list[Message]
     received_unix_ms: float = 0.0
     pending: list[Message] = field(default_factory=list)
@@ -65,24 +65,24 @@ class HeldMessages:
         self._source = source
         self._visibility_s = visibility_s
         self._parking = parking
-        self._leases: list[Lease] = []
-        self._lock = Lock()
+        self._leases = LeaseTable[BatchLease](visibility_s)
+        self._lock = RLock()
         self._may_renew = True
 
     @property
     def can_hold_more(self) -> bool:
-        parked = sum(len(lease.messages) for lease in self._leases if lease.is_parked and lease.is_counted)
+        parked = sum(len(lease.messages) for lease in self._held() if lease.is_parked and lease.is_counted)
         return self._may_renew and parked < PARKED_MESSAGES_MAX
 
     @property
     def any_obstructed(self) -> bool:
-        return any(lease.is_obstructed for lease in self._leases)
+        return any(lease.is_obstructed for lease in self._held())
 
-    def add(self, lease: Lease) -> None:
+    def add(self, lease: BatchLease) -> None:
         with self._lock:
-            self._leases = [*self._leases, lease]
+            self._leases.add(lease)
 
-    def park(self, lease: Lease) -> None:
+    def park(self, lease: BatchLease) -> None:
         """Forgets an empty lease. One that was not counted is left to its timeout."""
         if not lease.messages:
             self._forget(lease)
@@ -94,18 +94,12 @@ class HeldMessages:
                 lease.messages = [replace(message, body="", attributes=[]) for message in lease.messages]
             lease.is_parked = True
 
-    def to_retry(self) -> list[Lease]:
-        return [lease for lease in self._leases if lease.is_parked and lease.parked_bytes]
+    def to_retry(self) -> list[BatchLease]:
+        return [lease for lease in self._held() if lease.is_parked and lease.parked_bytes]
 
     def renew(self) -> None:
         """Those of which a third has passed. Raises EndError."""
-        now_s, due = time.monotonic(), []
-        for lease in self._leases:
-            left_s = lease.until_s - now_s
-            if lease.is_parked and (left_s <= 0 or not lease.receipts()):
-                self._forget(lease)
-            elif 0 < left_s < self._visibility_s * 2 / 3 and (lease.is_counted or not lease.is_parked):
-                due.append(lease)
+        due = self._take_due(time.monotonic())
         receipts = [receipt for lease in due for receipt in lease.receipts()]
         if not (receipts or self._may_renew):
             receipts = [NO_RECEIPT]  # asks whether the permission is back
@@ -114,13 +108,17 @@ class HeldMessages:
         except EndError as error:
             matters = not self._may_renew or any(lease.is_counted for lease in due)
             self._may_renew = not (matters and isinstance(error, CredentialsError))
+            with self._lock:
+                for lease in due:
+                    self._leases.failed(lease)
             raise
         self._may_renew = True
-        for lease in due:
-            lease.lost |= self._lost(lease, invalid)
-            lease.until_s = now_s + self._visibility_s
+        with self._lock:
+            for lease in due:
+                lease.lost |= self._lost(lease, invalid)
+                self._leases.answered(lease)
 
-    def release(self, lease: Lease) -> None:
+    def release(self, lease: BatchLease) -> None:
         """Makes what no target has visible again."""
         self._forget(lease)
         if time.monotonic() < lease.until_s:
@@ -129,10 +127,24 @@ class HeldMessages:
         lease.messages = []
 
     def release_all(self) -> None:
-        for lease in self._leases:
+        for lease in self._held():
             self.release(lease)
 
-    def _lost(self, lease: Lease, invalid: set[str]) -> set[str]:
+    def _held(self) -> list[BatchLease]:
+        with self._lock:
+            return list(self._leases.held.values())
+
+    def _take_due(self, now_s: float) -> list[BatchLease]:
+        with self._lock:
+            for lease in self._held():
+                left_s = lease.until_s - now_s
+                if lease.is_parked and (left_s <= 0 or not lease.receipts()):
+                    self._forget(lease)
+                elif 0 < left_s < self._visibility_s * 2 / 3 and (lease.is_counted or not lease.is_parked):
+                    self._leases.report_soon(lease)
+            return self._leases.take_due(now_s)
+
+    def _lost(self, lease: BatchLease, invalid: set[str]) -> set[str]:
         """A FIFO group is lost as a whole. The receipt of a stored message may be invalid by its own delete."""
         invalid = invalid.difference(lease.stored)
         groups = {one.group_id for one in lease.messages if one.receipt in invalid and is_fifo(self._source.name)}
@@ -144,8 +156,8 @@ class HeldMessages:
             invalid.update(self._source.change_visibility(receipts[start : start + TRANSFER_MESSAGES_MAX], seconds))
         return invalid
 
-    def _forget(self, lease: Lease) -> None:
+    def _forget(self, lease: BatchLease) -> None:
         with self._lock:
-            self._leases = [other for other in self._leases if other is not lease]
+            self._leases.remove(lease)
             self._parking.release(lease.parked_bytes)
             lease.parked_bytes = 0

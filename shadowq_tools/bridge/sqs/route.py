@@ -26,7 +26,7 @@ from shadowq.protocol.transfers import Message, Outcome
 from shadowq_tools.bridge import metrics
 from shadowq_tools.bridge.sqs import task_rules
 from shadowq_tools.bridge.sqs.ends import End, EndError, ThrottledError, is_fifo
-from shadowq_tools.bridge.sqs.held_messages import PARKED_BYTES_MAX, HeldMessages, Lease
+from shadowq_tools.bridge.sqs.held_messages import PARKED_BYTES_MAX, BatchLease, HeldMessages
 from shadowq_tools.bridge.sqs.memory_budget import RECEIVE_BYTES_MAX, Budget
 from shadowq_tools.bridge.sqs.target_failover import RETRY_GAP_S_MAX, Target, choose
 
@@ -188,8 +188,8 @@ class Route:
                     self._stop.wait(SHORT_POLL_INTERVAL_S)
         self._leave()
 
-    def _receive(self, wait_s: int) -> Lease:
-        lease = Lease(time.monotonic() + self._rules.visibility_s, [])
+    def _receive(self, wait_s: int) -> BatchLease:
+        lease = BatchLease([], until_s=time.monotonic() + self._rules.visibility_s)
         try:
             received = self._source.receive(self._rules.visibility_s, wait_s)
         except EndError as error:
@@ -200,7 +200,7 @@ class Route:
             lease.messages, lease.received_unix_ms = received, 1000 * time.time()
         return lease
 
-    def _deliver(self, lease: Lease) -> None:
+    def _deliver(self, lease: BatchLease) -> None:
         """A bridge that stops goes on with its messages until the first obstacle."""
         lease.pending = list(self._leaving(lease))
         timeout_s = math.inf if lease.is_counted else FAILING_TIMEOUTS_MAX * self._rules.visibility_s
@@ -220,7 +220,7 @@ class Route:
                 self._leases.release(lease)
                 return
 
-    def _leaving(self, lease: Lease) -> Iterator[Message]:
+    def _leaving(self, lease: BatchLease) -> Iterator[Message]:
         blocked = set[str]()
         for message in lease.messages:
             if reason := task_rules.reason_to_stay(message):
@@ -235,7 +235,7 @@ class Route:
         if is_fifo(self._source.name):
             blocked_groups.add(message.group_id)
 
-    def _send(self, lease: Lease) -> Outcome | None:
+    def _send(self, lease: BatchLease) -> Outcome | None:
         """One call. Returns what the lane has to wait for, if anything."""
         is_valid = (began_s := time.monotonic()) < lease.until_s
         held = [message for message in lease.pending if is_valid and message.receipt not in lease.lost]
@@ -258,7 +258,7 @@ class Route:
             log.info("%s is backing off: %s", str(self), obstacle.reason)
         return obstacle
 
-    def _settle(self, lease: Lease, target: Target, sent: list[tuple[Message, Outcome]]) -> Outcome | None:
+    def _settle(self, lease: BatchLease, target: Target, sent: list[tuple[Message, Outcome]]) -> Outcome | None:
         """A refused message stays in its lease, and so does what follows it in its FIFO group."""
         stored, ended, blocked, obstacle = list[str](), set[str](), set[str](), None
         for message, outcome in sent:
@@ -283,7 +283,7 @@ class Route:
                 target.stored(len(stored))
         return obstacle
 
-    def _delete(self, lease: Lease) -> None:
+    def _delete(self, lease: BatchLease) -> None:
         if lease.stored:
             try:
                 if receipts := lease.to_delete():

@@ -1,5 +1,7 @@
 """Import paths of former releases."""
 
+import subprocess
+import sys
 from importlib import import_module
 
 import pytest
@@ -35,3 +37,14 @@ def test_a_renamed_module_of_a_moved_package_is_found_in_both_forms():
 
     assert outbound.__name__ == "shadowq_tools.bridge.to_kafka"
     assert RelayedLink.__module__ == "shadowq_tools.local_cluster.latency_relay"
+
+
+def test_the_client_package_alone_has_its_former_paths_and_classes():
+    program = """
+import sys
+sys.modules.update(distribution_manager=None, shadow_nodes=None, shadowq_tools=None)
+from shadowq.contrib.managers import Managers
+from shadowq.contrib import leases
+print(Managers.__name__, leases.Leases.__name__)
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "SqsClient LeaseRenewer\n"
