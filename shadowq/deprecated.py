@@ -63,7 +63,7 @@ MODULES: Final = {
 CLASSES: Final = {
     "shadowq.contrib.leases": {"Leases": "LeaseRenewer"},
     "shadowq.contrib.managers": {"Managers": "SqsClient"},
-    "shadowq.worker.leases": {"Leases": "Reports"},
+    "shadowq.worker.leases": {"Lease": "TaskLease", "Leases": "Reports"},
     "shadowq.worker.managers": {"Managers": "Channels"},
     "shadowq.worker.places": {"Places": "Slots"},
     "shadowq_tools.proxy.managers": {"Managers": "Forwarder"},
