@@ -56,6 +56,7 @@ from shadowq.net.optional_tls import ALLOW
 from shadowq.net.peer_http import PeerHttp
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.now import utc_text
+from shadowq.protocol import versions
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError, ProtocolError
 from shadowq.protocol.frames import FrameWriter
@@ -432,7 +433,7 @@ class NodeServer:
 
     def _learn_version(self, cluster_version: int) -> None:
         """Lets the store have its new format, at once or from the next start, when no older release will use it."""
-        if self._may_change_format or not cluster_version > 1:
+        if self._may_change_format or cluster_version < versions.SEGMENT_LOG:
             return
         self._may_change_format = True
         allow_new_format(self.settings.data)

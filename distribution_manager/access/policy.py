@@ -20,7 +20,7 @@ from distribution_manager.access.conditions import Condition, Context, PolicyErr
 from distribution_manager.access.patterns import Matcher, any_matcher, matcher
 from distribution_manager.access.principal_arns import read_arn
 from shadowq.json_bounds import check_json_bounds
-from shadowq.protocol.versions import WIDER_POLICIES
+from shadowq.protocol.versions import WIDER_ATTRIBUTES, WIDER_POLICIES
 
 KEPT_CHARACTERS_MAX = 256 * 1024
 """Of the texts of all policies that are kept as they were read. Beyond that, all are read again."""
@@ -191,7 +191,9 @@ def _statement(element: Any, variables: bool) -> _Statement:
     principal, principal_version = _principal(element.get("Principal"), deny)
     action = _either(element, "Action", _actions)
     conditions = read_conditions(element.get("Condition", {}), variables=variables, deny=deny)
-    version = max(1 if of_queues else 3, principal_version, *(condition.version for condition in conditions))
+    version = max(
+        1 if of_queues else WIDER_ATTRIBUTES, principal_version, *(condition.version for condition in conditions)
+    )
     return _Statement(deny, principal, action, resource, conditions, version, msgspec.json.encode(element))
 
 

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from shadowq.protocol.versions import OLDEST
+from shadowq.protocol import versions
 from shadowq.text_files import BYTE_ORDER_MARK, TextFileError, clean_text, read_bytes
 
 KEY_CHARACTERS_MIN = 32
@@ -60,10 +60,10 @@ class SecretCipher:
         except SecretCipherError as error:
             raise SecretCipherError(f"{path} {error}") from None
 
-    def seal(self, access_key_id: str, secret: str, version: int = OLDEST) -> str:
+    def seal(self, access_key_id: str, secret: str, version: int = versions.OLDEST) -> str:
         """``version``: the cluster's, if known. Below 3, a manager of an earlier release may have to decrypt it."""
         nonce = os.urandom(NONCE_BYTES)
-        cipher = self._ciphers[0] if version > 2 else self._former
+        cipher = self._ciphers[0] if version >= versions.PASSPHRASE_WITHOUT_BOM else self._former
         sealed = cipher.encrypt(nonce, secret.encode(), access_key_id.encode())
         return base64.b64encode(nonce + sealed).decode()
 

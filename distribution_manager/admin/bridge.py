@@ -28,7 +28,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import named_shard, together
 from shadowq.admin import routes
 from shadowq.admin.queues import BridgedQueue, BridgeQuery
-from shadowq.protocol import transfers
+from shadowq.protocol import transfers, versions
 from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Incoming, Progress, Run
 from shadowq.protocol.commands import Accept, Content, Export, Exported, OutboxMessage, Reached, ShardKey
 from shadowq.protocol.errors import ProtocolError
@@ -48,7 +48,7 @@ class BridgeApi:
         self._transfers = Transfers(queues)
 
     async def _queue(self, query: BridgeQuery, *, for_sqs: bool = False) -> QueueMetadata:
-        if self._core.env.version == 1:
+        if self._core.env.version < versions.BRIDGES:
             raise RefusalError(409, "a bridge needs cluster version 2: run shadowq upgrade --finish")
         queue = await self._queues.find_queue(query["queue"])
         if queue is None:

@@ -47,7 +47,7 @@ from shadowq.admin.rollbacks import WithoutQuery
 from shadowq.admin.route import Empty
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Erase
-from shadowq.protocol.recovery import RECOVERY_CLUSTER_VERSION
+from shadowq.protocol.versions import RECOVERIES
 from shadowq.slices import one_by_one
 
 T = TypeVar("T")
@@ -137,7 +137,7 @@ class RecoveryApi:
     async def _carry_out(self, found: Survey, without: list[str]) -> None:
         plan, recoveries = found.plan, self._core.recoveries
         if plan.finishes_upgrade:
-            await self._must(self._core.upgrade.raise_to(RECOVERY_CLUSTER_VERSION))
+            await self._must(self._core.upgrade.raise_to(RECOVERIES))
         if plan.has_work:
             await self._must(recoveries.begin(found.stores if plan.gives_up else None, without))
             log.warning("a recovery has begun; abandoned nodes: %s", ", ".join(plan.lost) or "none")

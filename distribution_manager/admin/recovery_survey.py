@@ -19,7 +19,8 @@ from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.restored.survivors import QueuePlan, Survivors
 from shadowq.admin.recovery import Plan, QueueRow
 from shadowq.protocol.node_messages import LOG_START
-from shadowq.protocol.recovery import RECOVERY_CLUSTER_VERSION, origin
+from shadowq.protocol.recovery import origin
+from shadowq.protocol.versions import RECOVERIES
 from shadowq.slices import one_by_one
 
 
@@ -51,8 +52,8 @@ async def survey(core: ManagerCore, inspector: Inspector, *, etcd_serves: bool) 
         ]
         return Survey(replace(plan, obstacles=obstacles, delays=delays), [], ())
     welcomes = {node: link.welcome for node, link in env.links.nodes.items()}
-    outdated = [node for node, welcome in welcomes.items() if welcome.newest < RECOVERY_CLUSTER_VERSION]
-    outdated += [manager for manager, link in env.links.managers.items() if link.newest < RECOVERY_CLUSTER_VERSION]
+    outdated = [node for node, welcome in welcomes.items() if welcome.newest < RECOVERIES]
+    outdated += [manager for manager, link in env.links.managers.items() if link.newest < RECOVERIES]
     if outdated:
         return Survey(replace(plan, obstacles=[f"{', '.join(outdated)}: start this release there first"]), [], ())
     answers = await inspector.inspect(None, queue=True)
@@ -68,7 +69,7 @@ async def survey(core: ManagerCore, inspector: Inspector, *, etcd_serves: bool) 
         survivors=sorted(answers),
         queues=sorted(map(_row, queues), key=lambda row: row.name),
         access_records=len(missing_access(core)),
-        finishes_upgrade=env.version < RECOVERY_CLUSTER_VERSION,
+        finishes_upgrade=env.version < RECOVERIES,
     )
     if plan.gives_up:
         named = {node for queue in queues for shard in queue.shards for node in shard.absent}

@@ -16,11 +16,7 @@ from msgspec.structs import replace
 
 from distribution_manager.access.keys import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
-from distribution_manager.admin.backup_messages import (
-    Access,
-    LoadAnswer,
-    decode,
-)
+from distribution_manager.admin.backup_messages import Access, LoadAnswer, decode
 from distribution_manager.admin.refusal import RefusalError
 from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.core.cluster import records
@@ -49,6 +45,7 @@ from shadowq.admin import routes
 from shadowq.admin.backup import CheckQuery, LoadQuery
 from shadowq.admin.route import Empty, Named
 from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, Loaded, StepAnswer
 from shadowq.protocol.errors import ProtocolError, RejectedError
@@ -67,7 +64,7 @@ class RestoreApi:
         """Reserved shards by node. Nodes do not report them yet, so all would go to the same ones."""
 
     def _check_version(self) -> None:
-        if self._core.env.version == 1:
+        if self._core.env.version < versions.BACKUPS:
             raise RefusalError(409, "the cluster is at version 1: run shadowq upgrade --finish first")
 
     async def _transact(self, transaction: Transaction) -> Outcome:

@@ -26,9 +26,9 @@ from distribution_manager.core.news import News
 from distribution_manager.core.recent_calls import RecentCalls
 from distribution_manager.core.timers import Timers
 from shadowq.now import Now
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Token, ToNode
-from shadowq.protocol.versions import OLDEST
 
 ConnectionId = int
 UNIX_TIME_KEPT_MS = 1_000
@@ -68,7 +68,7 @@ class Environment:
         self.directory = directory
         self.random_bits = random_bits
         self.now = Now(0, 0)
-        self.version = OLDEST
+        self.version = versions.OLDEST
         """The version at which the cluster works, as far as this manager knows: see upgrade.py."""
         self.links = FailureDetector()
         self.news = News()
@@ -189,7 +189,9 @@ class Environment:
 
     def unix_ms(self) -> int:
         """Unix time as most clocks know it; in version 1, as this machine's clock does."""
-        return self.now.clock_ms if self.version == 1 else self.now.monotonic_ms + self.unix_offset_ms()
+        return (
+            self.now.clock_ms if self.version < versions.SHARD_TIME else self.now.monotonic_ms + self.unix_offset_ms()
+        )
 
     # --- etcd ------------------------------------------------------------------------------------------------------
 

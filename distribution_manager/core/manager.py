@@ -83,6 +83,7 @@ from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.core.upgrade import Upgrade
 from distribution_manager.core.views import Views
 from shadowq.now import Now
+from shadowq.protocol import versions
 from shadowq.protocol.commands import UNNUMBERED, Command, Receive, Send, ShardKey, Submit
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
@@ -444,7 +445,7 @@ class ManagerCore:
 
     def manager_asks(self, connection: ConnectionId, messages: list[ManagerMessage]) -> None:
         """Questions of a manager that has dialled us. No messages: a part of a large frame has come."""
-        if not messages and self.env.version > 2:
+        if not messages and self.env.version >= versions.CLAIMS:
             self.env.reply(connection, ManagerPulse())
         for message in messages:
             if isinstance(message, Forward):

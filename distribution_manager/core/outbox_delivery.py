@@ -27,6 +27,7 @@ from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.leader import Leader
+from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary
 
 
@@ -72,7 +73,7 @@ class _Delivery:
                 self._send(name, target, part)
             elif dropped:
                 self._confirm_absence(name, unlisted)
-            elif self._leader.version < 3:  # its log cannot have a new target
+            elif self._leader.version < versions.DEAD_LETTER_RETARGETING:  # its log cannot have a new target
                 if _may_return_unasked(part, self._source) and not self._env.directory.age_ms:
                     self._send(name, self._source, part)
             elif instead := _target_instead(part, self._source):

@@ -13,6 +13,7 @@ from distribution_manager.core.environment import ConnectionId, Environment
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.succession import may_have_successor
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 
 
@@ -26,7 +27,7 @@ class OwnerSearch:
         wanted = dict.fromkeys([*self._router.busy_shards(), *sorted(self._router.turned_down)])
         self._router.turned_down.clear()
         shards = list(filter(self._is_in_doubt, wanted))
-        if shards and self._env.version > 1:  # release 0.1 does not know the question
+        if shards and self._env.version >= versions.OWNER_SEARCH:
             for manager in self._env.links.managers:
                 self._env.send_to_manager(manager, WhoOwns(shards))
 

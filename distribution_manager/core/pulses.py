@@ -22,6 +22,7 @@ from distribution_manager.core.limits import (
     STALL_MARGIN,
     STALL_REMEMBERED_MS,
 )
+from shadowq.protocol import versions
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, PULSE_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
 from shadowq.protocol.node_messages import Pulse
 
@@ -48,13 +49,13 @@ class Pulses:
         return self._env.now.monotonic_ms < self._quick_until_ms
 
     def tick(self) -> None:
-        if self._env.version > 2 and not self._quick:
+        if self._env.version >= versions.CLAIMS and not self._quick:
             self._send(HEARTBEAT_INTERVAL_MS)
 
     def quicken(self) -> None:
         """There are requests."""
         self._quick_until_ms = self._env.now.monotonic_ms + QUICK_PULSES_MS
-        if not self._quick and self._env.version > 2:
+        if not self._quick and self._env.version >= versions.CLAIMS:
             self._beat()
 
     def _beat(self) -> None:

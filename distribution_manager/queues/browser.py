@@ -30,6 +30,7 @@ from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import together
 from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
 from shadowq.protocol.commands import Act, Items, OutboxMessage, Refusal, Repair, encode
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
@@ -163,7 +164,7 @@ class MessageBrowser:
 
     async def _begin(self, queue: QueueMetadata, cursor: Cursor) -> tuple[dict[int, int], Step]:
         """Also returns the newest entry of each shard, by its number."""
-        if self._core.env.version == 1:
+        if self._core.env.version < versions.TASKS:
             raise InvalidMessageError(NEEDS_UPGRADE)
         summaries = await self._queues.summarize_all(queue)
         seqs = {number_of(shard): summary.seq for shard, summary in summaries.items()}

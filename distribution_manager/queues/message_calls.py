@@ -18,11 +18,7 @@ from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster import done_calls
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
-from distribution_manager.core.cluster.shard_layout import (
-    live_shards_with,
-    places_by_shard,
-    shard_of_group,
-)
+from distribution_manager.core.cluster.shard_layout import live_shards_with, places_by_shard, shard_of_group
 from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION
 from distribution_manager.core.recent_calls import RecentCalls
 from distribution_manager.driver import Answer, ManagerDriver
@@ -47,6 +43,7 @@ from distribution_manager.queues.receipts import Handle, handles_by_shard, set_o
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
 from distribution_manager.queues.shards import references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
     FIRST_ATTEMPT,
@@ -77,7 +74,6 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, message_id, message_ids
 from shadowq.protocol.tasks import BORROWER, Status, WorkReport
-from shadowq.protocol.versions import CALLS_RUN_ONCE, LOANS
 
 NO_CONDITIONS: Mapping[str, str] = {}
 BINDING_S_MAX = 1.0
@@ -143,10 +139,10 @@ class MessageCalls(QueueFinder):
     ) -> Send:
         """A FIFO queue knows a retry by its deduplication ids. Raises OperationRefusedError to split a bundle up."""
         (calls, attempt), version = invocation, self._core.env.version
-        if not calls or queue.fifo or version < 3:
+        if not calls or queue.fifo or version < versions.CLIENT_RETRIES:
             return kind(messages)
-        if queue.shards > 1 or version < CALLS_RUN_ONCE:  # no single shard would notice a resend
-            if self._recent_sends.add(calls) or (attempt == UNNUMBERED and version < CALLS_RUN_ONCE):
+        if queue.shards > 1 or version < versions.CALLS_RUN_ONCE:  # no single shard would notice a resend
+            if self._recent_sends.add(calls) or (attempt == UNNUMBERED and version < versions.CALLS_RUN_ONCE):
                 attempt = max(attempt, FIRST_ATTEMPT + 1)
             if attempt > FIRST_ATTEMPT and len(calls) > FINGERPRINT_BYTES:
                 raise OperationRefusedError(RefusalReason.RETRIED)
@@ -201,7 +197,7 @@ class MessageCalls(QueueFinder):
                     return sent_messages(0, 0, entries, earlier, queue.home, fifo=False)
         if not command.messages:
             return []
-        if any(failed) and is_one_call and self._core.env.version >= CALLS_RUN_ONCE:
+        if any(failed) and is_one_call and self._core.env.version >= versions.CALLS_RUN_ONCE:
             command = replace(command, skipped=tuple(place for place, has_failed in enumerate(failed) if has_failed))
         elif any(failed):
             command = replace(command, calls=without(command.calls, failed))
@@ -258,8 +254,8 @@ class MessageCalls(QueueFinder):
         consumer = f"{principal.access_key_id}@{client}".strip("@") if STATUS_RETENTION in queue.attributes else ""
         if as_loan and self.lends:
             consumer = BORROWER
-        call, attempt = invocation if self._core.env.version > 2 else NO_INVOCATION
-        if attempt == UNNUMBERED and self._core.env.version < CALLS_RUN_ONCE:
+        call, attempt = invocation if self._core.env.version >= versions.CLIENT_RETRIES else NO_INVOCATION
+        if attempt == UNNUMBERED and self._core.env.version < versions.CALLS_RUN_ONCE:
             attempt = FIRST_ATTEMPT
         wanted = 0 if only_again else max_messages
         command = Receive(wanted, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt)
@@ -352,13 +348,13 @@ class MessageCalls(QueueFinder):
             await together(self._fence(queue, shard, invocation, principal) for shard in shards)
             return await self._use_receipts(queue, receipts, command, principal)
 
-        if invocation[0] and self._core.env.version == 3:
+        if invocation[0] and versions.CLIENT_RETRIES <= self._core.env.version < versions.CALLS_RUN_ONCE:
             return Later.of(fence_and_change())
         return self._use_receipts(queue, receipts, command, principal)
 
     def _recorded(self, invocation: Invocation) -> bytes:
         """The fingerprint under which a change is recorded, so that it is made once. Empty: it is not recorded."""
-        return invocation[0] if self._core.env.version >= CALLS_RUN_ONCE else b""
+        return invocation[0] if self._core.env.version >= versions.CALLS_RUN_ONCE else b""
 
     async def _fence(self, queue: QueueMetadata, shard: ShardKey, invocation: Invocation, principal: Principal) -> bool:
         """Raises OperationRefusedError if a later attempt came first. Returns whether the shard has recorded the call.
@@ -425,7 +421,7 @@ class MessageCalls(QueueFinder):
         """Keeps, retries or fails each message, unless another receive has got it. Otherwise like ``delete``."""
         self.check_upgraded()
         check_task_texts([report.text for report in reports])
-        if self._core.env.version < 3:
+        if self._core.env.version < versions.TASK_FAILURES:
             reports = [WorkReport(report.course, report.ms, report.text) for report in reports]
 
         def command(places: list[int], handles: list[Handle]) -> Report:
@@ -451,18 +447,18 @@ class MessageCalls(QueueFinder):
 
     @property
     def knows_retries(self) -> bool:
-        return self._core.env.version > 2
+        return self._core.env.version >= versions.CLIENT_RETRIES
 
     @property
     def lends(self) -> bool:
-        return self._core.env.version >= LOANS
+        return self._core.env.version >= versions.LOANS
 
     @property
     def unix_ms(self) -> int:
         return self._driver.now().clock_ms
 
     def check_upgraded(self) -> None:
-        if self._core.env.version == 1:
+        if self._core.env.version < versions.TASKS:
             raise InvalidMessageError(NEEDS_UPGRADE)
 
     async def cancel(
@@ -478,7 +474,11 @@ class MessageCalls(QueueFinder):
 
         ``references``: (id or name, group id) of each. Raises InvalidMessageError.
         """
-        cancel = partial(Cancel, running=running and self._core.env.version > 2, call=self._recorded(invocation))
+        cancel = partial(
+            Cancel,
+            running=running and self._core.env.version >= versions.CANCEL_RUNNING,
+            call=self._recorded(invocation),
+        )
         self.check_upgraded()
         check_references(references)
         await self._fence(queue, queue.home, invocation, principal)

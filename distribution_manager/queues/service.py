@@ -30,10 +30,7 @@ from distribution_manager.core.cluster.queue_attributes import (
 from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
 from distribution_manager.core.cluster.redrive_tasks import RedriveTask
 from distribution_manager.core.cluster.schedules import schedules_of
-from distribution_manager.core.cluster.shard_layout import (
-    SHARD_ATTRIBUTES,
-    conflict,
-)
+from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES, conflict
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
@@ -59,19 +56,11 @@ from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.procedures import Procedure
 from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.shards import together
-from distribution_manager.queues.tags import (
-    attributes_in,
-    attributes_without,
-    check_tags,
-    is_own_tag,
-)
+from distribution_manager.queues.tags import attributes_in, attributes_without, check_tags, is_own_tag
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.texts import is_queue_name
-from shadowq.protocol.commands import (
-    FIRST_ATTEMPT,
-    Configure,
-    Seal,
-)
+from shadowq.protocol import versions
+from shadowq.protocol.commands import FIRST_ATTEMPT, Configure, Seal
 
 
 class QueueService(MessageCalls):
@@ -118,7 +107,7 @@ class QueueService(MessageCalls):
             created_ms=now_ms,
             modified_ms=now_ms,
             shadow_factor=factor,
-            shadow_factor_grows=shadow_factor is None and self._core.env.version > 1,
+            shadow_factor_grows=shadow_factor is None and self._core.env.version >= versions.GROWING_SHADOW_FACTOR,
         )
         check_growth(None, wanted)
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
@@ -173,7 +162,7 @@ class QueueService(MessageCalls):
 
     def _check_upgraded_for(self, attributes: Mapping[str, str | None]) -> None:
         for name in SHARD_ATTRIBUTES:
-            if attributes.get(name) and self._core.env.version == 1:
+            if attributes.get(name) and self._core.env.version < versions.SHARDED_QUEUES:
                 raise InvalidAttributeError(name, NEEDS_UPGRADE)
 
     def _check_policy(self, name: str, policy: str | None) -> None:
@@ -240,7 +229,11 @@ class QueueService(MessageCalls):
         await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
         if given.keys() & TAGS.values():
             check_changed_placement(queue, given, self.regions())
-        grows = self._core.env.version > 1 and SHADOW_FACTOR in changes and changes[SHADOW_FACTOR] is None
+        grows = (
+            self._core.env.version >= versions.GROWING_SHADOW_FACTOR
+            and SHADOW_FACTOR in changes
+            and changes[SHADOW_FACTOR] is None
+        )
         factor = changes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if factor is None else int(factor)
         now_ms = self._driver.now().clock_ms
@@ -278,7 +271,7 @@ class QueueService(MessageCalls):
 
         The question also gives the queue an owner, which then puts the newest record back.
         """
-        if self._core.env.version == 1:
+        if self._core.env.version < versions.LOGGED_QUEUE_RECORDS:
             return 0  # logs lack the record, so nobody could put it back
         return (await self.summarize(queue, queue.home)).settings_version
 

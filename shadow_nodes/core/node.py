@@ -34,6 +34,7 @@ from shadow_nodes.core.room_keeper import RoomKeeper
 from shadow_nodes.core.store_aging import StoreAging
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
 from shadowq.now import Now
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey, weight_bytes
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, NO_PROGRESS_MS, RESULTS_BYTES_MAX, TROUBLED_SHARDS_MAX
@@ -79,7 +80,6 @@ from shadowq.protocol.node_messages import (
     Welcome,
 )
 from shadowq.protocol.recovery import Recovery
-from shadowq.protocol.versions import NEWEST, OLDEST, check_peer
 
 SHARDS_LISTED_PER_TICK = 500
 """A page of the answer to ListShards: a millisecond's work for the node, and two for the manager."""
@@ -143,7 +143,7 @@ class NodeCore:
 
     def connected(self, link: LinkId, hello: Hello, now: Now) -> None:
         """A manager has sent Hello. Raises ProtocolError if the link must be closed."""
-        check_peer(f"manager {hello.manager}", hello.version, hello.newest, self.shards_version)
+        versions.check_peer(f"manager {hello.manager}", hello.version, hello.newest, self.shards_version)
         if hello.cluster != self.config.cluster:
             raise ProtocolError(f"manager {hello.manager} is of cluster {hello.cluster}, not {self.config.cluster}")
         self._links.connected(link, hello, self._welcome(now.clock_ms), now)
@@ -155,14 +155,14 @@ class NodeCore:
     def _welcome(self, clock_ms: int) -> Welcome:
         config, identity = self.config, self._aging.identity
         return Welcome(
-            OLDEST,
+            versions.OLDEST,
             config.cluster,
             config.node,
             config.region,
             identity.incarnation,
             clock_ms,
             config.release,
-            NEWEST,
+            versions.NEWEST,
             self.shards_version,
             identity.age,
             identity.written_ms,
@@ -178,7 +178,7 @@ class NodeCore:
 
     def tick(self, now: Now) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""
-        if self._aging.has_begun or self.shards_version > 1:
+        if self._aging.has_begun or self.shards_version >= versions.STORE_GENERATIONS:
             self._aging.tick(now)
         self._clock_ms = now.clock_ms
         if self._writing_ms is not None:
@@ -276,7 +276,7 @@ class NodeCore:
             return  # a snapshot is about to replace its log: the new owner will ask again
         self._links.check_version(link, replica.machine.version)  # the link may be older than the shard's version
         answer = replica.fence(message, self._aging.incarnation, now)
-        if replica.promised == message.token and replica.machine.version > 2:
+        if replica.promised == message.token and replica.machine.version >= versions.CLAIMS:
             replica.holder = message.token, self._links.process(link)
         self._pending.changed(replica)
         self._pending.after_write.append((link, answer))
@@ -367,7 +367,11 @@ class NodeCore:
     def _list_sources(self, link: LinkId, message: ListSources, now: Now) -> None:
         """The last page comes first. So sources that are forgotten meanwhile shift no page that is still to come."""
         replica = self.replicas.get(message.shard)
-        if replica is not None and replica.machine.version > 1 and (sources := replica.machine.sources):
+        if (
+            replica is not None
+            and replica.machine.version >= versions.EXPIRING_SOURCES
+            and (sources := replica.machine.sources)
+        ):
             end = len(sources) if message.left is None else max(0, min(message.left, len(sources)))
             left = max(0, end - SOURCES_PER_PAGE)
             page = list(islice(sources.items(), left, end))

@@ -29,6 +29,7 @@ from shadow_nodes.core.response_size import first_that_fit, result_bytes
 from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, ShardWrite, Store
 from shadowq.now import Now
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Note, Open, ReplicaSet, Result, decode_entry
 from shadowq.protocol.errors import CorruptError, ProtocolError, UnreadableError
 from shadowq.protocol.limits import (
@@ -212,7 +213,7 @@ class Replica:
 
     def shard_ms(self, now: Now) -> int:
         """The shard's time now. In version 1 that is the Unix time of this node."""
-        if self.machine.version == 1:
+        if self.machine.version < versions.SHARD_TIME:
             return now.clock_ms
         return self._clock.shard_ms(self.time_ms, self.unix_offset_ms, now)
 
@@ -220,7 +221,7 @@ class Replica:
         """Whether the present owner's time is too far ahead of this node's clocks."""
         if time_ms <= self._clock.allowed_ms:
             return False
-        if self.machine.version == 1:
+        if self.machine.version < versions.SHARD_TIME:
             return time_ms > now.clock_ms + CLOCK_SKEW_MAX_MS
         return self._clock.too_late(time_ms, self.time_ms, self.unix_offset_ms, now)
 
@@ -332,7 +333,7 @@ class Replica:
             return False
         # if a quorum has accepted such a time, it is right, and this node's clocks are behind
         confirmed = [entry for entry in entries if entry.seq <= message.commit_seq]
-        if self.machine.version > 1 and confirmed:
+        if self.machine.version >= versions.SHARD_TIME and confirmed:
             self._clock.confirm(max(confirmed[-1].now_ms, self.shard_ms(now)), now)
         return self._too_late(newest.now_ms, now)
 

@@ -12,8 +12,6 @@ from shadowq.protocol.value import Value
 
 RECOVERED_PATH = "/recovered"
 """Of a node. A manager POSTs a Recovery there if it has no link to the node."""
-RECOVERY_CLUSTER_VERSION = 3
-"""The first that has recoveries (versions.py). A recovery raises an older cluster to it, and no further."""
 VERSIONS_PER_RECOVERY = 1_000_000_000
 """A recovery raises the version of a shard's replica set to the next multiple of this."""
 

@@ -6,37 +6,7 @@ of them. That rises only when an operator finishes an upgrade, and it never fall
 Invariant: nothing that a version introduces is sent, logged or stored while the cluster works at a lower one. So until
 an upgrade is finished, the former release can read everything.
 
-    1  release 0.1
-    2  release 0.2: a purge also forgets deduplication ids. Dead letters keep their receive count and times, and get
-       their message id as deduplication id. Groups of a FIFO queue take turns. Standard queues accept changes of
-       visibility that come late, or by an older handle. A change of DeduplicationScope forgets no deduplication ids.
-       A shard's log has its queue's record. Queues without a ShadowFactor of their own get what the cluster can hold,
-       and grow. Message keys and outbox numbers rise with the time. Deep queues have a tail (machine/window.py).
-       Tasks, fair queues, copies and schedules (tasks.py).
-       Bridges have commands (machine/bridging.py). Queues are restored from backups (Restore).
-       Queues may have several shards (Offer, Watch), and may be asynchronous (Entry.first_node).
-       Sources of messages have a time, and can be forgotten (Forget)
-    3  release 0.3: a FIFO queue has 120,000 messages in flight, not 20,000. Dead letters do not close their FIFO
-       groups, and get another target if their queue was deleted (Settle.instead).
-       An entry moves MOVED_PER_ENTRY_BYTES_MAX to the outbox at most. Rows of sessions refer to the contents of tasks.
-       A digest has only the first contents of the outbox. Statements of policies may have any Resource, or none.
-       Secrets of access keys are encrypted without their passphrase's byte order mark.
-       Schedules may have cron expressions that cronsim does not read, such as @daily.
-       A delivery that a worker has not begun is no attempt (WorkReport.unstarted).
-       Tasks keep the failures of their attempts, and their dead letters say why they have ended (tasks/failures.py).
-       Tasks in flight can be cancelled (Cancel.running). Any shard takes tasks (TaskOffer).
-       Retries of sends and receives are recognised (Attempted, Recall, Bars).
-       Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled).
-       Managers tell each other which nodes they reach (ManagerPong.nodes).
-       Recoveries from a minority (recovery.py); a recovered shard's outbox gets a new id.
-    4  release 0.4:
-       WIDER_POLICIES: policies may have set operators and placeholders, and may name sessions and paths.
-       CALLS_RUN_ONCE: unnumbered attempts are looked up (UNNUMBERED), and so are batches with invalid entries
-       (Attempted.skipped), changes of visibility, purges and cancellations (their ``call``), and changes of queues
-       (calls/ in etcd). A late heartbeat does not hide a task that was given back.
-       An unnumbered receive undoes no change of visibility. Purges and deletions are bound to their queue's id.
-       LOANS: a bridge's receive is no attempt, its delete is a move, and its send evicts nothing.
-
+Version 1 is release 0.1. Each later feature has a name here, whose value is the version that introduced it.
 docs/design/versions.md has the rules for changes.
 """
 
@@ -47,11 +17,101 @@ from shadowq.protocol.errors import ProtocolError
 OLDEST = 1
 NEWEST = 4
 
-WIDER_POLICIES = 4
+# --- release 0.2 -----------------------------------------------------------------------------------------------------
+
+LOGGED_UPGRADES = 2
+"""A shard's log says at which version it is applied (Upgrade)."""
+LOGGED_QUEUE_RECORDS = 2
+"""A shard's log has its queue's record."""
+SHARD_TIME = 2
+"""A shard's time measures durations, apart from Unix time."""
+RISING_NUMBERS = 2
+"""Message keys and outbox numbers rise with the time."""
+STORE_GENERATIONS = 2
+"""A store that was rolled back is noticed."""
+SEGMENT_LOG = 2
+"""A node's log is in segments, not in its database."""
+SHARD_LISTS = 2
+"""Nodes say which shards they hold."""
+OWNER_SEARCH = 2
+"""Managers ask each other who owns a shard (WhoOwns)."""
+WITHDRAWALS = 2
+"""A forwarded request can be taken back (Withdraw)."""
+GROWING_SHADOW_FACTOR = 2
+"""Queues without a ShadowFactor of their own get what the cluster can hold, and grow."""
+NODE_BALANCE = 2
+"""Replicas move between the nodes of a region."""
+SHARDED_QUEUES = 2
+"""Queues may have several shards (Offer, Watch), and shards a size."""
+ASYNCHRONOUS_QUEUES = 2
+"""One replica may acknowledge a send (Entry.first_node)."""
+DEEP_QUEUES = 2
+"""Deep queues have a tail (machine/window.py)."""
+TASKS = 2
+"""Tasks, fair queues, copies, schedules and repairs of messages (tasks.py)."""
+BRIDGES = 2
+"""Bridges have commands (machine/bridging.py)."""
+BACKUPS = 2
+"""Queues are restored from backups (Restore)."""
+EXPIRING_SOURCES = 2
+"""Sources of messages have a time, and can be forgotten (Forget)."""
+FIFO_TURNS = 2
+"""Groups of a FIFO queue take turns."""
+SQS_DEDUPLICATION = 2
+"""A purge forgets deduplication ids. A change of DeduplicationScope forgets none."""
+DEAD_LETTER_HISTORY = 2
+"""Dead letters keep their receive count and times, and get their message id as deduplication id."""
+LATE_VISIBILITY_CHANGES = 2
+"""Standard queues accept changes of visibility that come late, or by an older handle."""
+WIDER_DIGESTS = 2
+"""A digest covers the state that this version adds."""
+
+# --- release 0.3 -----------------------------------------------------------------------------------------------------
+
+CLIENT_RETRIES = 3
+"""Retries of sends and receives are recognised (Attempted, Recall, Bars)."""
+CLAIMS = 3
+"""Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled). Managers tell each other which nodes
+they reach (ManagerPong.nodes)."""
+RECOVERIES = 3
+"""Recoveries from a minority (recovery.py). A recovered shard's outbox gets a new id. A recovery raises an older
+cluster to this version, and no further."""
+MORE_FIFO_IN_FLIGHT = 3
+"""A FIFO queue has 120,000 messages in flight, not 20,000."""
+NONBLOCKING_DEAD_LETTERS = 3
+"""Dead letters do not close their FIFO groups."""
+DEAD_LETTER_RETARGETING = 3
+"""Dead letters get another target if their queue was deleted (Settle.instead)."""
+BOUNDED_PAYLOADS = 3
+"""An entry moves MOVED_PER_ENTRY_BYTES_MAX to the outbox at most. Rows of sessions refer to the contents of tasks. A
+digest has only the first contents of the outbox."""
+TASK_FAILURES = 3
+"""Tasks keep the failures of their attempts, and their dead letters say why they have ended (tasks/failures.py). A
+delivery that a worker has not begun is no attempt (WorkReport.unstarted). A task that expires while it waits for
+dependencies has failed."""
+CANCEL_RUNNING = 3
+"""Tasks in flight can be cancelled (Cancel.running)."""
+SHARDED_TASKS = 3
+"""Any shard takes tasks (TaskOffer)."""
+WIDER_ATTRIBUTES = 3
+"""Schedules may have cron expressions that cronsim does not read, such as @daily. Statements of policies may have any
+Resource, or none. Queues have attributes for workers' functions and declarations."""
+PASSPHRASE_WITHOUT_BOM = 3
+"""Secrets of access keys are encrypted without their passphrase's byte order mark."""
 ETCD_REPORTS = 3
 """New in release 0.4, but they need no upgrade: nothing stores them, and release 0.3 ignores them."""
+
+# --- release 0.4 -----------------------------------------------------------------------------------------------------
+
+WIDER_POLICIES = 4
+"""Policies may have set operators and placeholders, and may name sessions and paths."""
 CALLS_RUN_ONCE = 4
+"""Unnumbered attempts are looked up (UNNUMBERED), and so are batches with invalid entries (Attempted.skipped), changes
+of visibility, purges and cancellations (their ``call``), and changes of queues (calls/ in etcd). A late heartbeat does
+not hide a task that was given back. An unnumbered receive undoes no change of visibility. Purges and deletions are
+bound to their queue's id."""
 LOANS = 4
+"""A bridge's receive is no attempt, its delete is a move, and its send evicts nothing."""
 
 
 class WrongReleaseError(ProtocolError):

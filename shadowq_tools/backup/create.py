@@ -16,8 +16,8 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient
 from shadowq.now import utc_text
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.versions import NEWEST
 from shadowq.version import VERSION
 from shadowq_tools.backup.cut import consistent_cut, effects_in
 from shadowq_tools.backup.errors import BackupError, DamagedError
@@ -35,9 +35,9 @@ FROM_SURVIVORS = (
 def read_catalog(admin: AdminClient, *, survivors: bool = False) -> Catalog:
     """Raises ClusterError, and BackupError if this command cannot work with the cluster's version."""
     catalog = decode(admin.call(routes.BACKUP_CATALOG({"survivors": "1"} if survivors else {})), Catalog)
-    if catalog.version == 1:
+    if catalog.version < versions.BACKUPS:
         raise BackupError("the cluster is at version 1, which has no backups: run shadowq upgrade --finish first")
-    if catalog.version > NEWEST:
+    if catalog.version > versions.NEWEST:
         raise BackupError(f"the cluster is at version {catalog.version}: use the shadowq of the managers' release")
     return catalog
 

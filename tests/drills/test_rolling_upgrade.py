@@ -14,8 +14,7 @@ from shadow_nodes.storage.postgres.mark import MARK_FILE
 from shadow_nodes.storage.sqlite_files import format_of
 from shadow_nodes.storage.tables import SEPARATE_LOG_VERSION
 from shadowq.client.admin import ClusterError
-from shadowq.protocol.recovery import RECOVERY_CLUSTER_VERSION
-from shadowq.protocol.versions import NEWEST
+from shadowq.protocol.versions import NEWEST, RECOVERIES
 from shadowq.version import VERSION
 from shadowq_tools.cli import main
 from shadowq_tools.drills import faults
@@ -200,7 +199,7 @@ def test_a_whole_cluster_goes_back_at_once(former: Release, tmp_path: Path, data
 @pytest.mark.parametrize("upgraded", ["manager", "node"])
 def test_two_regions_are_lost_during_an_upgrade(upgraded: str, tmp_path: Path, databases: Databases | None) -> None:
     """The survivor has one process of each release. After the recovery, it can still go back."""
-    former = next(one for one in RELEASES if one.cluster_version == RECOVERY_CLUSTER_VERSION)
+    former = next(one for one in RELEASES if one.cluster_version == RECOVERIES)
     cluster, region = Cluster(former, tmp_path, databases), "us-east-1"
     with cluster.local as local, contextlib.closing(make_client(local.endpoints[region])) as client:
         url = client.create_queue(QueueName=QUEUES[0])["QueueUrl"]

@@ -283,7 +283,7 @@ MUTATIONS = (
     Mutation(
         "a takeover makes up for the time that clocks have lost",
         f"{MANAGER}/shard/shard_time.py",
-        " if self._env.version > 1 and answer.time_ms else 0",
+        " if self._env.version >= versions.SHARD_TIME and answer.time_ms else 0",
         " if False else 0",
         "time",
     ),
@@ -298,7 +298,7 @@ MUTATIONS = (
     Mutation(
         "Unix clocks outvote replicas that agree",
         f"{MANAGER}/shard/shard_time.py",
-        "(self._env.version == 1 or not views or not self.clocks_agree())",
+        "self._env.version < versions.SHARD_TIME or not views or not self.clocks_agree()",
         "True",
         "time",
     ),

@@ -17,6 +17,7 @@ from distribution_manager.core.cluster.records import StoreAgeRecord, encode_rec
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import StoreSetBack
+from shadowq.protocol import versions
 from shadowq.protocol.limits import STORE_AGE_INTERVAL_MS
 from shadowq.protocol.node_messages import Pong, RememberAges, StoreAge, TakeIncarnation, Welcome
 from shadowq.protocol.recovery import origin
@@ -116,7 +117,7 @@ class StoreAges:
     def tick(self) -> None:
         env = self._env
         due = env.now.monotonic_ms - self._published_ms >= STORE_AGE_INTERVAL_MS
-        if env.version == 1 or not due or not env.speaks_for_all:
+        if env.version < versions.STORE_GENERATIONS or not due or not env.speaks_for_all:
             return
         self._published_ms = env.now.monotonic_ms
         ages, linked = self._certain_ages(), sorted(env.links.nodes)

@@ -25,6 +25,7 @@ from distribution_manager.core.limits import (
 )
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.waiting_bytes import WaitingBytes
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Batch,
     Command,
@@ -198,7 +199,7 @@ class Router:
         if request.finished:
             return
         _, owner = self._forwarded.pop(request.forwarded, (request, None))
-        if owner is not None and self._env.version > 1:
+        if owner is not None and self._env.version >= versions.WITHDRAWALS:
             self._env.send_to_manager(request.forwarded_to, Withdraw(request.forwarded))
         request.finish(Verdict.EXPIRED)
 

@@ -54,6 +54,7 @@ from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
 from distribution_manager.core.shard.watchers import Watchers
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     ANSWERED_BY_COMMIT,
     NO_QUEUE_RECORD,
@@ -146,7 +147,7 @@ class Leader:
             self._env.me.manager, cause, record.primary, nodes, record.version, replica_set=self.membership.to_log()
         )
         sequencer.add(opening)
-        if self._version > 1:  # release 0.1 does not know this command
+        if self._version >= versions.LOGGED_UPGRADES:
             sequencer.add(Upgrade(self._version))
         if not self.queue_record_is_outdated:
             sequencer.add(Configure(self._settings, self._queue_to_log(metadata)))
@@ -259,7 +260,7 @@ class Leader:
 
     def _queue_to_log(self, metadata: QueueMetadata) -> QueueRecord:
         """The queue's record, if the log may lack it: a restored etcd may lose it (restored/unlisted_queues.py)."""
-        if self._version == 1 or metadata.version <= self._logged_queue_version:
+        if self._version < versions.LOGGED_QUEUE_RECORDS or metadata.version <= self._logged_queue_version:
             return NO_QUEUE_RECORD
         self._logged_queue_version = metadata.version
         return record_for_log(metadata, self.shard)
@@ -276,7 +277,7 @@ class Leader:
     @property
     def unix_ms(self) -> int:
         """Unix time, as the shard's log has it; 0 in version 1, whose clocks are not set."""
-        return 0 if self._version == 1 else self._sequencer.now_ms() + self.unix_offset_ms
+        return 0 if self._version < versions.SHARD_TIME else self._sequencer.now_ms() + self.unix_offset_ms
 
     @property
     def outbox_accepted(self) -> dict[str, tuple[int, list[Cause]]]:
@@ -368,7 +369,7 @@ class Leader:
     def _fenced(self, node: str, message: Fenced) -> None:
         replication = self.replication
         if replication.has_forgotten(node, message):
-            if message.last == LOG_START or self._env.version == 1:
+            if message.last == LOG_START or self._env.version < versions.STORE_GENERATIONS:
                 self.deposed = True
             else:  # another owner would count its vote, and we may be the only one who knows
                 self._env.report(ReplicaForgot(self.shard, node))
@@ -500,7 +501,8 @@ class Leader:
 
     def _inherit_fences(self, node: str, summary: Summary) -> None:
         """The node has applied the opening entry. If it does not answer, sends are slower until its fences end."""
-        if not summary.has_bars and self._env.version != 3:  # a node of release 0.3 may not say so
+        may_not_say = versions.CLIENT_RETRIES <= self._env.version < versions.CALLS_RUN_ONCE  # a node of release 0.3
+        if not summary.has_bars and not may_not_say:
             self._sequencer.fences.inherit(())
         else:
             self._env.send(node, Ask(self.shard, self.token, [], wants_fences=True))

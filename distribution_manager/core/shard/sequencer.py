@@ -30,6 +30,7 @@ from distribution_manager.core.shard.attempt_fences import AttemptFences
 from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication import Replication
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Accept,
     Bars,
@@ -229,7 +230,7 @@ class Sequencer:
         """Makes one entry of these requests and of the owner's own commands."""
         now_ms = self._env.now.monotonic_ms
         self._time_ms = max(self._time_ms, now_ms + self.clock_offset_ms)
-        if self._env.version > 1:
+        if self._env.version >= versions.SHARD_TIME:
             self._follow_unix_time()
         seq = replication.last.seq + 1
         indices: dict[int, int] = {}
@@ -294,7 +295,7 @@ class Sequencer:
 
     def _unix_ms(self) -> int:
         """Unix time, as most clocks of the cluster know it; in version 1, as the shard's own clock does."""
-        return self.now_ms() if self._env.version == 1 else self._env.unix_ms()
+        return self.now_ms() if self._env.version < versions.SHARD_TIME else self._env.unix_ms()
 
     @property
     def unix_time_was_set(self) -> bool:
@@ -304,7 +305,7 @@ class Sequencer:
         say what Unix time is, though nobody uses the queue.
         """
         offset_ms = self._env.unix_ms() - self.now_ms()
-        return self._env.version > 1 and abs(offset_ms - self.unix_offset_ms) > CLOCK_SKEW_MAX_MS
+        return self._env.version >= versions.SHARD_TIME and abs(offset_ms - self.unix_offset_ms) > CLOCK_SKEW_MAX_MS
 
     def _follow_unix_time(self) -> None:
         """Small differences are left as they are: otherwise a message's time would change from receive to receive."""

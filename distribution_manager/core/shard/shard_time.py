@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 
 from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, agreed_offset
 from distribution_manager.core.environment import Environment
+from shadowq.protocol import versions
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Fenced
 
@@ -37,12 +38,14 @@ class ShardTime:
         A slow answer says little about when it was given. But it has the node's Unix clock, too, which pings measure.
         """
         least, greatest = self._env.hear_clock(node, answer.clock_ms, asked_ms)
-        ahead_ms = answer.shard_ms - answer.clock_ms if self._env.version > 1 and answer.time_ms else 0
+        ahead_ms = (
+            answer.shard_ms - answer.clock_ms if self._env.version >= versions.SHARD_TIME and answer.time_ms else 0
+        )
         self._views[node] = least + ahead_ms, greatest + ahead_ms
 
     def clocks_agree(self) -> bool:
         """Whether the clocks heard so far agree. If not, more answers are needed to find out which clock is wrong."""
-        if self._env.version > 1 and len(self._views) > 1:
+        if self._env.version >= versions.SHARD_TIME and len(self._views) > 1:
             return _spread_ms(self._views.values()) <= REPLICAS_APART_MS_MAX
         own_ms = self._own_offset_ms()
         return _spread_ms([*self._views.values(), (own_ms, own_ms)]) <= CLOCK_SKEW_MAX_MS
@@ -62,14 +65,16 @@ class ShardTime:
         """
         own_ms = self._own_offset_ms()
         views = dict(self._views)
-        if len(views) < CLOCKS_MIN and (self._env.version == 1 or not views or not self.clocks_agree()):
+        if len(views) < CLOCKS_MIN and (
+            self._env.version < versions.SHARD_TIME or not views or not self.clocks_agree()
+        ):
             ahead_ms, others = self.unix_offset_ms, self._env.node_clocks().items()
             unix_clocks = {node: (least - ahead_ms, most - ahead_ms) for node, (least, most) in others}
             views = {**unix_clocks, **views, "": (own_ms, own_ms)}
         floor_ms = self.floor_ms - self._env.now.monotonic_ms
         timely = {node: view for node, view in views.items() if view[1] >= floor_ms - CLOCK_SKEW_MAX_MS}
         offset_ms = agreed_offset(list((timely or views).values()), own_ms)
-        return offset_ms if self._env.version == 1 else max(self._acceptable(offset_ms), floor_ms)
+        return offset_ms if self._env.version < versions.SHARD_TIME else max(self._acceptable(offset_ms), floor_ms)
 
     def _acceptable(self, offset_ms: int) -> int:
         """Replicas refuse a time far ahead of theirs. If that would leave no quorum, theirs counts, right or not."""

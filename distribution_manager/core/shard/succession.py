@@ -14,12 +14,13 @@ from distribution_manager.core.cluster.records import ManagerProcess, ShardRecor
 from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import CLAIM_REPLICAS_MIN, SUCCESSOR_STAGGER_MS
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Stale
 
 
 def can_be_claimed(env: Environment, record: ShardRecord) -> bool:
-    return env.version > 2 and len(record.replicas) >= CLAIM_REPLICAS_MIN
+    return env.version >= versions.CLAIMS and len(record.replicas) >= CLAIM_REPLICAS_MIN
 
 
 def may_be_taken_in_doubt(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:

@@ -19,6 +19,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.sharding.recalling import recall_send
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
     FIRST_ATTEMPT,
@@ -81,7 +82,7 @@ class NearShards:
 
     def send(self, queue: QueueMetadata, command: Send, answered: OnAnswer, key: str, origin: Origin) -> None:
         stays_home = need_home_shard(command.messages) or bool(command.skipped)  # a skipped entry may need it
-        if type(command) is Submit and (stays_home or self._env.version < 3):
+        if type(command) is Submit and (stays_home or self._env.version < versions.SHARDED_TASKS):
             self._router.send(queue.home, command, answered, key=key, origin=origin)
             return
         if stays_home:

@@ -43,7 +43,7 @@ def accept_after(state: State, command: Accept, after: int, session: int, counte
     stamps, stamp = dict(command.stamps), state.accepted.stamps.get(command.source)
     if stamp and stamps.get(position, stamp) != stamp:
         return Reached(position, 0, diverged=True)
-    if position >= after and state.version > 1:
+    if position >= after and state.version >= versions.BRIDGES:
         for place, message in enumerate(command.messages):
             if message.number > position:
                 sending.send_one(state, message.content, message.id_at_target(session, counter, place))

@@ -21,6 +21,7 @@ from shadow_nodes.core.machine.rows import MessageRow, encode, message_row
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import whole
 from shadow_nodes.core.machine.task_index import TREES_OF_VERSION_2, Task
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Batch, Content, OutboxMessage, Received, Result, Settings, Statuses
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
@@ -44,7 +45,7 @@ def digest(state: State, applied: Position) -> str:
     total = hashlib.sha256()
 
     def encoded(part: object) -> bytes:
-        return encode(part if state.version > 3 else _with_only(FORMER_FIELDS[state.version], part))
+        return encode(part if state.version not in FORMER_FIELDS else _with_only(FORMER_FIELDS[state.version], part))
 
     def add(part: object) -> None:
         data = encoded(part)
@@ -62,12 +63,12 @@ def digest(state: State, applied: Position) -> str:
     table, outbox, now_ms = state.table, state.outbox, state.now_ms
     add((applied, now_ms, state.settings, state.sealed, table.next_key, state.ticked_ms))
     add((outbox.id, outbox.first, outbox.next))
-    newer = state.version > 1
+    newer = state.version >= versions.WIDER_DIGESTS
     if newer:
         add((state.version, state.unix_offset_ms, state.queue, table.held_bytes))
         add(list(state.turns.groups.items()))
     known = state.replica_set
-    add(known if state.version > 2 else (known.version, known.members, known.outside))
+    add(known if state.version >= versions.CLAIMS else (known.version, known.members, known.outside))
     add(len(table.messages))
     if state.tail.count:
         add(state.tail.row())
@@ -103,7 +104,7 @@ def digest(state: State, applied: Position) -> str:
 
 
 def _index(state: State) -> object:
-    row, known = state.index.row(), slice(None if state.version > 2 else TREES_OF_VERSION_2)
+    row, known = state.index.row(), slice(None if state.version >= versions.TASK_FAILURES else TREES_OF_VERSION_2)
     items = [list(islice(tree.items(), INDEX_ITEMS_READ_MAX)) for tree in state.index.trees[known]]
     return replace(row, trees=row.trees[known]), items
 
@@ -112,7 +113,7 @@ def _outgoing(state: State) -> Iterator[OutboxMessage]:
     """Since version 3 only the first ones have their contents."""
     read_bytes = 0
     for message in state.outbox.messages:
-        if state.version > 2 and read_bytes >= CONTENT_BYTES_READ_MAX:
+        if state.version >= versions.BOUNDED_PAYLOADS and read_bytes >= CONTENT_BYTES_READ_MAX:
             yield replace(message, content=Content("", group_id=message.content.group_id))
         else:
             read = whole(message)

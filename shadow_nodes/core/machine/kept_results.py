@@ -14,6 +14,7 @@ from shadow_nodes.core.machine.rows import KeptBatch, KeptReceived, KeptResult
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import LARGE_BYTES, size_of, stored, whole
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Batch, Content, Readiness, Received, Result, Statuses
 from shadowq.protocol.tasks import failures_bytes
 
@@ -55,7 +56,7 @@ def _copied_of(state: State, result: Result) -> int:
 
 def _may_refer(state: State, key: int) -> bool:
     """Before version 3, a row has the whole of each task."""
-    return key in state.table.messages or (state.version > 2 and state.find(key) is not None)
+    return key in state.table.messages or (state.version >= versions.BOUNDED_PAYLOADS and state.find(key) is not None)
 
 
 def save(state: State, session: SessionState) -> list[tuple[int, KeptResult | None]]:

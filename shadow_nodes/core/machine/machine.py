@@ -40,6 +40,7 @@ from shadow_nodes.core.machine.stored_content import whole
 from shadow_nodes.core.machine.tasks import arriving, ending, repairing, reporting, status, timers
 from shadow_nodes.core.machine.tree import PAGE_MEMORY_BYTES
 from shadow_nodes.core.store_interface import Row, RowChanges
+from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed
 from shadowq.protocol.commands import (
     Accept,
@@ -262,7 +263,7 @@ class Machine:
             return receiving.receive(state, command)
         match command:
             case Send():
-                if state.version == 1 and isinstance(command, Submit):
+                if state.version < versions.TASKS and isinstance(command, Submit):
                     return Refused(Refusal.NOT_UPGRADED)
                 if state.queue.closed and isinstance(command, Offer | TaskOffer):
                     return Refused(Refusal.CLOSED)
@@ -372,7 +373,7 @@ class Machine:
         if state.queue.layout:
             queue, head = state.queue, head_ms(state, summary)
             summary = replace(summary, layout=queue.layout, closed=queue.closed, states=queue.states, head_ms=head)
-        if settings.acknowledges_first and state.version > 1:
+        if settings.acknowledges_first and state.version >= versions.ASYNCHRONOUS_QUEUES:
             has_size = settings.messages_max or settings.bytes_max
             may_refuse = settings.fifo or has_size or state.queue.closed or state.sealed
             summary = replace(summary, acknowledges_first=not may_refuse)

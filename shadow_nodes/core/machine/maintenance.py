@@ -8,11 +8,11 @@ from shadow_nodes.core.machine import retries, window
 from shadow_nodes.core.machine.late_deletes import LateDeletes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import lanes
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Configure, ReplicaSet, Settle, Upgrade
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.recovery import was_recovered
-from shadowq.protocol.versions import NEWEST
 
 
 def configure(state: State, command: Configure) -> None:
@@ -23,11 +23,13 @@ def configure(state: State, command: Configure) -> None:
     settings come from a client's change that another change has overtaken.
     """
     if command.queue.version > state.queue.version:
-        if state.version > 2:
+        if state.version >= versions.CLIENT_RETRIES:
             retries.note_layout(state, command.queue)
         state.queue = command.queue
     settings = command.settings
-    if settings == state.settings or (state.version == 1 and settings.version <= state.settings.version):
+    if settings == state.settings or (
+        state.version < versions.LOGGED_QUEUE_RECORDS and settings.version <= state.settings.version
+    ):
         return
     if settings.version < state.queue.version:
         return
@@ -47,7 +49,7 @@ def configure(state: State, command: Configure) -> None:
 
 def _follow_settings(state: State) -> None:
     """A schedule that is new, changed or resumed runs from now on."""
-    if state.version > 1:
+    if state.version >= versions.TASKS:
         unix_ms = state.now_ms + state.unix_offset_ms
         state.schedules = {one: state.schedules.get(one, unix_ms) for one in state.settings.schedules}
         state.skipped_runs = {one: times for one, times in state.skipped_runs.items() if one in state.schedules}
@@ -81,20 +83,20 @@ def upgrade(state: State, command: Upgrade) -> None:
     Since version 2 each epoch begins with this command. Then message keys and outbox numbers are raised, since the
     queue may have forgotten some that it has given out: see ``State.unused_number``.
     """
-    if command.version > NEWEST:
+    if command.version > versions.NEWEST:
         raise UnreadableError(
-            f"the log continues at version {command.version}, and this release knows version {NEWEST} at most: start "
-            "the newer release again"
+            f"the log continues at version {command.version}, and this release knows version {versions.NEWEST} "
+            "at most: start the newer release again"
         )
-    if state.version == 1 and command.version > 1:
+    if state.version < versions.EXPIRING_SOURCES <= command.version:
         state.accepted.use_all(state.now_ms)
-    if state.version < 3 <= command.version:
+    if state.version < versions.NONBLOCKING_DEAD_LETTERS <= command.version:
         for group_id in state.outbox.stop_blocking_by_dead_letters():
             outbox_changed(state, group_id)
     state.version = max(state.version, command.version)
     _follow_settings(state)
     _forget_purged(state)
-    if state.version > 1:
+    if state.version >= versions.RISING_NUMBERS:
         state.table.counts_bytes = True
         state.table.next_key = max(state.table.next_key, state.unused_number)
         state.outbox.skip_to(state.unused_number)
@@ -117,19 +119,19 @@ def purge(state: State) -> None:
 
 def _forget_purged(state: State) -> None:
     """Since version 2 there are no deduplication ids of purged messages."""
-    if state.version > 1:
+    if state.version >= versions.SQS_DEDUPLICATION:
         state.duplicates.forget_below(state.table.purged_below)
 
 
 def settle(state: State, command: Settle) -> None:
     outbox = state.outbox
-    if command.instead and state.version > 2:
+    if command.instead and state.version >= versions.DEAD_LETTER_RETARGETING:
         for message in outbox.after(0, command.through + 1 - outbox.first):
             if message.target == command.missing and not message.copy:
                 outbox.put(replace(message, number=outbox.next, target=command.instead), state.settings.fifo)
     for group_id in outbox.settle(command.through):
         outbox_changed(state, group_id)
-    if state.version > 1:
+    if state.version >= versions.RISING_NUMBERS:
         state.outbox.skip_to(state.unused_number)
 
 

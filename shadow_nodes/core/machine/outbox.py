@@ -27,6 +27,7 @@ from shadow_nodes.core.machine.row_reader import NoRows, RowReader
 from shadow_nodes.core.machine.rows import Kind, encode
 from shadow_nodes.core.machine.stored_content import StoredContent, size_of, stored, whole
 from shadow_nodes.core.store_interface import LateRow, RowChanges
+from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Content, OutboxMessage
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import MIB
@@ -57,7 +58,7 @@ class Outbox:
 
     def __init__(self, first: int = 1, id_: int = 0, version: int = 1, rows: RowReader | None = None) -> None:
         self._rows = rows or NoRows()
-        self._dead_letters_block = version < 3
+        self._dead_letters_block = version < versions.NONBLOCKING_DEAD_LETTERS
         self.id = id_
         self.messages: deque[OutboxMessage] = deque()
         self.first = first

@@ -17,6 +17,7 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import lending, taking
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     FIRST_ATTEMPT,
     Batch,
@@ -47,7 +48,7 @@ _HANDLE = attrgetter("key", "delivery")
 
 
 def receive(state: State, command: Receive) -> Batch | Refused:
-    if not command.calls or state.version < 3:
+    if not command.calls or state.version < versions.CLIENT_RETRIES:
         return _receive(state, command)
     if retries.barred(state, command):
         return Refused(Refusal.RETRIED)
@@ -90,7 +91,7 @@ def _receive(state: State, command: Receive) -> Batch | Refused:
 
 
 def in_flight_max_fifo(state: State) -> int:
-    return IN_FLIGHT_MAX_FIFO if state.version > 2 else IN_FLIGHT_MAX_FIFO_VERSION_2
+    return IN_FLIGHT_MAX_FIFO if state.version >= versions.MORE_FIFO_IN_FLIGHT else IN_FLIGHT_MAX_FIFO_VERSION_2
 
 
 def _batch(taken: list[Received], until_ms: int, now_ms: int) -> Batch:
@@ -147,7 +148,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
                 message.source or "",
             )
         )
-    if settings.fifo and state.version > 1:
+    if settings.fifo and state.version >= versions.FIFO_TURNS:
         order.end_turns()
     order.finish(now_ms)
     return taken
@@ -156,7 +157,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
 def _make_dead_letter(state: State, command: Receive, message: Message) -> None:
     state.dead_lettered[id(command)] = state.outbox.next
     state.move_popped_to_outbox(message, state.settings.dead_letter_queue)
-    if state.version < 3:  # the outbox blocks its group
+    if state.version < versions.NONBLOCKING_DEAD_LETTERS:  # the outbox blocks its group
         state.order.skip_group()
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from shadow_nodes.core.machine.call_log import Record, SentItem, is_bundle
 from shadow_nodes.core.machine.state import State
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     FIRST_ATTEMPT,
     NO_FINGERPRINT,
@@ -32,13 +33,12 @@ from shadowq.protocol.commands import (
     fingerprints,
 )
 from shadowq.protocol.limits import RETRY_WINDOW_MS
-from shadowq.protocol.versions import CALLS_RUN_ONCE
 
 _RETRIED = Refused(Refusal.RETRIED)
 
 
 def execute(state: State, command: Recall | ListBars | Bars) -> Recalled | Sent | Bars | Refused | None:
-    if state.version < 3:
+    if state.version < versions.CLIENT_RETRIES:
         return Refused(Refusal.NOT_UPGRADED)
     if isinstance(command, Recall):
         return _recall(state, command)
@@ -58,7 +58,9 @@ def _recall(state: State, command: Recall) -> Recalled | Sent | Refused:
     record, place = state.call_log.find(command.call, state.now_ms) or (None, 0)
     if record is not None and not record.handles:
         return Sent(record.sent_from(place, command.messages))
-    if attempt > FIRST_ATTEMPT or state.version < CALLS_RUN_ONCE:  # it would bar nothing, and displace other bars
+    if (
+        attempt > FIRST_ATTEMPT or state.version < versions.CALLS_RUN_ONCE
+    ):  # it would bar nothing, and displace other bars
         bars.raise_to(command.call, attempt, state.now_ms)
     handles = [
         (key, number)
@@ -100,7 +102,7 @@ def is_change_barred(state: State, command: ChangeVisibility) -> bool:
 
 def note_receive(state: State, command: Receive, handles: list[tuple[int, int]]) -> None:
     record: tuple[object, ...] = (command.calls, 0, 0, None, handles)
-    if command.attempt == UNNUMBERED and state.version >= CALLS_RUN_ONCE:
+    if command.attempt == UNNUMBERED and state.version >= versions.CALLS_RUN_ONCE:
         record += (None, [_until_ms(state, *handle) for handle in handles])
     state.call_log.add(record, state.now_ms)
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from shadow_nodes.core.machine import sending, window
 from shadow_nodes.core.machine.state import State
+from shadowq.protocol import versions
 from shadowq.protocol.commands import UNNUMBERED, Content, Entry, Send, memory_bytes
 from shadowq.protocol.limits import KIB, SESSION_IDLE_MS
 
@@ -71,7 +72,12 @@ class SendRun:
         """Not before a second send comes: in a queue with consumers, few do."""
         session = state.sessions.by_id[self._last.sessions[0].id]
         self._counter, self._answered_below = max(session.results), session.answered_below
-        if not sending.only_stores(state) or state.version < 3 or state.has_bars or state.table.has_garbage:
+        if (
+            not sending.only_stores(state)
+            or state.version < versions.CLIENT_RETRIES
+            or state.has_bars
+            or state.table.has_garbage
+        ):
             self._room = 0
         else:
             self._room = RUN_SENDS_MAX if state.tail.count else min(RUN_SENDS_MAX, window.free_places(state))

@@ -10,6 +10,7 @@ from shadow_nodes.core.machine.dedup_window import Duplicate
 from shadow_nodes.core.machine.message import FRESH, Delivery, Past
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import arriving, dependencies
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Accept, Content, Recur, Refusal, Send, Sent, Submit
 from shadowq.protocol.limits import VISIBILITY_TIMEOUT_MAX_MS
 
@@ -28,7 +29,7 @@ def send(state: State, command: Send, session: int, counter: int) -> Sent | None
     """
     if state.settings.fifo:
         return send_fifo(state, command, session, counter)
-    if not command.calls or state.version < 3:
+    if not command.calls or state.version < versions.CLIENT_RETRIES:
         return _send_standard(state, command, session, counter)
     if settled := retries.settled_messages(state, command):
         return _send_unsettled(state, command, settled, (session, counter))
@@ -110,7 +111,7 @@ def _add(state: State, content: Content, message_id: tuple[int, int, int], batch
         arriving.need_task_mode(state, content)
     delivery = _first_delivery(state, content) if settings.delay_ms or content.delay_ms else FRESH
     message = state.table.make(content, message_id, state.now_ms, None, delivery)
-    if settings.subscribers and state.version > 1:
+    if settings.subscribers and state.version >= versions.TASKS:
         passing_on.publish(state, message, content)
         if not settings.keeps_originals:
             state.table.drop(message)
@@ -171,7 +172,7 @@ def _find_duplicate(state: State, content: Content, name: str) -> Duplicate | No
     """After a change of DeduplicationScope, ids from before still count, in their old scope. Version 1 forgets them."""
     now_ms, per_group = state.now_ms, state.settings.deduplication_scope_group
     duplicate = state.duplicates.get(_scoped(content, name, per_group), now_ms)
-    if duplicate is None and now_ms < state.scopes_mixed_until_ms and state.version > 1:
+    if duplicate is None and now_ms < state.scopes_mixed_until_ms and state.version >= versions.SQS_DEDUPLICATION:
         return state.duplicates.get(_scoped(content, name, not per_group), now_ms)
     return duplicate
 
@@ -194,7 +195,7 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
     Messages with a number up to the last one accepted are repeats. Returns how many were skipped as such.
     """
     now_ms, fifo = state.now_ms, state.settings.fifo
-    ahead_ms = state.unix_offset_ms if state.version == 1 else _ahead_ms(state, command)
+    ahead_ms = state.unix_offset_ms if state.version < versions.SHARD_TIME else _ahead_ms(state, command)
     last = state.accepted.last_of(command.source)
     skipped = 0
     batch: dependencies.Batch = []
@@ -203,11 +204,11 @@ def accept(state: State, command: Accept, session: int, counter: int) -> int:
             skipped += 1
             continue
         sent_ms = now_ms if fifo or message.redriven else message.sent_ms - ahead_ms
-        if state.version > 1:
+        if state.version >= versions.SHARD_TIME:
             sent_ms = min(sent_ms, now_ms)
         source = "" if message.redriven else message.source
         past = None
-        if state.version > 1 and message.receives and not message.redriven:
+        if state.version >= versions.DEAD_LETTER_HISTORY and message.receives and not message.redriven:
             past = Past(message.receives, message.first_received_ms - ahead_ms, message.sent_ms - ahead_ms)
         message_id = message.id_at_target(session, counter, index)
         delivery = _first_delivery(state, message.content) if message.copy else FRESH

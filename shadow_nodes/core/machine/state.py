@@ -32,6 +32,7 @@ from shadow_nodes.core.machine.stored_content import LARGE_BYTES, StoredContent,
 from shadow_nodes.core.machine.tail import Tail
 from shadow_nodes.core.machine.task_index import Task, TaskIndex
 from shadow_nodes.core.machine.turns import Turns
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     NO_QUEUE_RECORD,
     NO_REPLICA_SET,
@@ -44,13 +45,7 @@ from shadowq.protocol.commands import (
     Statuses,
 )
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.limits import (
-    DEDUPLICATION_WINDOW_MS,
-    KIB,
-    MOVED_PER_ENTRY_BYTES_MAX,
-    RECEIVE_ATTEMPT_WINDOW_MS,
-)
-from shadowq.protocol.versions import OLDEST
+from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, KIB, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
 
 TICK_INTERVAL_MS = 60_000
 """At most one Tick per this time for ended deduplication records and idle sessions. Expired messages do not wait."""
@@ -118,7 +113,7 @@ class State:
         """The Unix time through which each schedule has run."""
         self.skipped_runs: dict[str, tuple[int, int]] = {}
         """(after, through) of the longest time that each schedule has skipped. Clocks may have been far ahead."""
-        self.version = OLDEST
+        self.version = versions.OLDEST
         self.now_ms = 0
         self.unix_offset_ms = 0
         """Unix time is ``now_ms`` plus this. All other times here are the shard's; only clients are told Unix time."""
@@ -197,7 +192,7 @@ class State:
         self.has_index = True
 
     def enter_task_mode(self) -> None:
-        if self.task_mode or self.version == 1:
+        if self.task_mode or self.version < versions.TASKS:
             return
         if not self.has_index:
             self.open_index(IndexRow(ConsumerLoad()))
@@ -263,14 +258,14 @@ class State:
         if self.has_moved_enough:
             self.budget = 0
         parts = (message.session, message.counter, message.index)
-        newer = self.version > 1
+        newer = self.version >= versions.DEAD_LETTER_HISTORY
         deduplication_id = message_id(*parts) if newer and self.settings.fifo and not redriven else ""
-        told = failure if failure or (redriven and self.version > 2) else None
+        told = failure if failure or (redriven and self.version >= versions.TASK_FAILURES) else None
         change = partial(_outgoing, failure=told, deduplication_id=deduplication_id, lasting=newer and redriven)
         content = self._content_or_reference(message, change)
         # a new dead letter comes from this queue; the owner adds the name when it delivers the message
         source = message.source or "" if redriven else ""
-        if self.version == 1:
+        if self.version < versions.DEAD_LETTER_HISTORY:
             return OutboxMessage(self.outbox.next, parts, content, message.sent_ms, target, source, redriven)
         past = self.past(message)
         return OutboxMessage(
@@ -288,7 +283,7 @@ class State:
     @property
     def has_moved_enough(self) -> bool:
         """Whether the current entry should leave further messages to the next. Before version 3, bytes do not count."""
-        return self.version > 2 and self.moved_bytes >= MOVED_PER_ENTRY_BYTES_MAX
+        return self.version >= versions.BOUNDED_PAYLOADS and self.moved_bytes >= MOVED_PER_ENTRY_BYTES_MAX
 
     def _content_or_reference(self, message: Message, change: Callable[[Content], Content]) -> Content:
         content = self._small_or_stored(message, read_ahead=True)

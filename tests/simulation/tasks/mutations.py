@@ -102,7 +102,12 @@ _FAULTS = (
     ("attempts: a retry looks like a crash", FAILURES, "task.accounted = task.delivery.number", "pass"),
     ("status: a failure is forgotten", FAILURES, "    if failures:", "    if False:"),
     ("status: it is forgotten early", TIMERS, "now_ms - state.settings.rules.status_ms", "now_ms - 1_000"),
-    ("cancel: it ends a task in flight", ENDING, "command.running and state.version > 2", "True"),
+    (
+        "cancel: it ends a task in flight",
+        ENDING,
+        "command.running and state.version >= versions.CANCEL_RUNNING",
+        "True",
+    ),
     ("resurrected: a cancelled task stays", ENDING, "end(state, found, Phase.CANCELLED)", "pass"),
     ("unexpected: a topic keeps originals", SENDING, "if not settings.keeps_originals:", "if False:"),
     ("empty: the summary overlooks a task", TIMERS, "plain.ready + index.offer,", "plain.ready + index.offer // 2,"),

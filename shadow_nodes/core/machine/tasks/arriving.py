@@ -13,6 +13,7 @@ from shadow_nodes.core.machine.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import dependencies, lanes
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import NO_LIMITS, NO_OPTIONS, PRIORITY_NORMAL, Phase, TaskOptions
@@ -123,7 +124,7 @@ def _make_task(state: State, message: Message, batch: dependencies.Batch) -> Non
     task = Task(message.key, None, *identity, message.sent_ms, message.group_id, message.source, delivery, message.past)
     task.size_bytes = message.size_bytes
     task.since_ms = message.sent_ms
-    task.tracked = int(state.version > 2)
+    task.tracked = int(state.version >= versions.TASK_FAILURES)
     if options is not NO_OPTIONS or rules.status_ms:
         task.id = message_id(*identity)
         index.keys.put(task.id, task.key)

@@ -13,6 +13,7 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import failures, lanes, lending
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
 
@@ -61,7 +62,7 @@ def miss_deadline(state: State, task: Task) -> None:
 
 
 def expire(state: State, task: Task) -> None:
-    if task.phase is Phase.BLOCKED and state.version > 2:
+    if task.phase is Phase.BLOCKED and state.version >= versions.TASK_FAILURES:
         drops = state.settings.rules.on_failed_dependency is Action.DROP
         fail(state, task, Action.DROP if drops else Action.DEAD_LETTER, Phase.EXPIRED, NEVER_RELEASED)
     else:
@@ -69,7 +70,7 @@ def expire(state: State, task: Task) -> None:
 
 
 def cancel(state: State, command: Cancel) -> Items | None:
-    running = command.running and state.version > 2
+    running = command.running and state.version >= versions.CANCEL_RUNNING
     outcomes = [_cancel_one(state, look_up(state, *reference), running) for reference in command.references]
     return Items(outcomes) if any(outcomes) else None
 

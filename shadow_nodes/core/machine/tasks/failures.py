@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
+from shadowq.protocol import versions
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.tasks import Failure, Phase, WorkReport, failures_bytes
 
@@ -32,14 +33,14 @@ def note(state: State, task: Task, report: WorkReport) -> None:
 
 def of(state: State, task: Task, *, done: bool = False) -> tuple[Failure, ...]:
     but_latest = done or task.phase is Phase.IN_FLIGHT
-    if state.version < 3 or (task.delivery.number <= but_latest and not task.accounted):
+    if state.version < versions.TASK_FAILURES or (task.delivery.number <= but_latest and not task.accounted):
         return ()
     return _bounded(_with_unreported(state, task, but_latest=but_latest))
 
 
 def for_dead_letter(state: State, task: Task, reason: str) -> str:
     """Empty for a message that only SQS's features have touched: its attributes stay as they are."""
-    if state.version < 3 or not (task.id or task.reported):
+    if state.version < versions.TASK_FAILURES or not (task.id or task.reported):
         return ""
     return msgspec.json.encode({"reason": reason, "failures": [one.for_clients() for one in of(state, task)]}).decode()
 

@@ -14,6 +14,7 @@ from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import arriving, ending, lanes
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Act, Items, Refusal, Refused, Repair
 from shadowq.protocol.tasks import Phase
 
@@ -21,7 +22,7 @@ REASON = "an operator"
 
 
 def repair(state: State, command: Repair) -> Items | Refused:
-    if state.version == 1:
+    if state.version < versions.TASKS:
         return Refused(Refusal.NOT_UPGRADED)
     state.enter_task_mode()
     adopted = min(state.budget, state.plain_count)

@@ -12,6 +12,7 @@ from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Group, Task
 from shadow_nodes.core.machine.tasks import arriving, ending, lanes, lending, retiming
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Receive, Redrive, Redriven
 from shadowq.protocol.tasks import Action, Phase
 
@@ -35,7 +36,7 @@ def take(state: State, command: Receive, wanted: int, until_ms: int) -> list[Tas
         number = max(task.reported, task.delivery.number - ((task.key, task.delivery.number) in command.again))
         if _may_run(state, task, number - task.unstarted):
             task.consumer = command.consumer
-            if not task.tracked and state.version > 2:
+            if not task.tracked and state.version >= versions.TASK_FAILURES:
                 task.tracked, task.accounted = 1, number
             if lending.lends_to(state, command.consumer):
                 lending.lend(task, number + 1)
