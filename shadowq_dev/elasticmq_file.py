@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 
 from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS
 from distribution_manager.queues.texts import is_queue_name
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 from shadowq.quoting import excerpt
 from shadowq.text_files import nearest
 from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, log
@@ -73,7 +74,10 @@ def read_elasticmq(text: str, folder: Path = Path(), warn: Warn = log.warning) -
         if is_queue_name(queue.name):
             queues.append(queue)
         else:
-            warn(f"{excerpt(name)!r} has no effect: a queue's name has up to 80 letters, digits, - and _")
+            warn(
+                f"{excerpt(name)!r} has no effect: "
+                f"a queue's name has up to {QUEUE_NAME_CHARACTERS_MAX} letters, digits, - and _"
+            )
     aws = _Section("aws", file.get("aws", {}), ("region", "accountId"), warn)
     on_demand = _Section("auto-create-queues", file.get("auto-create-queues", {}), ("enabled", "template"), warn)
     enabled = on_demand.read("enabled", as_boolean)

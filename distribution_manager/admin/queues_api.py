@@ -24,6 +24,7 @@ from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
 from shadowq.admin.route import Named
 from shadowq.admin.traffic import Contents
 from shadowq.protocol.errors import ProtocolError, RejectedError
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 
 class QueuesApi:
@@ -100,7 +101,8 @@ class QueuesApi:
             raise  # see Operators.serve
         except InvalidQueueNameError:
             raise RefusalError(
-                400, "a queue's name has 1 to 80 letters, digits, - and _, and may end with .fifo"
+                400,
+                f"a queue's name has 1 to {QUEUE_NAME_CHARACTERS_MAX} letters, digits, - and _, and may end with .fifo",
             ) from None
         except AttributesDifferError as error:
             raise RefusalError(409, f"there is a queue {name} already, with another {error.args[0]}") from error

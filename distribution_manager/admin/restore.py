@@ -49,6 +49,7 @@ from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, Loaded, StepAnswer
 from shadowq.protocol.errors import ProtocolError, RejectedError
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 _TAKEN = "there is a queue {} already: delete it, or restore under another name with --as or --suffix"
 _ERRORS: Errors = {ProtocolError: (400, "{}"), UnavailableError: (503, "{}"), RejectedError: (409, "{}")}
@@ -128,7 +129,9 @@ class RestoreApi:
     def _queue_in(self, body: bytes) -> QueueMetadata:
         queue = decode(body, QueueMetadata)
         if not is_queue_name(queue.name):
-            raise RejectedError(f"{queue.name!r} is not a queue's name: use up to 80 letters, digits, - and _")
+            raise RejectedError(
+                f"{queue.name!r} is not a queue's name: use up to {QUEUE_NAME_CHARACTERS_MAX} letters, digits, - and _"
+            )
         records.check_key("meta", queue.queue_id)
         decode_queue(meta_key(queue.queue_id), encode_record(queue))
         if queue.shadow_factor_grows:

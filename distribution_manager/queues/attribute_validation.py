@@ -19,7 +19,6 @@ from distribution_manager.config import NAME_PATTERN
 from distribution_manager.core.cluster.queue_attributes import (
     ALLOWED_REGIONS,
     FAILBACK,
-    MESSAGE_BYTES_MAX,
     PREFERRED_PRIMARY_REGION,
     PROMOTION_ACK_LATENCY_MS,
     PROMOTION_CPU_PERCENT,
@@ -43,6 +42,14 @@ from distribution_manager.queues.errors import (
 )
 from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
 from shadowq.json_bounds import check_json_bounds
+from shadowq.protocol.limits import (
+    DELAY_SECONDS_MAX,
+    MESSAGE_BYTES_MAX,
+    RETENTION_SECONDS_MAX,
+    RETENTION_SECONDS_MIN,
+    VISIBILITY_SECONDS_MAX,
+    WAIT_SECONDS_MAX,
+)
 from shadowq.quoting import excerpt
 from shadowq.text_files import TextFileError, parse_json
 
@@ -58,17 +65,17 @@ RECEIVES_MAX = 1_000
 REGIONS_MAX = 20
 
 NUMBERS: dict[str, tuple[int, int]] = {
-    "DelaySeconds": (0, 900),
+    "DelaySeconds": (0, DELAY_SECONDS_MAX),
     "KmsDataKeyReusePeriodSeconds": (60, 86_400),
     "MaximumMessageSize": (1_024, MESSAGE_BYTES_MAX),
-    "MessageRetentionPeriod": (60, 1_209_600),
+    "MessageRetentionPeriod": (RETENTION_SECONDS_MIN, RETENTION_SECONDS_MAX),
     PROMOTION_ACK_LATENCY_MS: (0, 60_000),
     PROMOTION_CPU_PERCENT: (0, 99),
     PROMOTION_DISK_FREE_PERCENT: (0, 99),
     PROMOTION_MESSAGE_RATE: (0, 1_000_000),
-    "ReceiveMessageWaitTimeSeconds": (0, 20),
+    "ReceiveMessageWaitTimeSeconds": (0, WAIT_SECONDS_MAX),
     SHADOW_FACTOR: (0, SHADOW_FACTOR_MAX),
-    "VisibilityTimeout": (0, 43_200),
+    "VisibilityTimeout": (0, VISIBILITY_SECONDS_MAX),
     **SHARD_NUMBERS,
 }
 CHOICES: dict[str, tuple[str, ...]] = {

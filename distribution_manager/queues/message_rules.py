@@ -14,7 +14,6 @@ from typing import Any
 
 import msgspec
 
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.queues.errors import (
     InvalidCharactersError,
@@ -25,17 +24,21 @@ from distribution_manager.queues.errors import (
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
 from shadowq.protocol.commands import Content
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
+from shadowq.protocol.limits import (
+    ATTRIBUTE_NAME_CHARACTERS_MAX,
+    BATCH_MESSAGES_MAX,
+    BUNDLE_MESSAGES_MAX,
+    DATA_TYPE_CHARACTERS_MAX,
+    DELAY_MS_MAX,
+    ID_CHARACTERS_MAX,
+    MESSAGE_ATTRIBUTES_MAX,
+    MESSAGE_BYTES_MAX,
+    VISIBILITY_TIMEOUT_MAX_MS,
+    WAIT_MS_MAX,
+)
 from shadowq.quoting import excerpt
 from shadowq.v1 import FUNCTION, FUNCTIONS, TEXT_BYTES_MAX
 
-ATTRIBUTES_MAX = 10
-ATTRIBUTE_NAME_CHARACTERS_MAX = 256
-DATA_TYPE_CHARACTERS_MAX = 256
-DELAY_MS_MAX = 900_000
-VISIBILITY_MS_MAX = 43_200_000
-WAIT_MS_MAX = 20_000
-ID_CHARACTERS_MAX = 128
 USER_ATTRIBUTE = "message (user) attribute"
 
 Attribute = tuple[str, str, str | bytes]
@@ -143,9 +146,9 @@ def check_receive(max_messages: int, visibility_timeout_ms: int | None, wait_ms:
         check_id(attempt_id, "ReceiveRequestAttemptId")
     if not 1 <= max_messages <= BATCH_MESSAGES_MAX:
         raise InvalidReceiveError(f"A receive gets 1 to {BATCH_MESSAGES_MAX} messages, not {max_messages}.")
-    if not 0 <= (visibility_timeout_ms or 0) <= VISIBILITY_MS_MAX:
+    if not 0 <= (visibility_timeout_ms or 0) <= VISIBILITY_TIMEOUT_MAX_MS:
         raise InvalidReceiveError(
-            f"A visibility timeout is at most {VISIBILITY_MS_MAX} ms, not {visibility_timeout_ms}."
+            f"A visibility timeout is at most {VISIBILITY_TIMEOUT_MAX_MS} ms, not {visibility_timeout_ms}."
         )
     if not 0 <= wait_ms <= WAIT_MS_MAX:
         raise InvalidReceiveError(f"A receive waits for at most {WAIT_MS_MAX} ms, not {wait_ms}.")
@@ -188,7 +191,8 @@ def check_id(value: str, parameter: str) -> None:
         raise _invalid(
             value,
             parameter,
-            f"{parameter} can only include alphanumeric and punctuation characters. 1 to 128 in length.",
+            f"{parameter} can only include alphanumeric and punctuation characters. "
+            f"1 to {ID_CHARACTERS_MAX} in length.",
         )
 
 
@@ -230,9 +234,9 @@ def check_attributes(attributes: list[Attribute]) -> None:
 
 def check_attribute_count(count: int) -> None:
     """Raises InvalidMessageError."""
-    if count > ATTRIBUTES_MAX:
+    if count > MESSAGE_ATTRIBUTES_MAX:
         raise InvalidMessageError(
-            f"Number of message attributes [{count}] exceeds the allowed maximum [{ATTRIBUTES_MAX}]."
+            f"Number of message attributes [{count}] exceeds the allowed maximum [{MESSAGE_ATTRIBUTES_MAX}]."
         )
 
 

@@ -35,11 +35,11 @@ def check_tags(tags: Mapping[str, str]) -> None:
     check_tag_count(len(tags))
     for key, value in tags.items():
         if not 0 < len(key) <= TAG_KEY_CHARACTERS_MAX or find_invalid_character(key):
-            raise InvalidTagError("Tag keys must be between 1 and 128 characters in length.")
+            raise InvalidTagError(f"Tag keys must be between 1 and {TAG_KEY_CHARACTERS_MAX} characters in length.")
         if key.lower().startswith("aws:"):
             raise InvalidTagError("Tag keys beginning with 'aws:' are reserved for internal use.")
         if len(value) > TAG_VALUE_CHARACTERS_MAX or find_invalid_character(value):
-            raise InvalidTagError("Tag values must be between 0 and 256 characters in length.")
+            raise InvalidTagError(f"Tag values must be between 0 and {TAG_VALUE_CHARACTERS_MAX} characters in length.")
 
 
 def attributes_in(tags: Mapping[str, str]) -> dict[str, str]:

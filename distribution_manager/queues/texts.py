@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-QUEUE_NAME_CHARACTERS_MAX = 80
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 find_invalid_character = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]").search
 """Finds characters that XML 1.0 cannot have. SQS refuses them, because one of its protocols answers in XML."""

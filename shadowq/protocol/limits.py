@@ -1,9 +1,38 @@
-"""Every bound that managers and nodes share. The relations between them are asserted at the end of this file."""
+"""SQS's quotas, and the bounds that managers and nodes share. Their relations are asserted at the end of this file."""
 
 from __future__ import annotations
 
 KIB = 1024
 MIB = 1024 * KIB
+
+# --- SQS's quotas ----------------------------------------------------------------------------------------------------
+# Replicas apply their log by several of these, so a change needs a new cluster version (versions.py).
+# docs/limits.md also lists the quotas that only one module needs, such as those of tags.
+
+QUEUE_NAME_CHARACTERS_MAX = 80
+MESSAGE_BYTES_MAX = 1 * MIB
+"""The bound on body and message attributes, for one message and for a whole batch."""
+MESSAGE_ATTRIBUTES_MAX = 10
+ATTRIBUTE_NAME_CHARACTERS_MAX = 256
+DATA_TYPE_CHARACTERS_MAX = 256
+ID_CHARACTERS_MAX = 128
+BATCH_MESSAGES_MAX = 10
+RECEIVE_MESSAGES_MAX = 10
+DELAY_SECONDS_MAX = 900
+DELAY_MS_MAX = 1000 * DELAY_SECONDS_MAX
+WAIT_SECONDS_MAX = 20
+WAIT_MS_MAX = 1000 * WAIT_SECONDS_MAX
+VISIBILITY_SECONDS_MAX = 43_200
+"""12 hours, counted from the receive."""
+VISIBILITY_TIMEOUT_MAX_MS = 1000 * VISIBILITY_SECONDS_MAX
+RETENTION_SECONDS_MIN = 60
+RETENTION_SECONDS_MAX = 14 * 86_400
+DEDUPLICATION_WINDOW_MS = 300_000
+RECEIVE_ATTEMPT_WINDOW_MS = 300_000
+IN_FLIGHT_MAX_STANDARD = 120_000
+IN_FLIGHT_MAX_FIFO = 120_000
+IN_FLIGHT_MAX_FIFO_VERSION_2 = 20_000
+"""Until the upgrade to cluster version 3 is finished."""
 
 # --- entries and appends -------------------------------------------------------------------------------------------
 
@@ -55,12 +84,8 @@ SESSION_IDLE_MS = 120_000
 
 # --- queue state machine -------------------------------------------------------------------------------------------
 
-BATCH_MESSAGES_MAX = 10
 BUNDLE_MESSAGES_MAX = 64
 """In a Send or Delete that a manager makes of single calls for a standard queue."""
-RECEIVE_MESSAGES_MAX = 10
-DEDUPLICATION_WINDOW_MS = 300_000
-RECEIVE_ATTEMPT_WINDOW_MS = 300_000
 RETRY_WINDOW_MS = 300_000
 """How long a shard knows what a client's call has done, for its retries: docs/design/retries.md."""
 CALL_LOG_BYTES_MAX = 32 * MIB
@@ -69,12 +94,6 @@ BARS_BYTES_MAX = 2 * MIB
 """Per shard, in memory: the recently retried sends, each of BAR_BYTES, and as much again for receives. Beyond it
 the oldest are forgotten early."""
 BAR_BYTES = 256
-VISIBILITY_TIMEOUT_MAX_MS = 43_200_000
-"""12 hours, counted from the receive, as in SQS."""
-IN_FLIGHT_MAX_STANDARD = 120_000
-IN_FLIGHT_MAX_FIFO = 120_000
-IN_FLIGHT_MAX_FIFO_VERSION_2 = 20_000
-"""Until the upgrade to cluster version 3 is finished."""
 FIFO_WINDOW_MESSAGES = 120_000
 """Messages of a FIFO queue that nodes keep in memory, and among which receives look for a free group."""
 STANDARD_WINDOW_MESSAGES = 10_000

@@ -17,10 +17,11 @@ import msgspec
 
 from distribution_manager.core.cluster.task_options import PREFIX
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_rules import ATTRIBUTES_MAX, check_attributes, check_id, unpack_attributes
+from distribution_manager.queues.message_rules import check_attributes, check_id, unpack_attributes
 from distribution_manager.queues.texts import is_xml_text
 from shadowq.protocol.bridging import Incoming
 from shadowq.protocol.commands import Content
+from shadowq.protocol.limits import MESSAGE_ATTRIBUTES_MAX
 
 ENVELOPE: Final = "kafka.record"
 NO_BODY: Final = "-"
@@ -65,7 +66,7 @@ def to_message(record: Record, envelope: Envelope, *, fifo: bool) -> Incoming:
     message = Incoming(envelope.offset + 1, body, group_id)
     uses = Counter(name for name, _ in record.headers)
     for name, value in sorted(record.headers, key=lambda header: not header[0].lower().startswith(PREFIX)):
-        has_room = len(message.texts) + len(message.binaries) < ATTRIBUTES_MAX - 1
+        has_room = len(message.texts) + len(message.binaries) < MESSAGE_ATTRIBUTES_MAX - 1
         if not (value and has_room and uses[name] == 1 and _is_attribute_name(name)):
             envelope.headers.append((name, value))
         elif text := _text(value):

@@ -20,10 +20,10 @@ from distribution_manager.frontends.grpc import open_services, work_stream
 from distribution_manager.frontends.grpc.decoding import FIELDS_MAX, decode_request
 from distribution_manager.frontends.grpc.demand import RECEIVES_MAX
 from distribution_manager.queues.errors import NoSuchQueueError
-from distribution_manager.queues.message_rules import ATTRIBUTES_MAX
 from distribution_manager.queues.service import QueueService
 from shadowq import Client, ClientError, v1
 from shadowq.protocol.commands import Content
+from shadowq.protocol.limits import MESSAGE_ATTRIBUTES_MAX
 from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq_dev.clusters import Clusters
@@ -134,7 +134,7 @@ async def test_reports_that_wait_hold_few_requests(caller: Caller) -> None:
 
 
 def test_fields_are_counted_before_a_request_is_decoded() -> None:
-    texts = {f"k{number}": "v" for number in range(ATTRIBUTES_MAX)}
+    texts = {f"k{number}": "v" for number in range(MESSAGE_ATTRIBUTES_MAX)}
     task = pb.NewTask(body="\x12\0" * 1_000, metadata=texts, after=["a"] * DEPENDENCIES_MAX, delay={"seconds": -1})
     fullest = pb.SubmitRequest(queue="q", tasks=[task] * SUBMIT_MAX)
     assert decode_request(pb.SubmitRequest, fullest.SerializeToString()) == fullest

@@ -36,10 +36,7 @@ from distribution_manager.core.cluster.task_attributes import (
 )
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import Settings, ShardKey
-from shadowq.protocol.limits import MIB
-
-MESSAGE_BYTES_MAX = 1 * MIB
-"""The bound on body and message attributes, for one message and for a whole batch."""
+from shadowq.protocol.limits import MESSAGE_BYTES_MAX
 
 SHADOW_FACTOR = "ShadowFactor"
 """ShadowQ's own attribute: the number of shadows."""

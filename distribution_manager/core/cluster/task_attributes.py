@@ -12,9 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX, running_schedules
-from distribution_manager.core.cluster.task_options import SECONDS_MAX
 from shadowq.protocol.commands import Settings
-from shadowq.protocol.limits import IN_FLIGHT_MAX_STANDARD
+from shadowq.protocol.limits import IN_FLIGHT_MAX_STANDARD, RETENTION_SECONDS_MAX
 from shadowq.protocol.tasks import NO_RULES, STRICT_ADVANTAGE_MS, Action, Limits, Subscriber, TaskRules
 from shadowq.v1 import DECLARATIONS, FUNCTIONS
 
@@ -25,15 +24,15 @@ STATUS_RETENTION = "StatusRetentionSeconds"
 LIMITS = ("MaxInFlight", "MaxInFlightPerGroup", "MaxRate", "MaxRatePerGroup")
 
 TASK_NUMBERS: Mapping[str, tuple[int, int]] = {
-    "PriorityAdvantageSeconds": (1, SECONDS_MAX),
+    "PriorityAdvantageSeconds": (1, RETENTION_SECONDS_MAX),
     "MaxInFlight": (1, IN_FLIGHT_MAX_STANDARD),
     "MaxInFlightPerGroup": (1, IN_FLIGHT_MAX_STANDARD),
     "MaxRate": (1, RATE_MAX),
     "MaxRatePerGroup": (1, RATE_MAX),
-    "BackoffSeconds": (1, SECONDS_MAX),
-    "BackoffMaxSeconds": (1, SECONDS_MAX),
-    "UniqueSeconds": (1, SECONDS_MAX),
-    STATUS_RETENTION: (1, SECONDS_MAX),
+    "BackoffSeconds": (1, RETENTION_SECONDS_MAX),
+    "BackoffMaxSeconds": (1, RETENTION_SECONDS_MAX),
+    "UniqueSeconds": (1, RETENTION_SECONDS_MAX),
+    STATUS_RETENTION: (1, RETENTION_SECONDS_MAX),
 }
 """The smallest and the greatest value of each."""
 TASK_CHOICES: Mapping[str, tuple[str, ...]] = {

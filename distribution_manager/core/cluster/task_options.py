@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from datetime import datetime
 from typing import Any, TypeVar
 
+from shadowq.protocol.limits import RETENTION_SECONDS_MAX
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, PRIORITY_HIGHEST, PRIORITY_LOWEST, TaskOptions
 from shadowq.quoting import QUOTED_CHARACTERS_MAX
 
@@ -23,8 +24,6 @@ TOLD_TO_CONSUMERS = frozenset({FAILURE_ATTRIBUTE, PROGRESS, SCHEDULE, SCHEDULED_
 """ShadowQ sets these. They ask for nothing, but a consumer may send a message on with all its attributes."""
 
 DEPENDENCIES_MAX = 100
-SECONDS_MAX = 1_209_600
-"""The longest retention period."""
 UNIX_SECONDS = range(10**9, 10**10)
 """The years 2001 to 2286. Other numbers are a duration or milliseconds, by mistake."""
 
@@ -87,8 +86,8 @@ def _priority(text: str) -> int:
 
 
 def _duration_ms(text: str) -> int:
-    if not _is_seconds(text) or float(text) > SECONDS_MAX:
-        raise ValueError(f"Must be a number of seconds from 0 to {SECONDS_MAX}.")
+    if not _is_seconds(text) or float(text) > RETENTION_SECONDS_MAX:
+        raise ValueError(f"Must be a number of seconds from 0 to {RETENTION_SECONDS_MAX}.")
     return round(float(text) * 1000)
 
 

@@ -11,6 +11,7 @@ from distribution_manager.queues import errors
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import shortened
 from shadowq.protocol.errors import RejectedError, ShadowQError
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
 
 
@@ -97,7 +98,10 @@ def call_error(error: Exception) -> CallError:  # noqa: PLR0911 - a table
         case errors.AttributesDifferError():
             return CallError(Code.ALREADY_EXISTS, f"The queue exists with another value of {error}.")
         case errors.InvalidQueueNameError():
-            return invalid("queue", f"Must be 1 to 80 letters, digits, - and _, not {shortened(str(error))!r}.")
+            return invalid(
+                "queue",
+                f"Must be 1 to {QUEUE_NAME_CHARACTERS_MAX} letters, digits, - and _, not {shortened(str(error))!r}.",
+            )
     for code, family in _CODES.items():
         if isinstance(error, family):
             return CallError(code, str(error) or "There was no answer in time.")

@@ -18,7 +18,7 @@ from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import check_references
 from distribution_manager.queues.results import Counts
 from distribution_manager.request_log import shortened
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, ID_CHARACTERS_MAX
 from shadowq.protocol.tasks import Phase, Status
 from shadowq.v1 import WATCHED_MAX
 
@@ -33,7 +33,9 @@ def check_name(field: str, text: str) -> None:
     try:
         check_references([(text, "")])
     except InvalidMessageError:
-        raise invalid(field, f"Must be 1 to 128 ASCII characters without spaces, not {shortened(text)!r}.") from None
+        raise invalid(
+            field, f"Must be 1 to {ID_CHARACTERS_MAX} ASCII characters without spaces, not {shortened(text)!r}."
+        ) from None
 
 
 async def task_changes(

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Call, Caller
@@ -20,10 +19,10 @@ from distribution_manager.frontends.grpc.codec import content_of, invalid_task
 from distribution_manager.frontends.grpc.dependencies import Dependencies
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, invocation_of
-from distribution_manager.queues.message_rules import ATTRIBUTES_MAX, content_bytes
+from distribution_manager.queues.message_rules import content_bytes
 from distribution_manager.queues.results import RefusalReason
 from shadowq.protocol.commands import FIRST_ATTEMPT, Content, encode
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, MESSAGE_ATTRIBUTES_MAX, MESSAGE_BYTES_MAX
 from shadowq.v1 import SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
@@ -59,7 +58,7 @@ async def _checked(
     for place, task in enumerate(tasks):  # first: to go through a million entries would stall the manager
         check_range(f"tasks[{place}].after", len(task.after), 0, DEPENDENCIES_MAX, "ids or names")
         entries = len(task.metadata) + len(task.binary_metadata)
-        check_range(f"tasks[{place}].metadata", entries, 0, ATTRIBUTES_MAX, "entries")
+        check_range(f"tasks[{place}].metadata", entries, 0, MESSAGE_ATTRIBUTES_MAX, "entries")
     if problem := order_problem(tasks):
         raise invalid(*problem)
     queues, contents, with_options = caller.gate.queues, [], {}

@@ -19,7 +19,6 @@ from operator import attrgetter
 from typing import Any, NamedTuple, TypeAlias
 
 from distribution_manager.core.cluster.manager_messages import Origin
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.driver import ORIGIN, ManagerDriver
 from distribution_manager.frontends.sqs.call import Call
@@ -30,7 +29,7 @@ from distribution_manager.queues.errors import InvalidMessageError, OperationRef
 from distribution_manager.queues.message_rules import messages_max
 from distribution_manager.queues.results import RefusalReason
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX
+from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, MESSAGE_BYTES_MAX
 
 Outcome: TypeAlias = ApiResult | BaseException | None
 """What became of one call of a bundle."""

@@ -44,6 +44,7 @@ from distribution_manager.queues.results import Message, RefusalReason
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
+from shadowq.protocol.limits import VISIBILITY_SECONDS_MAX
 from shadowq.quoting import excerpt
 
 RECENT_MAX = 10_000
@@ -247,7 +248,7 @@ def sqs_error(error: Exception, *, query: bool = False) -> SqsError:
     return SqsError(errors.INTERNAL_FAILURE, "The request failed because of an internal error.")
 
 
-TOTAL_TOO_LONG = "Total VisibilityTimeout for the message is beyond the limit [43200 seconds]."
+TOTAL_TOO_LONG = f"Total VisibilityTimeout for the message is beyond the limit [{VISIBILITY_SECONDS_MAX} seconds]."
 
 
 def refusal_error(reason: RefusalReason, receipt: str = "") -> SqsError:  # noqa: PLR0911 - a table

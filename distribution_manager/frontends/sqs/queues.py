@@ -30,13 +30,16 @@ from distribution_manager.frontends.sqs.validation import check_range
 from distribution_manager.queues.attribute_validation import COUNTS, READABLE, unknown_attribute
 from distribution_manager.queues.errors import AttributesDifferError
 from distribution_manager.queues.texts import is_queue_name
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 LIST_MAX = 1_000
 TOKEN_CHARACTERS_MAX = 1_024
-_NAME_RULE = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 in length"
+_NAME_RULE = (
+    f"Can only include alphanumeric characters, hyphens, or underscores. 1 to {QUEUE_NAME_CHARACTERS_MAX} in length"
+)
 _FIFO_NAME_RULE = (
     "The name of a FIFO queue can only include alphanumeric characters, hyphens, or underscores, "
-    "must end with .fifo suffix and be 1 to 80 in length."
+    f"must end with .fifo suffix and be 1 to {QUEUE_NAME_CHARACTERS_MAX} in length."
 )
 
 
@@ -170,7 +173,7 @@ def _page(queues: Iterable[str], token: str | None, limit: int | None) -> tuple[
     Like SQS, gives at most 1,000 names and no token if the request has no MaxResults.
     """
     if limit is not None:
-        check_range(limit, 1, LIST_MAX, "MaxResults", "MaxResults must be an integer between 1 and 1000.")
+        check_range(limit, 1, LIST_MAX, "MaxResults", f"MaxResults must be an integer between 1 and {LIST_MAX}.")
     after = _decode_token(token) if token else ""
     names = list(islice((name for name in queues if name > after), LIST_MAX + 1))
     if len(names) <= (limit or LIST_MAX):

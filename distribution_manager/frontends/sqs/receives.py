@@ -23,12 +23,7 @@ from distribution_manager.frontends.sqs.models import (
     ReceiveMessageRequest,
     ReceiveMessageResult,
 )
-from distribution_manager.frontends.sqs.validation import (
-    TRACE_HEADER,
-    WAIT_SECONDS_MAX,
-    check_range,
-    check_visibility,
-)
+from distribution_manager.frontends.sqs.validation import TRACE_HEADER, check_range, check_visibility
 from distribution_manager.later import Later
 from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
 from distribution_manager.queues.invocations import Invocation, first_attempts
@@ -41,7 +36,7 @@ from distribution_manager.queues.message_rules import (
 )
 from distribution_manager.queues.results import Message
 from shadowq.protocol.commands import UNNUMBERED
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RECEIVE_MESSAGES_MAX
+from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX, WAIT_SECONDS_MAX
 from shadowq.protocol.transfers import LOAN_ATTRIBUTE
 
 SYSTEM_ATTRIBUTES = frozenset(
@@ -126,11 +121,19 @@ def _receive(  # noqa: PLR0917 - a call with keywords is slow
 def _check(request: ReceiveMessageRequest, attempt_id: str = "") -> frozenset[str]:
     """Returns the system attributes that it asks for."""
     if (count := request.max_number_of_messages) is not None:
-        check_range(count, 1, BATCH_MESSAGES_MAX, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")
+        check_range(
+            count,
+            1,
+            RECEIVE_MESSAGES_MAX,
+            "MaxNumberOfMessages",
+            f"Must be between 1 and {RECEIVE_MESSAGES_MAX}, if provided.",
+        )
     if request.visibility_timeout is not None:
         check_visibility(request.visibility_timeout)
     if (wait := request.wait_time_seconds) is not None:
-        check_range(wait, 0, WAIT_SECONDS_MAX, "WaitTimeSeconds", "Must be >= 0 and <= 20, if provided.")
+        check_range(
+            wait, 0, WAIT_SECONDS_MAX, "WaitTimeSeconds", f"Must be >= 0 and <= {WAIT_SECONDS_MAX}, if provided."
+        )
     if attempt_id:
         check_id(attempt_id, "ReceiveRequestAttemptId")
     names = _system_names(request)

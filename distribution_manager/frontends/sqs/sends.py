@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.shard_layout import has_size
 from distribution_manager.frontends.sqs import errors
@@ -22,7 +21,6 @@ from distribution_manager.frontends.sqs.models import (
     SendResultEntry,
 )
 from distribution_manager.frontends.sqs.validation import (
-    DELAY_SECONDS_MAX,
     TRACE_HEADER,
     attributes_size,
     check_batch,
@@ -35,16 +33,12 @@ from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.invocations import first_attempts
 from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
-from distribution_manager.queues.message_rules import (
-    check_id,
-    content_bytes,
-    errors_of,
-    pack_attributes,
-)
+from distribution_manager.queues.message_rules import check_id, content_bytes, errors_of, pack_attributes
 from distribution_manager.queues.option_validation import may_ask
 from distribution_manager.queues.results import RefusalReason, SentMessage
 from distribution_manager.queues.texts import utf8_length
 from shadowq.protocol.commands import Content, ShardKey
+from shadowq.protocol.limits import DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX
 
 Prepared: TypeAlias = tuple[Content, str, str | None, str | None]
 """(message, MD5 of its body, of its attributes, of its system attributes)"""
@@ -220,7 +214,7 @@ def _delay_ms(queue: QueueMetadata, seconds: int) -> int | None:
                 seconds, "DelaySeconds", "The request include parameter that is not valid for this queue type."
             )
         return None
-    check_range(seconds, 0, DELAY_SECONDS_MAX, "DelaySeconds", "DelaySeconds must be >= 0 and <= 900.")
+    check_range(seconds, 0, DELAY_SECONDS_MAX, "DelaySeconds", f"DelaySeconds must be >= 0 and <= {DELAY_SECONDS_MAX}.")
     return seconds * 1000
 
 

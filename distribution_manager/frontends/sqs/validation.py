@@ -14,20 +14,15 @@ from distribution_manager.frontends.sqs.errors import SqsError, invalid_paramete
 from distribution_manager.frontends.sqs.models import AttributeValue, AttributeValues
 from distribution_manager.queues.message_rules import (
     USER_ATTRIBUTE,
-    VISIBILITY_MS_MAX,
-    WAIT_MS_MAX,
     Attribute,
     check_attribute_count,
     check_attribute_value,
     check_attributes,
 )
 from distribution_manager.queues.texts import is_name, utf8_length
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, VISIBILITY_SECONDS_MAX
 from shadowq.quoting import excerpt
 
-DELAY_SECONDS_MAX = 900
-VISIBILITY_SECONDS_MAX = VISIBILITY_MS_MAX // 1000
-WAIT_SECONDS_MAX = WAIT_MS_MAX // 1000
 TRACE_ATTRIBUTE_BYTES_MAX = 4_096
 """It does not count in a message's size, so a full bundle of these has to fit beside the bodies."""
 BATCH_ID_CHARACTERS_MAX = 80
@@ -130,7 +125,7 @@ def check_batch(entries: Sequence[BatchEntry] | None, kind: str) -> None:
             raise SqsError(
                 errors.INVALID_BATCH_ENTRY_ID,
                 "A batch entry id can only contain alphanumeric characters, hyphens and underscores. "
-                "It can be at most 80 letters long.",
+                f"It can be at most {BATCH_ID_CHARACTERS_MAX} letters long.",
             )
         if entry.id in seen:
             raise SqsError(errors.BATCH_IDS_NOT_DISTINCT, f"Id {entry.id} repeated.")

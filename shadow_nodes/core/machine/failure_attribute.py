@@ -13,12 +13,8 @@ import msgspec
 from msgspec.structs import replace
 
 from shadowq.protocol.commands import Content, encode
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import MESSAGE_ATTRIBUTES_MAX, MESSAGE_BYTES_MAX
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
-
-SQS_ATTRIBUTES_MAX = 10
-SQS_MESSAGE_BYTES_MAX = MIB
-"""Both are rules of version 3: they must not follow a change of the managers' limits."""
 
 _decode = msgspec.msgpack.Decoder(list[tuple[str, str, Any]]).decode
 _PACKED_NAME = FAILURE_ATTRIBUTE.encode()
@@ -31,9 +27,9 @@ def with_failure(content: Content, text: str) -> Content:
     attributes = (
         [one for one in _decode(content.attributes) if one[0] != FAILURE_ATTRIBUTE] if content.attributes else []
     )
-    if text and len(attributes) < SQS_ATTRIBUTES_MAX:
+    if text and len(attributes) < MESSAGE_ATTRIBUTES_MAX:
         parts = [content.body, FAILURE_ATTRIBUTE, "String", *(part for one in attributes for part in one)]
-        free = SQS_MESSAGE_BYTES_MAX - sum(len(part.encode() if isinstance(part, str) else part) for part in parts)
+        free = MESSAGE_BYTES_MAX - sum(len(part.encode() if isinstance(part, str) else part) for part in parts)
         if fitting := next((one for one in _ever_shorter(text) if len(one) <= free), None):
             attributes = sorted([*attributes, (FAILURE_ATTRIBUTE, "String", fitting.decode())], key=itemgetter(0))
     return replace(content, attributes=encode(attributes) if attributes else b"")

@@ -7,11 +7,10 @@ from collections.abc import AsyncIterator
 import pytest
 
 from distribution_manager.access.principals import INTERNAL
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.queues.errors import InvalidMessageError, InvalidReceiveError
 from distribution_manager.queues.results import SentMessage
 from shadowq.protocol.commands import Content
-from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX
+from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, MESSAGE_BYTES_MAX
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 

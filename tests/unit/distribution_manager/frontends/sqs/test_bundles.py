@@ -14,7 +14,6 @@ import pytest
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
 from distribution_manager.core.cluster.records import Grant
 from distribution_manager.driver import ORIGIN, ManagerDriver
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse
@@ -29,6 +28,7 @@ from distribution_manager.request_log import HUNG_UP, RequestLog
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.protocol.commands import Content, Delete, Receive, Refusal, Send, Upgrade
+from shadowq.protocol.limits import MESSAGE_BYTES_MAX
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 CONFIG = SqsConfig()

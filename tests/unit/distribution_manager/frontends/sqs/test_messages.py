@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.core.cluster.queue_attributes import MESSAGE_BYTES_MAX
+from shadowq.protocol.limits import MESSAGE_BYTES_MAX
 
 
 def refused(call: Any, **parameters: Any) -> tuple[str, str]:
