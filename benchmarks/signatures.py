@@ -27,8 +27,9 @@ from benchmarks.measuring import python_build
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.keys import KeyRing
 from distribution_manager.core.cluster.records import AccessKeyRecord, QueueMetadata
+from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
-from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer
+from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint

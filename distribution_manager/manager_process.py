@@ -44,11 +44,7 @@ from distribution_manager.config import ManagerConfig
 from distribution_manager.console.server import Console
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
-from distribution_manager.core.cluster.records import (
-    ManagerRecord,
-    encode_record,
-    manager_key,
-)
+from distribution_manager.core.cluster.records import ManagerRecord, encode_record, manager_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.events import Event, ReachChanged
 from distribution_manager.core.limits import LONG_POLL_SLICE_MS
@@ -60,8 +56,9 @@ from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.callers import Gate
 from distribution_manager.frontends.grpc.load_reports import LoadMeter
 from distribution_manager.frontends.grpc.server import GrpcServer
+from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.listener import Listener
-from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer
+from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint

@@ -19,8 +19,8 @@ from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import parse_qs
 
+from distribution_manager.frontends.http.application import Cancellable, respond_after
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem, Respond
-from distribution_manager.frontends.http.server import Cancellable, respond_after
 from distribution_manager.frontends.sqs.config import SqsConfig
 from shadowq.protocol.errors import ConfigError
 from shadowq.quoting import excerpt

@@ -10,7 +10,8 @@ from typing import Final
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.frontends.calls.callers import Gate
-from distribution_manager.frontends.http.server import CONNECTIONS_MAX_DEFAULT, ConnectionBounds, HttpServer
+from distribution_manager.frontends.http.application import CONNECTIONS_MAX_DEFAULT, ConnectionBounds
+from distribution_manager.frontends.http.server import HttpServer
 from shadowq.client.forks import disable_grpc_fork_handlers
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError

@@ -1,4 +1,1 @@
-"""An HTTP/1.1 server for front ends: ``reader`` (makes requests of bytes), ``client_connection``, ``server``.
-
-An ``Application`` (see ``server``) answers the requests.
-"""
+"""An HTTP/1.1 server for front ends. Begin with ``application.py`` to use it, and with ``server.py`` to change it."""

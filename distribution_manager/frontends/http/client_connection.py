@@ -19,13 +19,12 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import NamedTuple, Protocol, cast
 
+from distribution_manager.frontends.http.application import Application, Cancellable, ConnectionBounds
+from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX, BadRequestError, RequestReader
-
-if TYPE_CHECKING:
-    from distribution_manager.frontends.http.server import Cancellable, HttpServer
 
 PIPELINED_MAX = 16
 """Reading pauses when this many requests wait. The requests of the last piece may exceed it."""
@@ -76,10 +75,29 @@ class _LargeAnswer:
     last: bool = False
 
 
+class Server(Protocol):
+    """What connections share: see server.py."""
+
+    application: Application
+    bounds: ConnectionBounds
+    loop: asyncio.AbstractEventLoop
+    unchecked: ByteBudget
+    unread: ByteBudget
+    behind_tls_proxy: bool
+    ending: bool
+    turns_away: bool
+
+    def admit(self, connection: HttpConnection) -> bool: ...
+    def forget(self, connection: HttpConnection) -> None: ...
+    def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
+    def readiness(self) -> HttpResponse: ...
+    def lines(self, version: str, *, stays: bool) -> str: ...
+
+
 class HttpConnection(asyncio.Protocol):
     """``transport``: None before the connection is made and after it is lost."""
 
-    def __init__(self, server: HttpServer) -> None:
+    def __init__(self, server: Server) -> None:
         self.transport: asyncio.Transport | None = None
         self._server = server
         self._loop = server.loop

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from http import HTTPStatus
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias
 
 import msgspec
-
-if TYPE_CHECKING:
-    from distribution_manager.frontends.http.client_connection import HttpConnection
 
 HOST_CHARACTERS_MAX = 261
 """The longest name of DNS, and a port. Each URL in a list of queues repeats it."""
@@ -76,6 +73,12 @@ class Problem(NamedTuple):
     reason: str
 
 
+class Connection(Protocol):
+    @property
+    def closed(self) -> bool: ...
+    def has_hung_up(self) -> bool: ...
+
+
 class HttpRequest(msgspec.Struct, eq=False):
     """``path`` and ``query`` are still percent-encoded. ``body`` is as it was sent: it may be compressed.
 
@@ -90,7 +93,7 @@ class HttpRequest(msgspec.Struct, eq=False):
     version: str = "1.1"
     keep_alive: bool = True
     problem: Problem | None = None
-    connection: HttpConnection | None = None
+    connection: Connection | None = None
     remote: str = ""
     secure: bool = False
 

@@ -19,8 +19,8 @@ from urllib.parse import unquote
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
 from distribution_manager.driver import ORIGIN
+from distribution_manager.frontends.http.application import Cancellable, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
-from distribution_manager.frontends.http.server import Cancellable, respond_after
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.bundles import Bundles, Outcome

@@ -8,10 +8,11 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, ByteBudget
 from distribution_manager.frontends.http.client_connection import UNCOUNTED_BYTES_MAX, HttpConnection
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
-from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer
+from distribution_manager.frontends.http.server import HttpServer
 from shadowq.protocol.limits import MIB
 from tests.unit.distribution_manager.frontends.http.test_client_connection import Echo, answer, ends, get, post
 from tests.waiting import until

@@ -15,9 +15,10 @@ from unittest.mock import Mock
 import pytest
 
 from distribution_manager.driver import Answer
+from distribution_manager.frontends.http.application import Cancellable, ConnectionBounds, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX
-from distribution_manager.frontends.http.server import Cancellable, ConnectionBounds, HttpServer, respond_after
+from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import ACCESS_DENIED, SqsError
 from distribution_manager.frontends.sqs.handler import SqsEndpoint

@@ -14,7 +14,8 @@ import pytest
 from botocore.config import Config
 
 from distribution_manager.access.access_control import AccessControl
-from distribution_manager.frontends.http.server import ConnectionBounds, HttpServer
+from distribution_manager.frontends.http.application import ConnectionBounds
+from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from tests.unit.distribution_manager.frontends.sqs.query_model import write_query_model
