@@ -30,7 +30,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.queues.errors import ShardNotNamedError, UnavailableError, UnreadableValueError
+from distribution_manager.queues.errors import QueueUnavailableError, ShardNotNamedError, UnreadableValueError
 from shadowq.admin import routes
 from shadowq.admin.access import OperatorList, OperatorRow
 from shadowq.admin.route import Empty, Named
@@ -213,7 +213,7 @@ async def _answer(request: web.Request, handler: Handler) -> web.StreamResponse:
         return await handler(request)
     except UnreadableValueError as error:
         return refusal(503, f"{error}: correct it first")
-    except UnavailableError as error:
+    except QueueUnavailableError as error:
         return refusal(503, str(error))
     except ShardNotNamedError as error:
         return refusal(400, str(error))

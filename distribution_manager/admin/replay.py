@@ -26,7 +26,7 @@ from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.core.manager import ManagerCore
-from distribution_manager.queues.errors import NoSuchQueueError, OperationRefusedError, UnavailableError
+from distribution_manager.queues.errors import NoSuchQueueError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import named_shard
 from shadowq.admin import routes
@@ -175,7 +175,7 @@ class _Replay:
                 await self._report(end)
             await self._send()
             self._next_seq = end
-        except (LogError, NoSuchQueueError, OperationRefusedError, UnavailableError) as error:
+        except (LogError, NoSuchQueueError, OperationRefusedError, QueueUnavailableError) as error:
             await self._write({"type": "failed", "text": str(error), "next": self._next_seq or end})
         else:
             if self._counts.purges:
@@ -205,7 +205,7 @@ class _Replay:
         self._waiting_bytes += size_bytes
 
     async def _send(self) -> None:
-        """Raises NoSuchQueueError, OperationRefusedError; UnavailableError after many attempts."""
+        """Raises NoSuchQueueError, OperationRefusedError; QueueUnavailableError after many attempts."""
         messages, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if not messages:
             return
@@ -215,7 +215,7 @@ class _Replay:
         for number in range(1, TRIES_MAX + 1):
             try:
                 await self._queues.accept(self._target, self._source, messages)
-            except UnavailableError:
+            except QueueUnavailableError:
                 if number == TRIES_MAX:
                     raise
                 await asyncio.sleep(RETRY_SECONDS)

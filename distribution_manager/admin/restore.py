@@ -39,7 +39,7 @@ from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outc
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.texts import is_queue_name
 from shadowq.admin import routes
 from shadowq.admin.backup import CheckQuery, LoadQuery
@@ -52,7 +52,7 @@ from shadowq.protocol.errors import ProtocolError, RejectedError
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 _TAKEN = "there is a queue {} already: delete it, or restore under another name with --as or --suffix"
-_ERRORS: Errors = {ProtocolError: (400, "{}"), UnavailableError: (503, "{}"), RejectedError: (409, "{}")}
+_ERRORS: Errors = {ProtocolError: (400, "{}"), QueueUnavailableError: (503, "{}"), RejectedError: (409, "{}")}
 
 
 class RestoreApi:
@@ -71,7 +71,7 @@ class RestoreApi:
     async def _transact(self, transaction: Transaction) -> Outcome:
         outcome = await self._driver.transact(transaction)
         if outcome is None:
-            raise UnavailableError("etcd does not answer")
+            raise QueueUnavailableError("etcd does not answer")
         return outcome
 
     # --- reservations ----------------------------------------------------------------------------------------------
@@ -179,7 +179,7 @@ class RestoreApi:
         try:
             status, body = await self._peers.ask(address, "POST", path, STEP_SECONDS_MAX, body=step)
         except OSError as error:
-            raise UnavailableError(f"node {replica.node} does not answer ({error})") from error
+            raise QueueUnavailableError(f"node {replica.node} does not answer ({error})") from error
         if status != HTTPStatus.OK:
             raise RejectedError(f"node {replica.node} refuses: {body.decode(errors='replace').strip()}")
         answer = decode(body, StepAnswer)

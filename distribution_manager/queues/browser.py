@@ -24,7 +24,7 @@ from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX, OUTBOX_PAUSE_MS
 from distribution_manager.core.manager import ManagerCore
-from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, UnavailableError
+from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.service import QueueService
@@ -183,7 +183,7 @@ class MessageBrowser:
                 if status == HTTPStatus.OK:
                     page = decode_browsed(answer)
                     return replace(page, found=[replace(one, shard=asked.cursor.shard) for one in page.found])
-        raise UnavailableError(f"no replica of queue {queue.name} is reachable and up to date: see shadowq status")
+        raise QueueUnavailableError(f"no replica of queue {queue.name} is reachable and up to date: see shadowq status")
 
 
 def _next(cursor: Cursor, page: Browsed, shards: dict[int, int]) -> Cursor | None:

@@ -34,21 +34,21 @@ __all__ = [
     "NoSuchQueueError",
     "NoSuchRedriveError",
     "OperationRefusedError",
+    "QueueUnavailableError",
     "RedriveRunningError",
     "ShardNotNamedError",
     "TooManyStatementsError",
-    "UnavailableError",
     "UnreadableValueError",
     "UnsupportedAttributeError",
     "refusal_error",
 ]
 
 
-class UnavailableError(RejectedError):
+class QueueUnavailableError(RejectedError):
     """No quorum, no owner or no etcd answered in time. The operation may or may not have happened."""
 
 
-class NoQuorumError(UnavailableError):
+class NoQuorumError(QueueUnavailableError):
     """A shard has not answered."""
 
 
@@ -107,7 +107,7 @@ class OperationRefusedError(RejectedError):
         self.reason = reason
 
 
-TRY_AGAIN = (UnavailableError, UnreadableValueError)
+TRY_AGAIN = (QueueUnavailableError, UnreadableValueError)
 """Errors that pass: a client should repeat the same request later."""
 
 
@@ -116,13 +116,13 @@ def refusal_error(refusal: Refusal, queue_name: str) -> RejectedError:
     if refusal is Refusal.SEALED:
         return NoSuchQueueError(queue_name)
     if refusal is Refusal.WAITING_FULL:
-        return UnavailableError(
+        return QueueUnavailableError(
             f"Too many messages wait in this manager for their commit: the limit is {WAITING_BYTES_MAX // MIB} MiB, "
             f"and {WAITING_PER_SHARD_BYTES_MAX // MIB} MiB for one shard, or less while others wait. Try again later."
         )
     reason = REASONS.get(refusal)
     if reason is None:  # SESSION_PASSED or NOT_UPGRADED: a new operation will succeed
-        return UnavailableError(f"The operation was refused: {refusal.name}. Retry it.")
+        return QueueUnavailableError(f"The operation was refused: {refusal.name}. Retry it.")
     return OperationRefusedError(reason)
 
 

@@ -12,11 +12,7 @@ from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.queues.errors import (
-    InvalidQueueNameError,
-    NoSuchQueueError,
-    UnavailableError,
-)
+from distribution_manager.queues.errors import InvalidQueueNameError, NoSuchQueueError, QueueUnavailableError
 from distribution_manager.queues.shards import ShardCalls
 from distribution_manager.queues.texts import is_queue_name
 
@@ -36,12 +32,12 @@ class QueueFinder(ShardCalls):
     def check_ready(self) -> None:
         """To be called before a request is authenticated.
 
-        Raises UnavailableError unless this manager knows which queues and access keys there are.
+        Raises QueueUnavailableError unless this manager knows which queues and access keys there are.
         """
         if not self._directory.synchronized:
-            raise UnavailableError("This manager has not read etcd yet; retry the request.")
+            raise QueueUnavailableError("This manager has not read etcd yet; retry the request.")
         if self._driver.core.reach.refuses_all:
-            raise UnavailableError(self._driver.core.recoveries.outdated_etcd)
+            raise QueueUnavailableError(self._driver.core.recoveries.outdated_etcd)
 
     def open_known_queue(
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
@@ -92,7 +88,7 @@ class QueueFinder(ShardCalls):
         self._look_ups += 1
         if self._look_ups > LOOK_UPS_PER_SECOND_MAX:
             if self._directory.age_ms:
-                raise UnavailableError("This manager does not know the queue, and cannot reach etcd.")
+                raise QueueUnavailableError("This manager does not know the queue, and cannot reach etcd.")
             return self._directory.queue(name)
         return await self.read_queue(name)
 

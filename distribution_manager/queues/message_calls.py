@@ -27,7 +27,7 @@ from distribution_manager.queues.errors import (
     InvalidMessageError,
     NoSuchQueueError,
     OperationRefusedError,
-    UnavailableError,
+    QueueUnavailableError,
 )
 from distribution_manager.queues.finder import QueueFinder
 from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, without
@@ -378,7 +378,7 @@ class MessageCalls(QueueFinder):
         try:
             async with asyncio.timeout(BINDING_S_MAX):
                 records = [await self._etcd.run(lambda: done_calls.bind(call, queue.queue_id))]
-        except (TimeoutError, UnavailableError):
+        except (TimeoutError, QueueUnavailableError):
             records = list(self._directory.done_calls.values())
         for known in records:
             if call.hex() in known.calls:

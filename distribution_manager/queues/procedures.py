@@ -15,7 +15,7 @@ from distribution_manager.core.cluster.queue_transactions import QueueBusyError,
 from distribution_manager.core.cluster.redrive_tasks import RedriveBusyError
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.queues.errors import InvalidAttributeError, UnavailableError
+from distribution_manager.queues.errors import InvalidAttributeError, QueueUnavailableError
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 
 T = TypeVar("T")
@@ -25,7 +25,7 @@ PROCEDURE_SECONDS_MAX = 8.0
 """How long a procedure is repeated while etcd does not answer. Then the client gets an error that it may retry."""
 
 _RETRIED = tenacity.AsyncRetrying(
-    retry=tenacity.retry_if_exception_type((OutcomeUnknownError, UnavailableError)),
+    retry=tenacity.retry_if_exception_type((OutcomeUnknownError, QueueUnavailableError)),
     stop=tenacity.stop_after_delay(PROCEDURE_SECONDS_MAX),
     wait=tenacity.wait_exponential(multiplier=0.05, max=1.0) + tenacity.wait_random(0, 0.05),
     reraise=True,
@@ -40,16 +40,16 @@ class Procedures:
     async def run(self, begin: Callable[[], Procedure[T]]) -> T:
         """Returns the result of the procedure. Begins anew if the outcome of a transaction is unknown.
 
-        Raises UnavailableError, and the procedure's own errors.
+        Raises QueueUnavailableError, and the procedure's own errors.
         """
         if (cut_off := self._driver.core.reach.cut_off) and not self._coordination.healthy:
-            raise UnavailableError(f"etcd is unreachable; this manager is cut off: {cut_off}")
+            raise QueueUnavailableError(f"etcd is unreachable; this manager is cut off: {cut_off}")
         try:
             return await _RETRIED(self._run_once, begin)
         except OutcomeUnknownError as error:
-            raise UnavailableError("etcd did not answer in time") from error
+            raise QueueUnavailableError("etcd did not answer in time") from error
         except (QueueBusyError, RedriveBusyError) as error:
-            raise UnavailableError(str(error)) from error
+            raise QueueUnavailableError(str(error)) from error
         except ShardConflictError as error:
             raise InvalidAttributeError("", str(error)) from None
 
@@ -65,11 +65,14 @@ class Procedures:
             return value
 
     async def transact(self, transaction: Transaction) -> Outcome:
-        """This manager's copy of etcd learns from the outcome at once. Raises UnavailableError, OutcomeUnknownError."""
+        """This manager's copy of etcd learns from the outcome at once.
+
+        Raises QueueUnavailableError, OutcomeUnknownError.
+        """
         try:
             outcome = await self._coordination.transact(transaction)
         except RejectedError as error:
-            raise UnavailableError(f"etcd: {error}") from error
+            raise QueueUnavailableError(f"etcd: {error}") from error
         self._driver.enter()
         self._driver.core.directory.outcome(outcome)
         return outcome

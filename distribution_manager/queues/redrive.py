@@ -132,7 +132,7 @@ class _RedriveRun:
         self._clock = asyncio.get_running_loop().time
 
     async def run(self) -> None:
-        """Raises UnavailableError. The queue's owner then starts the task again."""
+        """Raises QueueUnavailableError. The queue's owner then starts the task again."""
         self._outbox_changed_s = self._clock()
         pause_s = PAUSE_SECONDS_MIN
         while (task := self._runner.owned_task(self._queue, self._task.task)) is not None:

@@ -48,7 +48,7 @@ from distribution_manager.queues.errors import (
     NoQuorumError,
     NoSuchQueueError,
     NoSuchRedriveError,
-    UnavailableError,
+    QueueUnavailableError,
 )
 from distribution_manager.queues.invocations import NO_INVOCATION, Invocation
 from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCalls
@@ -64,7 +64,7 @@ from shadowq.protocol.commands import FIRST_ATTEMPT, Configure, Seal
 
 
 class QueueService(MessageCalls):
-    """Every method that talks to a queue raises UnavailableError, and NoSuchQueueError if the queue is gone.
+    """Every method that talks to a queue raises QueueUnavailableError, and NoSuchQueueError if the queue is gone.
 
     Any method may raise UnreadableValueError: etcd has a value that this release cannot read.
     """
@@ -135,7 +135,7 @@ class QueueService(MessageCalls):
         except queue_transactions.AttributesDifferError:
             found = await self.read_queue(name)
             if found is not None and found.version < await self._logged_version(found):
-                raise UnavailableError(queue_transactions.FORMER_RECORD.format(name)) from None
+                raise QueueUnavailableError(queue_transactions.FORMER_RECORD.format(name)) from None
             raise
         if created.record is None:
             await self._record_unchanged(invocation)
@@ -176,7 +176,7 @@ class QueueService(MessageCalls):
             raise InvalidAttributeError("Policy", str(error)) from None
 
     def first_placement(self, queue: QueueMetadata) -> Placement:
-        """Where the replicas of a new queue go. Raises UnavailableError if there are too few regions."""
+        """Where the replicas of a new queue go. Raises QueueUnavailableError if there are too few regions."""
         try:
             return placements(
                 self._core.topology.sites(),
@@ -186,7 +186,7 @@ class QueueService(MessageCalls):
                 preferences=preferences_of(queue),
             )[0]
         except NotEnoughRegionsError as error:
-            raise UnavailableError(str(error)) from error
+            raise QueueUnavailableError(str(error)) from error
 
     async def change_queue(
         self,
@@ -303,7 +303,7 @@ class QueueService(MessageCalls):
         one, it serves until it hears from etcd.
         """
         if outdated := self._core.recoveries.outdated_etcd:
-            raise UnavailableError(outdated)
+            raise QueueUnavailableError(outdated)
         for shard in queue.shard_keys:
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
         if await self._bind(queue, invocation):

@@ -14,7 +14,7 @@ import pytest
 
 from distribution_manager.frontends.grpc import work_stream
 from distribution_manager.frontends.grpc.open_services import OpenServices
-from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq import Client, ClientError, NewTask, Task, Worker
 from shadowq.v1 import tasks_pb2 as pb
@@ -55,7 +55,7 @@ async def test_the_rest_of_a_submit_is_stored_once(
     async def lose_the_second_answer(*arguments: Any, **options: Any) -> Any:
         calls.append(await send(*arguments, **options))
         if len(calls) == 2:
-            raise UnavailableError("the outcome is unknown")
+            raise QueueUnavailableError("the outcome is unknown")
         return calls[-1]
 
     monkeypatch.setattr(QueueService, "send", lose_the_second_answer)

@@ -14,7 +14,7 @@ import pytest
 from grpc_health.v1.health_pb2 import HealthCheckRequest
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
-from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq import Backoff, Client, ClientError, NewTask, Retry, Task, Worker
 from shadowq.worker.managers import RETRY_S
@@ -52,7 +52,7 @@ async def test_a_worker_pauses_between_streams_that_fail_at_once(
         if not only_again:
             times_s.append(time.monotonic())
         await asyncio.sleep(0)
-        raise UnavailableError("not now")
+        raise QueueUnavailableError("not now")
 
     monkeypatch.setattr(QueueService, "receive", refuse)
     app.task("q")(print)

@@ -21,7 +21,7 @@ from distribution_manager.frontends.sqs.models import (
     UntagQueueRequest,
 )
 from distribution_manager.queues.attribute_validation import statements_of
-from distribution_manager.queues.errors import ChangedMeanwhileError, UnavailableError
+from distribution_manager.queues.errors import ChangedMeanwhileError, QueueUnavailableError
 from distribution_manager.queues.texts import is_name
 
 PERMISSION_ACTIONS_MAX = 7
@@ -143,7 +143,7 @@ async def _change_policy(call: Call, queue: QueueMetadata, edit: Callable[[list[
         except ChangedMeanwhileError:
             continue
         return
-    raise UnavailableError(f"The policy of queue {queue.name} is being changed concurrently.")
+    raise QueueUnavailableError(f"The policy of queue {queue.name} is being changed concurrently.")
 
 
 def _permission(request: AddPermissionRequest) -> tuple[str, list[str], list[str]]:

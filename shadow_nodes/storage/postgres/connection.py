@@ -36,7 +36,7 @@ Step = Statement | Callable[[], Iterable[Statement]]
 Rows = list[tuple[Any, ...]]
 
 
-class UnavailableError(ConnectionError):
+class DatabaseUnavailableError(ConnectionError):
     """The database cannot be used just now. A transaction that was under way may have been committed."""
 
 
@@ -54,7 +54,7 @@ class _Prepared(NamedTuple):
 
 
 class Connection:
-    """For one thread at a time. Raises UnavailableError, ConfigError."""
+    """For one thread at a time. Raises DatabaseUnavailableError, ConfigError."""
 
     def __init__(self, location: Location, application_name: str) -> None:
         try:
@@ -68,7 +68,7 @@ class Connection:
                 autocommit=True, password=location.read_password(), **{**options, "client_encoding": "UTF8"}
             )
         except (psycopg.Error, UnicodeError) as error:
-            raise UnavailableError(_one_line(error)) from None
+            raise DatabaseUnavailableError(_one_line(error)) from None
         self._libpq = self._connection.pgconn
         self._libpq.enter_pipeline_mode()
         self._adapter = Transformer(self._connection)
@@ -78,13 +78,14 @@ class Connection:
     def run(self, statements: Sequence[Step]) -> list[Rows]:
         """The rows of each statement.
 
-        Raises UnavailableError: close the connection. Or NoRoomError, CorruptError, StatementError: nothing changed.
+        Raises DatabaseUnavailableError: close the connection.
+        Or NoRoomError, CorruptError, StatementError: nothing changed.
         """
         try:
             requests = self._send(statements)
             results = self._receive()
         except psycopg.OperationalError as error:
-            raise UnavailableError(_one_line(error)) from None
+            raise DatabaseUnavailableError(_one_line(error)) from None
         except BaseException:
             self.close()  # or the next call would commit what was sent so far
             raise
@@ -151,13 +152,13 @@ class Connection:
                 if result.status == pq.ExecStatus.PIPELINE_SYNC:
                     return results
                 results.append(result)
-        raise UnavailableError("the server has closed the connection")
+        raise DatabaseUnavailableError("the server has closed the connection")
 
     def _wait(self, events: int) -> None:
         poll = select.poll()
         poll.register(self._libpq.socket, events)
         if not poll.poll(SILENCE_SECONDS_MAX * 1000):
-            raise UnavailableError(f"the server has not answered for {SILENCE_SECONDS_MAX:.0f} s")
+            raise DatabaseUnavailableError(f"the server has not answered for {SILENCE_SECONDS_MAX:.0f} s")
         self._libpq.consume_input()
 
     def _rows(self, result: PGresult) -> Rows:
@@ -177,7 +178,7 @@ def _error_of(result: PGresult) -> Exception:
     if state == DATA_CORRUPTED:
         return CorruptError(text)
     if not state or state.startswith(TRANSIENT_STATES):
-        return UnavailableError(text)
+        return DatabaseUnavailableError(text)
     return StatementError(text, state)
 
 

@@ -17,7 +17,14 @@ import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeVar
 
-from shadow_nodes.storage.postgres.connection import Connection, Rows, Statement, StatementError, Step, UnavailableError
+from shadow_nodes.storage.postgres.connection import (
+    Connection,
+    DatabaseUnavailableError,
+    Rows,
+    Statement,
+    StatementError,
+    Step,
+)
 from shadow_nodes.storage.postgres.location import Location
 from shadow_nodes.storage.postgres.server_checks import connect, server_of, timeline_of
 from shadowq.protocol.errors import ConfigError, NoRoomError, UnreadableError
@@ -54,7 +61,7 @@ class NotOursError(OSError):
 
 
 class Database:
-    """One thread at a time may call ``write`` and ``poll``. Any may read. Raises UnavailableError, ConfigError."""
+    """One thread at a time may ``write`` and ``poll``. Any may read. Raises DatabaseUnavailableError, ConfigError."""
 
     def __init__(self, location: Location) -> None:
         self.location = location
@@ -104,7 +111,7 @@ class Database:
                     return
             except NoRoomError as error:
                 if attempts > 1:  # NoRoomError would promise that nothing was written
-                    raise UnavailableError(str(error)) from error
+                    raise DatabaseUnavailableError(str(error)) from error
                 raise
             raise _not_ours(self.stamp, writer.read(READ_STAMP))
 
@@ -134,7 +141,7 @@ class Database:
         def attempt() -> T:
             try:
                 return use(self._connected_writer())
-            except UnavailableError:
+            except DatabaseUnavailableError:
                 self._close_writer()
                 raise
 
@@ -186,7 +193,7 @@ class Database:
             reader.close()
             self._close_readers()
             if idle is not None and isinstance(error, NotOursError):
-                raise UnavailableError("a connection still led to the server before a failover") from error
+                raise DatabaseUnavailableError("a connection still led to the server before a failover") from error
             raise
 
     def _checked(self, connection: Connection, statements: list[Statement]) -> list[Rows]:
@@ -210,7 +217,7 @@ class Database:
         while True:
             try:
                 result = attempt()
-            except (UnavailableError, ConfigError) as error:
+            except (DatabaseUnavailableError, ConfigError) as error:
                 pause_s = RETRY_SECONDS if reason else 0
                 if str(error) != reason:
                     reason = str(error)

@@ -20,7 +20,7 @@ import msgspec
 from shadow_nodes.core.store_interface import StoreIdentity
 from shadow_nodes.storage.data_directory import DirectoryLock, has_store, make_data_directory
 from shadow_nodes.storage.postgres import schema
-from shadow_nodes.storage.postgres.connection import StatementError, UnavailableError
+from shadow_nodes.storage.postgres.connection import DatabaseUnavailableError, StatementError
 from shadow_nodes.storage.postgres.database import Database, Stamp
 from shadow_nodes.storage.postgres.location import Location, NodeName
 from shadow_nodes.storage.postgres.mark import MARK_FILE, read_mark
@@ -133,7 +133,7 @@ def explaining(location: Location) -> Iterator[None]:
     """Turns errors that a wrong setting causes into a ConfigError."""
     try:
         yield
-    except UnavailableError as error:
+    except DatabaseUnavailableError as error:
         raise ConfigError(
             f"store: cannot use {location.url}: {error}; check the URL and store-password-file, and that the server "
             "is running and is not a standby"

@@ -42,7 +42,7 @@ SESSION = {
 
 
 def connect(location: Location, application_name: str) -> Connection:
-    """A connection whose commits are durable. Raises UnavailableError, ConfigError, StatementError."""
+    """A connection whose commits are durable. Raises DatabaseUnavailableError, ConfigError, StatementError."""
     connection = Connection(location, application_name)
     try:
         sql = "SELECT name, setting FROM pg_settings WHERE name = ANY($1::text[])"

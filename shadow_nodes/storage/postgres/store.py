@@ -19,7 +19,7 @@ from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, Shar
 from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.postgres import tables
 from shadow_nodes.storage.postgres.changes import Catalog, Changes
-from shadow_nodes.storage.postgres.connection import Connection, UnavailableError
+from shadow_nodes.storage.postgres.connection import Connection, DatabaseUnavailableError
 from shadow_nodes.storage.postgres.database import Database
 from shadow_nodes.storage.postgres.mark import Mark
 from shadow_nodes.storage.postgres.tables import ENTRIES, KEY_END, OUTCOMES, Phase, Shard, scan
@@ -197,7 +197,7 @@ class PostgresStore:
                 for kind in shard.row_kinds:
                     count = yield from scan(connection.read, shard.keys(kind))
                     tables.check_count(connection.read, shard, kind, count)
-            except UnavailableError as error:
+            except DatabaseUnavailableError as error:
                 raise ConnectionResetError(f"the snapshot was interrupted: {error}") from error
 
     # --- space -----------------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from aiohttp.test_utils import TestServer
 from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.errors import QueueUnavailableError
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
@@ -96,7 +96,7 @@ async def test_a_manager_with_the_wrong_etcd_can_only_be_looked_at(manager: Memo
     for arguments in (["operators", "remove", "ann"], ["log", "orders", "--bodies"], ["drain", "n1"]):
         assert "another etcd" in (await shell.run(token, *arguments))[2]
     assert (await shell.run(token, "operators", "list"))[0] == 0
-    with pytest.raises(UnavailableError, match="another etcd"):
+    with pytest.raises(QueueUnavailableError, match="another etcd"):
         manager.queues.check_ready()
 
 

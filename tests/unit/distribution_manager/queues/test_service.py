@@ -30,7 +30,7 @@ from distribution_manager.core.manager import CoreConfig
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
-from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq.net.name_resolution import Resolver
 from shadowq.protocol.commands import Configure, Settings
@@ -78,7 +78,7 @@ async def bench() -> AsyncIterator[Bench]:
 async def test_before_etcd_is_read_no_queue_counts_as_missing(bench: Bench) -> None:
     bench.etcd.set_available(False, 0)
     bench.driver.start()
-    with pytest.raises(UnavailableError, match="has not read etcd yet"):
+    with pytest.raises(QueueUnavailableError, match="has not read etcd yet"):
         bench.queues.check_ready()
     bench.etcd.set_available(True, 0)
     await until(lambda: bench.directory.synchronized)
@@ -138,9 +138,9 @@ async def test_a_former_record_in_a_restored_etcd_is_not_changed() -> None:
     manager.core.env.version = 2
     queue = await manager.queues.create_queue("orders", {"ShadowFactor": "0"}, {})
     await manager.submit(queue.shard(0), Configure(Settings(version=queue.version + 1, retention_ms=1_209_600_000)))
-    with pytest.raises(UnavailableError, match="an outdated record of queue orders"):
+    with pytest.raises(QueueUnavailableError, match="an outdated record of queue orders"):
         await manager.queues.change_queue(queue, INTERNAL, {"DelaySeconds": "7"})
-    with pytest.raises(UnavailableError, match="an outdated record of queue orders"):
+    with pytest.raises(QueueUnavailableError, match="an outdated record of queue orders"):
         await manager.queues.create_queue("orders", {"MessageRetentionPeriod": "1209600"}, {})
     assert manager.find("orders") == queue
     assert manager.machine(queue.shard(0)).settings.retention_ms == 1_209_600_000

@@ -20,7 +20,7 @@ from distribution_manager.queues.errors import (
     AttributesDifferError,
     InvalidAttributeError,
     NoSuchQueueError,
-    UnavailableError,
+    QueueUnavailableError,
 )
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.queues.results import Counts, RefusalReason, SentMessage
@@ -60,7 +60,7 @@ async def queue(manager: MemoryManager) -> QueueMetadata:
 
 
 async def is_down(*_: object) -> None:
-    raise UnavailableError("etcd did not answer in time")
+    raise QueueUnavailableError("etcd did not answer in time")
 
 
 async def receipts(manager: MemoryManager, queue: QueueMetadata) -> list[str]:
@@ -117,9 +117,9 @@ async def test_counts_and_purges_leave_out_no_silent_shard(
         return answer(shard, command) if shard == queue.home else Answer(shard, 0, 0, Verdict.EXPIRED, None, None)
 
     monkeypatch.setattr(manager, "_answer", only_at_home)
-    with pytest.raises(UnavailableError):
+    with pytest.raises(QueueUnavailableError):
         await manager.queues.counts(queue)
-    with pytest.raises(UnavailableError):
+    with pytest.raises(QueueUnavailableError):
         await manager.queues.purge(queue, INTERNAL)
 
 
@@ -142,7 +142,7 @@ async def test_no_shard_takes_sends_while_a_deletion_waits_for_etcd(
     manager: MemoryManager, queue: QueueMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(procedures.Procedures, "run", is_down)
-    with pytest.raises(UnavailableError):
+    with pytest.raises(QueueUnavailableError):
         await manager.queues.delete_queue(queue, INTERNAL)
     assert all(manager.machine(shard).sealed for shard in queue.shard_keys)
 
@@ -285,7 +285,7 @@ async def test_without_etcd_a_late_deletion_spares_a_new_queue(
     monkeypatch.setattr(procedures.Procedures, "run", is_down)
     await queues.delete_queue(new, INTERNAL, (call, 1))
     assert not manager.machine(new.home).sealed
-    with pytest.raises(UnavailableError):
+    with pytest.raises(QueueUnavailableError):
         await queues.delete_queue(new, INTERNAL, (call.upper(), 1))
     assert manager.machine(new.home).sealed
 
@@ -298,7 +298,7 @@ async def test_the_retry_of_an_interrupted_deletion_spares_a_new_queue(
     manager.core.env.version = 4
     with monkeypatch.context() as patch:
         patch.setattr(queues, "_read_again", is_down)
-        with pytest.raises(UnavailableError):
+        with pytest.raises(QueueUnavailableError):
             await queues.delete_queue(queue, INTERNAL, (call, 1))
     await queues.delete_queue(queue, INTERNAL)  # as DeletionRecovery does
     new = await queues.create_queue(queue.name, {}, {}, invocation=(call[:-1] + b"d", 1))  # the same key in etcd

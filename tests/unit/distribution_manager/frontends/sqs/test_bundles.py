@@ -22,7 +22,7 @@ from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.later import Later
-from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.request_log import HUNG_UP, RequestLog
 from distribution_manager.usage.counts import Counts
@@ -267,7 +267,7 @@ async def test_deletes_are_bundled_by_their_shards(sqs: Endpoint) -> None:
 
 async def test_a_failure_reaches_every_call(sqs: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
     await sqs.queues.create_queue("q", {}, {})
-    sqs.manager.failure = UnavailableError("no quorum")
+    sqs.manager.failure = QueueUnavailableError("no quorum")
     assert await statuses(sqs.send(), sqs.send()) == [503] * 2
     sqs.manager.on_fatal = lambda: pytest.fail("a request's bug has ended the manager")
     monkeypatch.setattr(sqs.manager, "submit", lambda *_: 1 // 0)

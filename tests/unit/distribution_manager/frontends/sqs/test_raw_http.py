@@ -18,7 +18,7 @@ from distribution_manager.core.cluster.records import Grant
 from distribution_manager.frontends.http.messages import HttpRequest
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import ACCESS_DENIED, SqsError
-from distribution_manager.queues.errors import UnavailableError
+from distribution_manager.queues.errors import QueueUnavailableError
 from shadowq.protocol.limits import MIB
 
 JSON = {"Content-Type": "application/x-amz-json-1.0"}
@@ -164,7 +164,7 @@ def test_trace_header_over_http(server: Any, url: str) -> None:
 
 
 def test_unavailable_is_a_503(server: Any, url: str) -> None:
-    server.manager.failure = UnavailableError()
+    server.manager.failure = QueueUnavailableError()
     status, headers, body = call(server, "SendMessage", {"QueueUrl": url, "MessageBody": "x"})
     assert (status, headers["x-amzn-query-error"]) == (503, "ServiceUnavailable;Receiver")
     assert body["message"]

@@ -15,7 +15,7 @@ import pytest
 from shadow_nodes.core.store_interface import Checkpoint, LateRow, LogEntry, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.memory import MemoryStore
 from shadow_nodes.storage.postgres import connection, database
-from shadow_nodes.storage.postgres.connection import Connection, Statement, UnavailableError
+from shadow_nodes.storage.postgres.connection import Connection, DatabaseUnavailableError, Statement
 from shadow_nodes.storage.postgres.mark import MARK_FILE
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.node_messages import LOG_START
@@ -52,7 +52,7 @@ def test_a_write_with_an_unknown_outcome_happens_once(
             self.run(statements)
         elif first_attempt == "commits later":
             late.run([("BEGIN", ()), *statements])
-        raise UnavailableError("no answer")
+        raise DatabaseUnavailableError("no answer")
 
     monkeypatch.setattr(Connection, "run", break_once)
     with ThreadPoolExecutor() as threads:
@@ -82,7 +82,7 @@ def test_a_row_that_moves_to_a_new_kind_is_found_before_its_write_returns(
     def break_once(self: Connection, statements: Sequence[Statement]) -> None:
         monkeypatch.setattr(Connection, "run", run)
         self.run(statements)
-        raise UnavailableError("no answer")
+        raise DatabaseUnavailableError("no answer")
 
     monkeypatch.setattr(Connection, "run", break_once)
     changes = RowChanges(deletes=[(6, 1)], late=[LateRow(2, 1, make)])
