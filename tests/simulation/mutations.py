@@ -175,7 +175,7 @@ MUTATIONS = (
     ),
     Mutation(
         "messages expire too early",
-        f"{NODE}/machine/maintenance.py",
+        f"{NODE}/machine/retention.py",
         "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
         "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
     ),

@@ -23,6 +23,7 @@ from shadow_nodes.core.machine import (
     prerelease,
     receipt_handles,
     receiving,
+    retention,
     retries,
     sending,
     size,
@@ -31,6 +32,7 @@ from shadow_nodes.core.machine import (
 from shadow_nodes.core.machine.consumption import consumption
 from shadow_nodes.core.machine.digest import digest
 from shadow_nodes.core.machine.head import head_ms
+from shadow_nodes.core.machine.redrive import redrive
 from shadow_nodes.core.machine.restore import restore
 from shadow_nodes.core.machine.row_reader import NoRows, RowReader
 from shadow_nodes.core.machine.send_run import SendRun, plain_send
@@ -211,7 +213,7 @@ class Machine:
             timers.after_entry(state, entry)
         if state.tail.count:
             # as many may expire as have come, so that no sender is too fast for the retention period
-            maintenance.expire(state, state.tail.count - tail_before)
+            retention.expire(state, state.tail.count - tail_before)
         made = state.dead_lettered
         if made or self.dead_letters:
             found = [(index, made.get(id(operation.command))) for index, operation in enumerate(entry.operations)]
@@ -277,7 +279,7 @@ class Machine:
                     return Refused(Refusal.RETRIED)
                 return retries.once(state, command.call, lambda: receipt_handles.change_visibility(state, command))
             case Tick():
-                maintenance.tick(state)
+                retention.tick(state)
             case Recall() | ListBars() | Bars():
                 return _SEALED if state.sealed else retries.execute(state, command)
             case Export():
@@ -298,7 +300,7 @@ class Machine:
             case Forget():
                 state.accepted.forget(command.sources)
             case Redrive():
-                return receiving.redrive(state, command)
+                return redrive(state, command)
             case Cancel() | Describe() if not arriving.index_all_names(state):
                 return Refused(Refusal.ADOPTING)
             case Cancel():
@@ -313,7 +315,7 @@ class Machine:
                 if state.sealed or not sending.recur(state, command, session, counter):
                     self.extra_outcomes.append((command, _REPEATED))
             case Purge():
-                retries.once(state, command.call, lambda: maintenance.purge(state))
+                retries.once(state, command.call, lambda: retention.purge(state))
             case Configure():
                 maintenance.configure(state, command)
             case Restore():
@@ -473,7 +475,7 @@ class Machine:
 
     def forget_messages(self) -> None:
         """Its messages leave the memory, because another state replaces it. No entry may be applied after this."""
-        maintenance.purge(self._state)
+        retention.purge(self._state)
 
     def free_garbage(self) -> bool:
         """Frees some of the memory that purged messages left, as every entry does. Returns whether there is more."""

@@ -1,17 +1,16 @@
-"""Commands about the queue as a whole: settings, purge, delivered outbox messages, and ticks."""
+"""Commands about the queue as a whole: settings, upgrades, and delivered outbox messages."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine import retries, window
+from shadow_nodes.core.machine import retention, retries
 from shadow_nodes.core.machine.late_deletes import LateDeletes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import lanes
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Configure, ReplicaSet, Settle, Upgrade
 from shadowq.protocol.errors import UnreadableError
-from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.recovery import was_recovered
 
 
@@ -95,32 +94,11 @@ def upgrade(state: State, command: Upgrade) -> None:
             outbox_changed(state, group_id)
     state.version = max(state.version, command.version)
     _follow_settings(state)
-    _forget_purged(state)
+    retention.forget_purged(state)
     if state.version >= versions.RISING_NUMBERS:
         state.table.counts_bytes = True
         state.table.next_key = max(state.table.next_key, state.unused_number)
         state.outbox.skip_to(state.unused_number)
-
-
-def purge(state: State) -> None:
-    """Deletes all messages at once; their memory is freed in steps. The outbox stays.
-
-    Version 1 also keeps the deduplication ids: it takes a message that is sent again after the purge for a duplicate.
-    """
-    containers = state.order.containers()
-    state.table.purge(state.message_count, containers)
-    state.tail.clear()
-    if state.task_mode:
-        state.index.clear()
-    state.turns.purge()
-    state.order = state.new_order()
-    _forget_purged(state)
-
-
-def _forget_purged(state: State) -> None:
-    """Since version 2 there are no deduplication ids of purged messages."""
-    if state.version >= versions.SQS_DEDUPLICATION:
-        state.duplicates.forget_below(state.table.purged_below)
 
 
 def settle(state: State, command: Settle) -> None:
@@ -140,33 +118,3 @@ def outbox_changed(state: State, group_id: str) -> None:
     state.order.outbox_changed(group_id, state.now_ms)
     if state.task_mode:
         lanes.arrange(state, lanes.group_of(state, group_id))
-
-
-def tick(state: State) -> None:
-    """Deletes expired messages, also those in flight; then ended deduplication records and idle sessions.
-
-    Only messages count against the entry's budget. A machine that was loaded from rows has fewer ended records than one
-    that never stopped; if those counted, the two would delete different numbers of messages.
-    """
-    now_ms = state.now_ms
-    state.budget -= expire(state, state.budget)
-    state.duplicates.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
-    state.attempts.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
-    for bars in state.send_bars, state.receive_bars:
-        bars.sweep(now_ms, bars.count)
-    state.call_log.forget(now_ms)
-    state.sessions.end_idle(now_ms)
-    state.ticked_ms = now_ms
-
-
-def expire(state: State, limit: int) -> int:
-    """Deletes expired messages, ``limit`` at most, and keeps the window filled. Returns how many it has deleted."""
-    horizon_ms = state.now_ms - state.settings.retention_ms
-    count = 0
-    window.refill(state)
-    while count < limit and (message := state.table.expired(horizon_ms)) is not None:
-        state.drop(message)
-        count += 1
-        count += window.expire_in_tail(state, horizon_ms, limit - count)
-        window.refill(state)
-    return count

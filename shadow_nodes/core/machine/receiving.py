@@ -1,15 +1,15 @@
-"""Commands that take visible messages in order: receives, and redrives of message move tasks.
+"""Receives: they take visible messages in order, and hide them until their visibility timeout ends.
 
-Both delete the expired messages that they meet. Receives also move messages that were received too often into the
-outbox, for the dead-letter queue. An entry does that with at most EXPIRE_PER_ENTRY_MAX messages, or
-MOVED_PER_ENTRY_BYTES_MAX. So a receive may return fewer messages than there are.
+A receive deletes the expired messages that it meets, and dead-letters those that were received too often. An entry does
+that with at most EXPIRE_PER_ENTRY_MAX messages, or MOVED_PER_ENTRY_BYTES_MAX. So a receive may return fewer messages
+than there are.
 """
 
 from __future__ import annotations
 
 from operator import attrgetter
 
-from shadow_nodes.core.machine import retries, window
+from shadow_nodes.core.machine import dead_letters, retries, window
 from shadow_nodes.core.machine.call_log import is_bundle
 from shadow_nodes.core.machine.dedup_window import Attempt
 from shadow_nodes.core.machine.message import Delivery, Message
@@ -18,17 +18,7 @@ from shadow_nodes.core.machine.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import lending, taking
 from shadowq.protocol import versions
-from shadowq.protocol.commands import (
-    FIRST_ATTEMPT,
-    Batch,
-    Content,
-    Receive,
-    Received,
-    Redrive,
-    Redriven,
-    Refusal,
-    Refused,
-)
+from shadowq.protocol.commands import FIRST_ATTEMPT, Batch, Content, Receive, Received, Refusal, Refused
 from shadowq.protocol.limits import (
     IN_FLIGHT_MAX_FIFO,
     IN_FLIGHT_MAX_FIFO_VERSION_2,
@@ -38,9 +28,6 @@ from shadowq.protocol.limits import (
 )
 from shadowq.protocol.tasks import Loan
 
-EXAMINED_PER_REDRIVE_MAX = 10_000
-"""Dead letters that one Redrive without a target examines. Some cannot move: they are in flight, or blocked by their
-group."""
 SWEPT_PER_RECEIVE_MAX = 2
 """Ended attempt records that each receive with an attempt id deletes: more than it can add."""
 
@@ -103,7 +90,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
     unix_offset_ms = state.unix_offset_ms
     wanted, again = min(command.max_messages, RECEIVE_MESSAGES_MAX, room), command.again
     horizon_ms = now_ms - settings.retention_ms
-    deliveries_max = settings.max_receive_count if settings.dead_letter_queue else 0
+    deliveries_max = dead_letters.receives_max(state)
     in_flight = until_ms > now_ms
     first = Delivery(1, now_ms, now_ms, until_ms)
     taken = _give_again(state, command, until_ms) if again else []
@@ -123,7 +110,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
             if message.sent_ms <= horizon_ms:
                 state.drop_popped(message)
             else:
-                _make_dead_letter(state, command, message)
+                dead_letters.move_popped(state, command, message)
             continue
         message.delivery = delivery = Delivery(number + 1, delivery.first_ms, now_ms, until_ms) if number else first
         if in_flight:
@@ -152,13 +139,6 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
         order.end_turns()
     order.finish(now_ms)
     return taken
-
-
-def _make_dead_letter(state: State, command: Receive, message: Message) -> None:
-    state.dead_lettered[id(command)] = state.outbox.next
-    state.move_popped_to_outbox(message, state.settings.dead_letter_queue)
-    if state.version < versions.NONBLOCKING_DEAD_LETTERS:  # the outbox blocks its group
-        state.order.skip_group()
 
 
 def _take_tasks(state: State, command: Receive, room: int, until_ms: int) -> list[Received]:
@@ -239,89 +219,3 @@ def _repeat(state: State, attempt_id: str, until_ms: int) -> Batch | None:
     attempt.until_ms = until_ms
     state.attempts.change(attempt)
     return Batch([_for_result(state, message) for message in messages], until_ms)
-
-
-def redrive(state: State, command: Redrive) -> Redriven:
-    """Moves visible messages into the outbox, as many as the command and the entry's budget allow.
-
-    ``Redriven.remaining`` is 0 once a later Redrive of the task could move nothing more. If it is not 0 although
-    nothing was moved, the task has to wait for outbox messages to be settled, or for messages in flight.
-    """
-    if state.task_mode:
-        return taking.redrive(state, command)
-    if command.target:
-        through = 0
-        count, exhausted = _redrive_all(state, command)
-    else:
-        count, exhausted, through = _redrive_to_sources(state, command)
-    order = state.order
-    visible = state.message_count - order.in_flight - order.delayed
-    if exhausted:
-        return Redriven(count, visible if state.settings.fifo and _has_blocked(state, command) else 0)
-    return Redriven(count, visible, through)
-
-
-def _has_blocked(state: State, command: Redrive) -> bool:
-    """Whether a FIFO queue has messages that only a later Redrive can move.
-
-    They are in flight, or blocked by others of their group.
-    """
-    if command.target:
-        return bool(state.outbox.blocked or state.order.in_flight or state.tail.count)
-    return any(True for _ in state.table.dead_letters_after(0))
-
-
-def _redrive_all(state: State, command: Redrive) -> tuple[int, bool]:
-    """Returns (how many were moved, whether no visible message is left)."""
-    order, now_ms = state.order, state.now_ms
-    horizon_ms = now_ms - state.settings.retention_ms
-    count = 0
-    exhausted = False
-    while count < command.max_messages and state.budget:
-        message = order.pop(now_ms) or window.pop_from_tail(state)
-        if message is None:
-            exhausted = True
-            break
-        state.budget -= 1
-        if message.sent_ms <= horizon_ms:
-            state.drop_popped(message)
-        else:
-            state.move_popped_to_outbox(message, command.target, redriven=True)
-            count += 1
-    order.finish(now_ms)
-    return count, exhausted
-
-
-def _redrive_to_sources(state: State, command: Redrive) -> tuple[int, bool, int]:
-    """Returns (how many were moved, whether the end was reached, the key of the last message examined).
-
-    It examines dead letters only, since any number of other messages may lie between them.
-    """
-    order, now_ms = state.order, state.now_ms
-    count, through = 0, command.after
-    for examined, message in enumerate(state.table.dead_letters_after(command.after)):
-        if count >= command.max_messages or not state.budget or examined >= EXAMINED_PER_REDRIVE_MAX:
-            return count, False, through
-        through = message.key
-        if order.may_return_to_source(message, now_ms):
-            count += _return_to_source(state, message)
-    if state.settings.fifo and state.table.dead_letters_count:
-        return count, True, through  # those of the tail may not overtake them
-    while state.tail.dead_letters and count < command.max_messages and state.budget:
-        dead_letter = state.tail.pop_dead_letter()
-        if dead_letter is None:
-            state.budget -= 1
-        else:
-            count += _return_to_source(state, dead_letter)
-    return count, not state.tail.dead_letters, through or 1  # 0 would tell the task that it has to wait
-
-
-def _return_to_source(state: State, message: Message) -> bool:
-    """Moves a dead letter into the outbox. Returns False if it has expired, and is deleted instead."""
-    assert message.source, "only dead letters have a source"
-    state.budget -= 1
-    if message.sent_ms <= state.now_ms - state.settings.retention_ms:
-        state.drop(message)
-        return False
-    state.redrive(message, message.source)
-    return True

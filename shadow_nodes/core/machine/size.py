@@ -11,7 +11,7 @@ from itertools import chain, islice
 from math import inf
 from typing import NamedTuple
 
-from shadow_nodes.core.machine import sending, window
+from shadow_nodes.core.machine import dead_letters, sending, window
 from shadow_nodes.core.machine.message import Message, counted_bytes
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
@@ -125,6 +125,4 @@ def _evict(state: State, victim: Message) -> None:
     if isinstance(victim, Task):  # the send may have changed it
         ending.fail(state, state.index.tasks[victim.key], Action.DEAD_LETTER, Phase.DROPPED, "the queue was full")
     else:
-        dead_letter = state.outbox_message(victim, state.settings.dead_letter_queue, redriven=False)
-        state.drop(victim)
-        state.outbox.put(dead_letter, state.settings.fifo)
+        dead_letters.evict(state, victim)

@@ -99,6 +99,9 @@ SHARD_MUTATIONS = (
     _size_fault("a task has none", "tasks/arriving", "    task.size_bytes = message.size_bytes\n", "", "tasks"),
     _size_fault("the first shard evicts", "size", ") or command.may_evict", ") or True"),
     _size_fault(
-        "an evicted message is lost", "size", "        state.outbox.put(dead_letter, state.settings.fifo)\n", ""
+        "an evicted message is lost",
+        "dead_letters",
+        "(victim)\n    state.outbox.put(dead_letter, state.settings.fifo)",
+        "(victim)",
     ),
 )

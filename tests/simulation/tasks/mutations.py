@@ -5,6 +5,8 @@ from __future__ import annotations
 from tests.simulation.mutation import MANAGER, NODE, Mutation
 
 ARRIVING = f"{NODE}/machine/tasks/arriving.py"
+BACKOFF = f"{NODE}/machine/tasks/backoff.py"
+DEAD_LETTERS = f"{NODE}/machine/dead_letters.py"
 DEPENDENCIES = f"{NODE}/machine/tasks/dependencies.py"
 ENDING = f"{NODE}/machine/tasks/ending.py"
 FAILURES = f"{NODE}/machine/tasks/failures.py"
@@ -85,12 +87,17 @@ _FAULTS = (
         "if message.number <= last and not message.copy:",
     ),
     ("notices: none for a failure", ENDING, " or task.key >= index.inherited_below", ""),
-    ("dead letters: they are dropped", ENDING, "state.outbox.put(dead_letter, state.settings.fifo)", "pass"),
+    (
+        "dead letters: they are dropped",
+        DEAD_LETTERS,
+        "))\n    state.outbox.put(dead_letter, state.settings.fifo)",
+        "))",
+    ),
     ("progress: a former consumer saves it", HANDLES, " and message.delivery.number == number:", ":"),
     ("leases: a former worker's report counts", REPORTING, "0 < number == message", "0 < number <= message"),
     ("leases: a late report ends the wait for a retry", REPORTING, "_is_given_back(state, message, report)", "False"),
     ("status: a report renews half of the lease", REPORTING, "number, report.ms)", "number, report.ms // 2)"),
-    ("backoff: a report's delay is ignored", TAKING, "max(delay_ms, _backoff_ms", "max(0, _backoff_ms"),
+    ("backoff: a report's delay is ignored", BACKOFF, "max(delay_ms, _backoff_ms", "max(0, _backoff_ms"),
     ("dead letters: a report of failure drops the task", REPORTING, "Action.DEAD_LETTER", "Action.DROP"),
     (
         "progress: a report of a retry saves none",

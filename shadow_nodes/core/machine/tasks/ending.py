@@ -6,18 +6,14 @@ dependents come about in the same entry, once.
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
-from shadow_nodes.core.machine import passing_on
+from shadow_nodes.core.machine import dead_letters, passing_on
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import failures, lanes, lending
+from shadow_nodes.core.machine.tasks import lanes, lending
 from shadow_nodes.core.machine.tasks.status import look_up, status_of
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Cancel, Items, Refusal
 from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
-
-NEVER_RELEASED = "its retention period ended while it waited for dependencies"
 
 
 def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = "") -> None:
@@ -42,18 +38,10 @@ def end(state: State, task: Task, phase: Phase, reason: str = "", result: str = 
 
 
 def fail(state: State, task: Task, action: Action, phase_if_dropped: Phase, reason: str) -> None:
-    target = state.settings.dead_letter_queue
-    if action is not Action.DEAD_LETTER or not target:
+    if action is not Action.DEAD_LETTER or not state.settings.dead_letter_queue:
         end(state, task, phase_if_dropped, reason)
         return
-    dead_letter = state.outbox_message(
-        task, target, redriven=False, failure=failures.for_dead_letter(state, task, reason)
-    )
-    if task.phase is Phase.BLOCKED and reason == NEVER_RELEASED:  # or it could expire as it arrives
-        dead_letter = replace(dead_letter, sent_ms=state.now_ms)
-    elif task.since_ms != task.sent_ms:  # its delay does not count against the dead-letter queue's retention period
-        dead_letter = replace(dead_letter, sent_ms=min(task.since_ms, state.now_ms))
-    state.outbox.put(dead_letter, state.settings.fifo)
+    dead_letters.put_task(state, task, reason)
     end(state, task, Phase.DEAD_LETTERED, reason)
 
 
@@ -64,7 +52,7 @@ def miss_deadline(state: State, task: Task) -> None:
 def expire(state: State, task: Task) -> None:
     if task.phase is Phase.BLOCKED and state.version >= versions.TASK_FAILURES:
         drops = state.settings.rules.on_failed_dependency is Action.DROP
-        fail(state, task, Action.DROP if drops else Action.DEAD_LETTER, Phase.EXPIRED, NEVER_RELEASED)
+        fail(state, task, Action.DROP if drops else Action.DEAD_LETTER, Phase.EXPIRED, dead_letters.NEVER_RELEASED)
     else:
         end(state, task, Phase.EXPIRED, "retention period")
 

@@ -1,4 +1,4 @@
-"""Tasks go to consumers and come back: receives, changes of visibility, backoff. Also redrives.
+"""Tasks go to consumers and come back: receives, and changes of visibility.
 
 Invariant: a receive checks limits, deadline and retention itself. So they hold even while timers.py is behind.
 """
@@ -6,17 +6,15 @@ Invariant: a receive checks limits, deadline and retention itself. So they hold 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from zlib import crc32
 
+from shadow_nodes.core.machine.dead_letters import is_exhausted
 from shadow_nodes.core.machine.message import Delivery, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.task_index import Group, Task
-from shadow_nodes.core.machine.tasks import arriving, ending, lanes, lending, retiming
+from shadow_nodes.core.machine.tasks import arriving, backoff, ending, lanes, lending, retiming
 from shadowq.protocol import versions
-from shadowq.protocol.commands import Receive, Redrive, Redriven
+from shadowq.protocol.commands import Receive
 from shadowq.protocol.tasks import Action, Phase
-
-BACKOFF_DOUBLINGS_MAX = 32
 
 
 def take(state: State, command: Receive, wanted: int, until_ms: int) -> list[Task]:
@@ -80,19 +78,15 @@ def _offered(state: State) -> Iterator[tuple[Task, Group]]:
 
 
 def _may_run(state: State, task: Task, receives: int) -> bool:
-    return not (_is_too_old(state, task) or 0 < task.expires_ms <= state.now_ms or _is_exhausted(state, receives))
+    return not (is_too_old(state, task) or 0 < task.expires_ms <= state.now_ms or is_exhausted(state, receives))
 
 
-def _is_too_old(state: State, task: Task) -> bool:
+def is_too_old(state: State, task: Task) -> bool:
     return task.since_ms + state.settings.retention_ms <= state.now_ms
 
 
-def _is_exhausted(state: State, receives: int) -> bool:
-    return bool(state.settings.dead_letter_queue) and 0 < state.settings.max_receive_count <= receives
-
-
 def _give_up(state: State, task: Task, command: Receive) -> None:
-    if _is_too_old(state, task):
+    if is_too_old(state, task):
         ending.expire(state, task)
     elif 0 < task.expires_ms <= state.now_ms:
         ending.miss_deadline(state, task)
@@ -129,57 +123,6 @@ def may_fly_again(state: State, message: Message) -> bool:
 def give_back(state: State, task: Task, delivery: Delivery, delay_ms: int = 0) -> None:
     """The task's time in flight has ended, at ``delivery.until_ms``. ``delay_ms``: what its worker asks for."""
     assert task.phase is Phase.IN_FLIGHT
-    wait_ms = 0 if _is_exhausted(state, task.attempts) else max(delay_ms, _backoff_ms(state, task))
+    wait_ms = backoff.retry_wait_ms(state, task, delay_ms)
     task.due_ms = delivery.until_ms + wait_ms
     lanes.move(state, task, lanes.phase_when_free(state, task), delivery)
-
-
-def _backoff_ms(state: State, task: Task) -> int:
-    """An exponential backoff is shortened by up to half. All replicas compute the same jitter."""
-    if lending.lends_to(state, task.consumer):
-        return 0
-    rules, receives = state.settings.rules, max(task.attempts, 1)
-    if not rules.backoff_max_ms:
-        return rules.backoff_ms
-    full_ms = min(rules.backoff_ms << min(receives - 1, BACKOFF_DOUBLINGS_MAX), rules.backoff_max_ms)
-    return full_ms - crc32(b"%d %d" % (task.key, receives)) % (full_ms // 2 + 1)
-
-
-# --- redrives ------------------------------------------------------------------------------------------------------
-
-
-def redrive(state: State, command: Redrive) -> Redriven:
-    """Goes through the tasks by key, once all messages are tasks. Limits and priorities do not matter here."""
-    index = state.index
-    if state.plain_count:
-        adopted = min(state.budget, state.plain_count)
-        state.budget -= adopted
-        arriving.adopt_oldest(state, adopted)
-    count, through = 0, command.after
-    while count < command.max_messages and state.budget:
-        key = index.tasks.after(through)
-        if key is None:
-            held_up = index.tasks.count if command.target else index.dead_letters.count
-            return Redriven(count, min(held_up, _visible(state)) if state.settings.fifo else 0)
-        task, through = index.tasks[key], key
-        state.budget -= 1
-        target = command.target or task.source
-        if _is_too_old(state, task):
-            ending.expire(state, task)
-        elif target and task.phase is Phase.READY and not _would_overtake(state, task, command):
-            state.outbox.put(state.outbox_message(task, target, redriven=True), state.settings.fifo)
-            ending.end(state, task, Phase.MOVED)
-            count += 1
-    return Redriven(count, _visible(state), through or 1)  # 0 would say that the end was reached
-
-
-def _visible(state: State) -> int:
-    return state.message_count - state.in_flight - state.order.delayed - state.index.delays.count - state.index.blocked
-
-
-def _would_overtake(state: State, task: Task, command: Redrive) -> bool:
-    if not state.settings.fifo:
-        return False
-    if command.target:
-        return state.index.groups[task.group_id].head != task.key
-    return state.index.dead_letters.after((task.group_id, 0)) != (task.group_id, task.key)

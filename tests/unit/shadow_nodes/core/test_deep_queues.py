@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shadow_nodes.core.copies import LOG_KEPT_MS
-from shadow_nodes.core.machine import Kind, maintenance, sending
+from shadow_nodes.core.machine import Kind, retention, sending
 from shadow_nodes.core.machine.message_table import READ_AHEAD_BELOW_BYTES
 from shadow_nodes.core.machine.paged_queue import PAGE_MESSAGES
 from shadow_nodes.core.machine.standard import StandardOrder
@@ -76,7 +76,7 @@ def test_a_delayed_message_does_not_make_an_expired_tail_pass_through_the_window
     sending.send(state, Send([Content("young", delay_ms=1_000)]), 1, 1)
     state.settings, entered = Settings(retention_ms=1), list[object]()
     monkeypatch.setattr(StandardOrder, "add", lambda _, message, now_ms: entered.append(message))
-    assert maintenance.expire(state, 2 * DEPTH) == DEPTH
+    assert retention.expire(state, 2 * DEPTH) == DEPTH
     assert (state.message_count, len(entered)) == (1, (DEPTH - STANDARD_WINDOW_MESSAGES) % REFILL_MESSAGES)
 
 

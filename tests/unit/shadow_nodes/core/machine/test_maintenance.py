@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from shadow_nodes.core.machine import Machine, receiving
+from shadow_nodes.core.machine import Machine, redrive
 from shadowq.protocol.commands import (
     Accept,
     Batch,
@@ -227,7 +227,7 @@ def test_a_redrive_finds_dead_letters_behind_many_other_messages(fifo: bool) -> 
 
 
 def test_a_redrive_continues_behind_dead_letters_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receiving, "EXAMINED_PER_REDRIVE_MAX", 2)
+    monkeypatch.setattr(redrive, "EXAMINED_PER_REDRIVE_MAX", 2)
     shard = Shard()
     shard.do(dead_letters(1, 2, 3, 4, 5))
     shard.do(Receive(2))

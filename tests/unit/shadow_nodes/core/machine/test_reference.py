@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from shadow_nodes.core.machine import Kind, Machine, machine, paged_queue, receiving, window
+from shadow_nodes.core.machine import Kind, Machine, machine, paged_queue, receiving, redrive, window
 from shadowq.protocol.commands import (
     Batch,
     Configure,
@@ -89,7 +89,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO_VERSION_2", IN_FLIGHT_MAX)
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO", IN_FLIGHT_MAX)
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_STANDARD", IN_FLIGHT_MAX)
-    monkeypatch.setattr(receiving, "EXAMINED_PER_REDRIVE_MAX", EXAMINED_MAX)
+    monkeypatch.setattr(redrive, "EXAMINED_PER_REDRIVE_MAX", EXAMINED_MAX)
 
 
 def check_summary(subject: Machine, model: machine_reference.Reference, now_ms: int) -> None:

@@ -1,0 +1,52 @@
+"""When a message goes to the dead-letter queue, and how it enters the outbox for that.
+
+Model: a message is *exhausted* after ``maxReceiveCount`` receives. The next receive that meets it dead-letters it. A
+full queue may also evict messages (size.py), and a task may fail for other reasons (tasks/ending.py).
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shadow_nodes.core.machine.message import Message
+from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.task_index import Task
+from shadow_nodes.core.machine.tasks import failures
+from shadowq.protocol import versions
+from shadowq.protocol.commands import Receive
+from shadowq.protocol.tasks import Phase
+
+NEVER_RELEASED = "its retention period ended while it waited for dependencies"
+
+
+def receives_max(state: State) -> int:
+    """0: no limit."""
+    return state.settings.max_receive_count if state.settings.dead_letter_queue else 0
+
+
+def is_exhausted(state: State, receives: int) -> bool:
+    return 0 < receives_max(state) <= receives
+
+
+def move_popped(state: State, command: Receive, message: Message) -> None:
+    state.dead_lettered[id(command)] = state.outbox.next
+    state.move_popped_to_outbox(message, state.settings.dead_letter_queue)
+    if state.version < versions.NONBLOCKING_DEAD_LETTERS:  # the outbox blocks its group
+        state.order.skip_group()
+
+
+def evict(state: State, victim: Message) -> None:
+    dead_letter = state.outbox_message(victim, state.settings.dead_letter_queue, redriven=False)
+    state.drop(victim)
+    state.outbox.put(dead_letter, state.settings.fifo)
+
+
+def put_task(state: State, task: Task, reason: str) -> None:
+    """The caller ends the task."""
+    failure = failures.for_dead_letter(state, task, reason)
+    dead_letter = state.outbox_message(task, state.settings.dead_letter_queue, redriven=False, failure=failure)
+    if task.phase is Phase.BLOCKED and reason == NEVER_RELEASED:  # or it could expire as it arrives
+        dead_letter = replace(dead_letter, sent_ms=state.now_ms)
+    elif task.since_ms != task.sent_ms:  # its delay does not count against the dead-letter queue's retention period
+        dead_letter = replace(dead_letter, sent_ms=min(task.since_ms, state.now_ms))
+    state.outbox.put(dead_letter, state.settings.fifo)
