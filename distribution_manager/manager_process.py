@@ -30,8 +30,7 @@ from distribution_manager.admin.checkup import CheckupApi
 from distribution_manager.admin.drills_api import DrillsApi
 from distribution_manager.admin.health import ManagerHealth
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.admin.node_registry import Nodes
-from distribution_manager.admin.nodes import NodesApi
+from distribution_manager.admin.node_registry import Nodes, NodesApi
 from distribution_manager.admin.outages import HeardPeers
 from distribution_manager.admin.queue_settings import QueueSettingsApi
 from distribution_manager.admin.queues_api import QueuesApi

@@ -20,13 +20,12 @@ from typing import Any
 
 import aiohttp
 
-from shadow_nodes.copy_room import Claim, CopyRoom, Rests
+from shadow_nodes.copy_room import Claim, CopyRoom, RateLimit, Rests
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.machine.rows import check_version
 from shadow_nodes.core.memory_room import needed_bytes
 from shadow_nodes.driver import NodeDriver
 from shadow_nodes.metrics import NodeMetrics
-from shadow_nodes.rate_limit import RateLimit
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.connection_errors import explain
 from shadowq.net.copy_stream import (

@@ -1,4 +1,4 @@
-"""How much of the disk a copy of a queue may take, from another node or from a backup.
+"""How much of the disk a copy of a queue may take, from another node or from a backup, and how fast it may come.
 
 Model: a disk is nearly full below a limit of free space (load_meter.py). A copy stops at half that limit. So a queue
 that has filled its disks still fits onto another disk of that size. On a disk that is nearly full already, a copy may
@@ -8,6 +8,7 @@ Invariant: the disk is measured before each chunk, since other queues write, too
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import takewhile
@@ -92,3 +93,24 @@ class Rests:
         rest_s = min(max((now_s - began_s) * REST_PER_ATTEMPT, REST_SECONDS_MIN), REST_SECONDS_MAX)
         self._until_s[shard] = now_s + rest_s
         return is_news
+
+
+class RateLimit:
+    """Bounds the rate at which this node copies from others, in bytes per second over all copies together.
+
+    Model: ``_free_s`` is the time at which the bytes taken so far fit into the rate. While a copy waits, it does not
+    read, so TCP's flow control makes the source wait too.
+    """
+
+    def __init__(self, bytes_per_second: int) -> None:
+        self._bytes_per_second = bytes_per_second
+        self._free_s = 0.0
+
+    def wait_s(self, size_bytes: int, now_s: float) -> float:
+        """How long to wait until this many more bytes fit into the rate."""
+        self._free_s = max(self._free_s, now_s) + size_bytes / self._bytes_per_second
+        return self._free_s - now_s
+
+    async def take(self, size_bytes: int) -> None:
+        """Waits until this many more bytes fit into the rate."""
+        await asyncio.sleep(self.wait_s(size_bytes, asyncio.get_running_loop().time()))

@@ -21,7 +21,7 @@ from aiohttp import web
 from shadow_nodes.catch_up import CatchUp
 from shadow_nodes.catch_up_routes import ReplicaRoutes
 from shadow_nodes.config import NodeSettings
-from shadow_nodes.copy_room import CopyRoom
+from shadow_nodes.copy_room import CopyRoom, RateLimit
 from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.pending import LinkId
@@ -41,7 +41,6 @@ from shadow_nodes.load_meter import (
 from shadow_nodes.memory_limits import MemoryLimits
 from shadow_nodes.memory_meter import SCARCE_INTERVAL_SECONDS, MemoryMeter
 from shadow_nodes.metrics import InDatabase, NodeMetrics
-from shadow_nodes.rate_limit import RateLimit
 from shadow_nodes.recovery_routes import RecoveryRoutes
 from shadow_nodes.restore_routes import RestoreRoutes
 from shadow_nodes.storage.opening import allow_new_format, in_new_format

@@ -24,11 +24,10 @@ from distribution_manager.admin.outages import answer_in_time
 from distribution_manager.admin.promotion import PromotionApi
 from distribution_manager.admin.regions import RegionsApi
 from distribution_manager.admin.replay import ReplayApi
-from distribution_manager.admin.restored import RestoredApi
+from distribution_manager.admin.restored import RestoredApi, UnlistedApi
 from distribution_manager.admin.server import Call, add_routes, handles
 from distribution_manager.admin.shards_api import ShardsApi
 from distribution_manager.admin.slow_answers import Slowly
-from distribution_manager.admin.unlisted import UnlistedApi
 from distribution_manager.admin.upgrade import UpgradeApi
 from distribution_manager.admin.verdicts import Tally, shown_verdict
 from distribution_manager.core.availability import Judge

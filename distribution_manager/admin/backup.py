@@ -11,16 +11,10 @@ from http import HTTPStatus
 
 from aiohttp import web
 
-from distribution_manager.admin.backup_messages import (
-    LOG_BEGINS_LATER,
-    Access,
-    Catalog,
-    Mark,
-)
+from distribution_manager.admin.backup_messages import LOG_BEGINS_LATER, Access, Catalog, Mark
 from distribution_manager.admin.inspector import Inspector
 from distribution_manager.admin.recovery_survey import survey
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.manager_messages import Verdict

@@ -14,8 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from distribution_manager.access.principals import INTERNAL
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, Errors, handles
+from distribution_manager.admin.server import Call, Errors, RefusalError, handles
 from distribution_manager.admin.transfers import SENDER_ID, Transfers, first_missing_dependency, refuse_reply_to
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.cluster.shard_layout import fixed_shards, places_by_shard
@@ -50,9 +49,7 @@ class BridgeApi:
     async def _queue(self, query: BridgeQuery, *, for_sqs: bool = False) -> QueueMetadata:
         if self._core.env.version < versions.BRIDGES:
             raise RefusalError(409, "a bridge needs cluster version 2: run shadowq upgrade --finish")
-        queue = await self._queues.find_queue(query["queue"])
-        if queue is None:
-            raise NoSuchQueueError(query["queue"])
+        queue = await self._queues.existing_queue(query["queue"])
         if query.get("id", queue.queue_id) != queue.queue_id:
             raise RefusalError(409, f"queue {queue.name} was recreated")
         if for_sqs and not self._queues.knows_retries:

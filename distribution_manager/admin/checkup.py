@@ -22,8 +22,7 @@ from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from distribution_manager.admin.metrics import Metrics
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.core.cluster.clock_offset import OffsetRange
 from distribution_manager.core.cluster.records import NodeRecord

@@ -9,8 +9,7 @@ import asyncio
 import time
 
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.core.cluster.records import Drain, encode_record
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction

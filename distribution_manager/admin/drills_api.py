@@ -13,8 +13,7 @@ from typing import Final
 
 import msgspec
 
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, Errors, handles
+from distribution_manager.admin.server import Call, Errors, RefusalError, handles
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.records import decode_record
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction

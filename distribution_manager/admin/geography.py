@@ -6,8 +6,7 @@ import http
 from collections.abc import Mapping
 from itertools import combinations
 
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, shard_record_key
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.placement.latency_report import effective_ms

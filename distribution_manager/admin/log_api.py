@@ -15,8 +15,7 @@ from aiohttp import web
 
 from distribution_manager.admin.log_reader import LogError, LogReader, MistakeError
 from distribution_manager.admin.log_records import MessageHistory, records
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.shards import named_shard

@@ -14,7 +14,6 @@ import msgspec
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.server import Call, Errors, handles
-from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.cluster.task_attributes import KEEP_ORIGINALS
 from distribution_manager.queues.browser import Job, MessageBrowser, Step
 from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
@@ -54,7 +53,7 @@ class MessagesApi:
     @handles(routes.MESSAGES, _ERRORS)
     async def _page(self, call: Call[MessagesQuery]) -> MessagesPage:
         query = call.query
-        queue, bodies = await self._queue(query["queue"]), query.get("bodies") == "1"
+        queue, bodies = await self._queues.existing_queue(query["queue"]), query.get("bodies") == "1"
         limit = query.get("limit", PAGE_MESSAGES_DEFAULT)
         found, step = await self._browser.page(queue, _filter(query), _start(query), limit, contents=bodies)
         messages = [shown_message(one, bodies=bodies) for one in found]
@@ -65,8 +64,8 @@ class MessagesApi:
         query = call.query
         if "act" not in query or "job" not in query or ("to" in query) != (query["act"] in {"copy", "move"}):
             raise InvalidMessageError("give the parameters act and job; to is for copy and move, which need it")
-        queue = await self._queue(query["queue"])
-        target = await self._queue(query["to"]) if "to" in query else None
+        queue = await self._queues.existing_queue(query["queue"])
+        target = await self._queues.existing_queue(query["to"]) if "to" in query else None
         if target is not None and (target.name == queue.name or target.fifo != queue.fifo):
             raise InvalidMessageError(f"the target must be another {'FIFO' if queue.fifo else 'standard'} queue")
         if target is not None and target.attributes.get(KEEP_ORIGINALS) == "false":
@@ -87,7 +86,7 @@ class MessagesApi:
     @handles(routes.SEND_MESSAGE, _ERRORS)
     async def _send(self, call: Call[MessagesQuery]) -> SentMessage:
         query = call.query
-        new, queue = routes.SEND_MESSAGE.decode_body(call.body), await self._queue(query["queue"])
+        new, queue = routes.SEND_MESSAGE.decode_body(call.body), await self._queues.existing_queue(query["queue"])
         if "job" not in query:
             raise InvalidMessageError("give the parameter job: a random string, the same if you retry the request")
         if queue.fifo and not new.group:
@@ -103,12 +102,6 @@ class MessagesApi:
             return {}
         await self._queues.send_once(queue, content, identity)
         return {"id": message_id(*identity)}
-
-    async def _queue(self, name: str) -> QueueMetadata:
-        queue = await self._queues.find_queue(name)
-        if queue is None:
-            raise NoSuchQueueError(name)
-        return queue
 
 
 def _filter(query: MessagesQuery) -> Filter:

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from distribution_manager.admin.server import Call, Errors, RefusalError, handles
 from distribution_manager.config import NAME_PATTERN
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.records import (
@@ -35,6 +36,9 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Put, Remove, Transaction
 from distribution_manager.driver import ManagerDriver
+from shadowq.admin import routes
+from shadowq.admin.placement import NodeQuery
+from shadowq.admin.route import Empty
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.addresses import parse_peer
 from shadowq.protocol.answers import decode_json
@@ -52,6 +56,12 @@ REGISTRATION_SECONDS = 1.0
 """How often it tries again to write the record of such a node."""
 IDENTITY_SECONDS_MAX: Final = 2.0
 QUEUES_NAMED_MAX: Final = 3
+_ERRORS: Final[Errors] = {
+    UnreadableValueError: None,
+    OutcomeUnknownError: (503, "etcd: {}: try again"),
+    RejectedError: (503, "etcd: {}: try again"),
+    ShadowQError: (409, "{}"),
+}
 
 
 class RefusedError(ShadowQError):
@@ -309,3 +319,24 @@ def _as_announced(known: NodeRecord | None, announcement: Announcement) -> bool:
         announcement.address,
         wanted.incarnation,
     )
+
+
+class NodesApi:
+    """``POST /admin/join``: a node announces itself. ``POST /admin/forget?node=NAME`` removes one."""
+
+    def __init__(self, registry: Nodes) -> None:
+        self._registry = registry
+
+    @handles(routes.JOIN, _ERRORS)
+    async def _join(self, call: Call[Empty]) -> Empty:
+        try:
+            announcement = routes.JOIN.decode_body(call.body)
+        except ProtocolError as error:
+            raise RefusalError(400, f"invalid node registration: {error}") from error
+        await self._registry.join(announcement)
+        return {}
+
+    @handles(routes.FORGET, _ERRORS)
+    async def _forget(self, call: Call[NodeQuery]) -> Empty:
+        await self._registry.forget(call.query["node"])
+        return {}

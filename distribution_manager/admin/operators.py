@@ -18,8 +18,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from distribution_manager.admin.refusal import RefusalError, refusal
-from distribution_manager.admin.server import AnyRoute, Call, find_route, handles
+from distribution_manager.admin.server import AnyRoute, Call, RefusalError, find_route, handles, refusal
 from distribution_manager.core.cluster.records import (
     ROLES,
     OperatorRecord,

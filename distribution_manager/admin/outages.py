@@ -17,8 +17,7 @@ from typing import Final, TypeVar
 import msgspec
 from aiohttp import web
 
-from distribution_manager.admin.refusal import refusal
-from distribution_manager.admin.server import AnyRoute, find_route
+from distribution_manager.admin.server import AnyRoute, find_route, refusal
 from distribution_manager.core.limits import ETCD_ELECTION_MS
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.errors import NoQuorumError

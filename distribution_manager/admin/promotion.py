@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import ShardRecord, shard_record_key
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.owner import ShardOwner

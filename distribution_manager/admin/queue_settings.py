@@ -14,8 +14,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from distribution_manager.access.principals import INTERNAL
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.schedules import running_schedules, schedules_of
 from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
 from distribution_manager.core.manager import ManagerCore

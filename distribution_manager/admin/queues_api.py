@@ -11,8 +11,7 @@ import msgspec
 
 from distribution_manager.admin.activity import NAMED_MAX, ActivityApi, named_queues
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.admin.verdicts import shown_verdict
 from distribution_manager.core.cluster.queue_attributes import DEFAULTS, redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord

@@ -22,8 +22,7 @@ from msgspec.structs import replace
 
 from distribution_manager.admin.inspector import Inspector
 from distribution_manager.admin.recovery_survey import Survey, missing_access, row_of_cuts, survey
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.records import (

@@ -21,8 +21,7 @@ from msgspec.structs import replace
 
 from distribution_manager.admin.log_api import DIGITS_MAX, Write, line_writer, locate
 from distribution_manager.admin.log_reader import LogError, LoggedEntry, LogReader
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.core.manager import ManagerCore

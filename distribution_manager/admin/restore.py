@@ -17,8 +17,7 @@ from msgspec.structs import replace
 from distribution_manager.access.keys import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.backup_messages import Access, LoadAnswer, decode
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, Errors, handles
+from distribution_manager.admin.server import Call, Errors, RefusalError, handles
 from distribution_manager.core.cluster import records
 from distribution_manager.core.cluster.queue_attributes import decode_queue
 from distribution_manager.core.cluster.quorum import quorum

@@ -16,8 +16,7 @@ from distribution_manager.admin.backup_messages import decode
 from distribution_manager.admin.messages_api import shown_message
 from distribution_manager.admin.node_registry import Nodes, RefusedError
 from distribution_manager.admin.recovery import read_cuts
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.records import NodeRecord, decode_record, lost_node_key, queue_id_of
 from distribution_manager.core.manager import ManagerCore

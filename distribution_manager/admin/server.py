@@ -15,10 +15,10 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 from aiohttp import web
 
-from distribution_manager.admin.refusal import RefusalError, refusal
 from distribution_manager.admin.slow_answers import Slowly, answer_slowly
 from shadowq.admin import routes
 from shadowq.admin.route import A, Q, Route
+from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged
 
 S = TypeVar("S")
 AnyRoute = Route[Any, Any, Any]
@@ -104,3 +104,15 @@ def _decode_query(route: AnyRoute, query: Mapping[str, str]) -> Any:
         return msgspec.convert(given, kind, strict=False)
     except msgspec.ValidationError as error:
         raise RefusalError(400, str(error)) from error
+
+
+class RefusalError(Exception):
+    """How the admin API refuses a request. Commands print the text, so it says what to do."""
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+def refusal(status: int, error: str) -> web.Response:
+    return web.json_response({"error": abridged(error, ERROR_CHARACTERS_MAX)}, status=status)

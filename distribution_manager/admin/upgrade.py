@@ -11,8 +11,7 @@ import asyncio
 import http
 
 from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.admin.slow_answers import Slowly
 from distribution_manager.driver import ManagerDriver
 from shadowq.admin import routes

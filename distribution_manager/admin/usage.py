@@ -9,8 +9,7 @@ from __future__ import annotations
 from base64 import b64encode
 from typing import Final
 
-from distribution_manager.admin.refusal import RefusalError
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.usage.ledger import HOURS_KEPT
 from distribution_manager.usage.recorder import Recorder
 from shadowq.admin import routes

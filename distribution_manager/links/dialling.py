@@ -33,10 +33,11 @@ from shadowq.net.link_socket import LinkSocket
 from shadowq.net.name_resolution import Endpoint, Resolver, is_fixed
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.frames import FrameWriter
-from shadowq.protocol.versions import WrongReleaseError
+from shadowq.protocol.versions import OLDEST, WrongReleaseError
 
 Out = TypeVar("Out")
 In = TypeVar("In")
+Own = TypeVar("Own")
 Welcome = TypeVar("Welcome")
 
 BREAKS_KEPT = 1_000
@@ -91,22 +92,26 @@ async def _abort(handshake: aiohttp.ClientWebSocketResponse) -> None:
     await handshake.close()
 
 
-class Dialler(Generic[Out, In, Welcome]):
-    """``decode`` raises ProtocolError. Subclasses make our first message, and check the peer's."""
+class Dialler(Generic[Out, In, Own, Welcome]):
+    """Subclasses make our first message of the greeting ``own``, and check the peer's."""
+
+    _encode: Callable[[list[Out]], bytes]
+    _decode: Callable[[bytes], list[In]]
+    """Raises ProtocolError."""
 
     def __init__(
         self,
-        encode: Callable[[list[Out]], bytes],
-        decode: Callable[[bytes], list[In]],
+        own: Own,
         resolver: Resolver,
         settings: LinkSettings,
         *,
         on_up: Callable[[str, Welcome], None],
         on_messages: Callable[[str, list[In]], None],
         on_down: Callable[[str], None],
+        cluster_version: Callable[[], int] = lambda: OLDEST,
     ) -> None:
-        self._encode = encode
-        self._decode = decode
+        self._own = own
+        self._cluster_version = cluster_version
         self._resolver = resolver
         self._settings = settings
         self._on_up = on_up

@@ -4,8 +4,6 @@ side replies.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from distribution_manager.core.cluster.manager_messages import (
     Greeting,
     ManagerMessage,
@@ -13,43 +11,21 @@ from distribution_manager.core.cluster.manager_messages import (
     encode_manager_frame,
 )
 from distribution_manager.links.dialling import Dialler
-from distribution_manager.links.settings import LinkSettings
-from shadowq.net.name_resolution import Resolver
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.versions import OLDEST, check_peer
+from shadowq.protocol.versions import check_peer
 
 
-class ManagerLinks(Dialler[ManagerMessage, ManagerMessage, Greeting]):
+class ManagerLinks(Dialler[ManagerMessage, ManagerMessage, Greeting, Greeting]):
     """The targets are managers. ``on_messages`` gets Reply and ManagerPong."""
 
-    def __init__(
-        self,
-        greeting: Greeting,
-        resolver: Resolver,
-        settings: LinkSettings,
-        *,
-        on_up: Callable[[str, Greeting], None],
-        on_messages: Callable[[str, list[ManagerMessage]], None],
-        on_down: Callable[[str], None],
-        cluster_version: Callable[[], int] = lambda: OLDEST,
-    ) -> None:
-        super().__init__(
-            encode_manager_frame,
-            decode_manager_frame,
-            resolver,
-            settings,
-            on_up=on_up,
-            on_messages=on_messages,
-            on_down=on_down,
-        )
-        self._own_greeting = greeting
-        self._cluster_version = cluster_version
+    _encode = staticmethod(encode_manager_frame)
+    _decode = staticmethod(decode_manager_frame)
 
     def _first_message(self) -> ManagerMessage:
-        return self._own_greeting
+        return self._own
 
     def _check_welcome(self, peer: str, message: ManagerMessage) -> Greeting:
-        greeting = check_greeting(self._own_greeting, message, self._cluster_version())
+        greeting = check_greeting(self._own, message, self._cluster_version())
         if greeting.manager != peer:
             raise ProtocolError(f"manager {greeting.manager} is at this address")
         return greeting

@@ -80,6 +80,13 @@ class QueueFinder(ShardCalls):
         queue = self._directory.queue(name)
         return await self._look_up_queue(name) if queue is None and is_queue_name(name) else queue
 
+    async def existing_queue(self, name: str) -> QueueMetadata:
+        """Like ``find_queue``, but raises NoSuchQueueError."""
+        queue = await self.find_queue(name)
+        if queue is None:
+            raise NoSuchQueueError(name)
+        return queue
+
     async def _look_up_queue(self, name: str) -> QueueMetadata | None:
         """For a name that this manager's copy of etcd lacks: another manager may just have created the queue."""
         second = int(time.monotonic())

@@ -31,14 +31,7 @@ from typing import NamedTuple
 import msgspec
 
 from shadow_nodes.core.machine.rows import Kind
-from shadow_nodes.core.store_interface import (
-    LogEntry,
-    ReplicaRecord,
-    Row,
-    RowChanges,
-    ShardWrite,
-    StoreIdentity,
-)
+from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, RowChanges, ShardWrite, StoreIdentity
 from shadow_nodes.storage.chunks import RowsByKind, by_kind, first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.log_part import PART_BYTES_MIN, LogPart, Place, as_parts
@@ -113,6 +106,9 @@ _decode = msgspec.msgpack.Decoder(_CommitHead).decode
 
 class LogStore:
     """store_interface.Store. Its errors are those of SqliteStore."""
+
+    can_be_taken_over = False
+    reclaims_by_itself = False
 
     def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None) -> None:
         """Opens the store, or creates it if the directory has none. ``lock``: as for SqliteStore."""
@@ -351,10 +347,6 @@ class LogStore:
         return puts
 
     @property
-    def can_be_taken_over(self) -> bool:
-        return False
-
-    @property
     def next_write_is_long(self) -> bool:
         much = self._unfolded_bytes >= UNFOLDED_BYTES_MAX or len(self._unfolded) >= UNFOLDED_SHARDS_MAX
         return much or self._folded_segment != self._log.newest_segment
@@ -447,10 +439,6 @@ class LogStore:
         return (
             self._fold_soon or self._more_to_remove or self._log.may_give_up_more or self._database.has_space_to_reclaim
         )
-
-    @property
-    def reclaims_by_itself(self) -> bool:
-        return False
 
     def reclaim_space(self) -> bool:
         with self._lock:

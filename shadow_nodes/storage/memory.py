@@ -132,6 +132,11 @@ class _Shard:
 class MemoryStore:
     """Implements store_interface.Store. Raises CorruptError after ``corrupt``, OSError after ``crash`` or ``close``."""
 
+    can_be_taken_over = False
+    next_write_is_long = False
+    has_space_to_reclaim = False
+    reclaims_by_itself = False
+
     def __init__(self, incarnation: str) -> None:
         self._identity = StoreIdentity(incarnation)
         self._shards: dict[ShardKey, _Shard] = {}
@@ -160,22 +165,6 @@ class MemoryStore:
     def write(self, writes: list[ShardWrite], identity: StoreIdentity | None = None) -> None:
         """Raises ValueError if a write does not fit its shard. The store cannot be used any more then."""
         self.finish(self.begin(writes, identity))
-
-    @property
-    def can_be_taken_over(self) -> bool:
-        return False
-
-    @property
-    def next_write_is_long(self) -> bool:
-        return False
-
-    @property
-    def has_space_to_reclaim(self) -> bool:
-        return False
-
-    @property
-    def reclaims_by_itself(self) -> bool:
-        return False
 
     def reclaim_space(self) -> bool:
         self._check_usable()

@@ -94,6 +94,10 @@ class SqliteStore:
 
     layout = Layout()
 
+    can_be_taken_over = False
+    next_write_is_long = False
+    reclaims_by_itself = False
+
     def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None, *, separate_log: bool = False) -> None:
         """Opens the store, or creates it if the directory has none.
 
@@ -232,20 +236,8 @@ class SqliteStore:
         return copy.state.record.checkpoint if copy is not None and copy.number == number else None
 
     @property
-    def can_be_taken_over(self) -> bool:
-        return False
-
-    @property
-    def next_write_is_long(self) -> bool:
-        return False
-
-    @property
     def has_space_to_reclaim(self) -> bool:
         return bool(self._contents.leftovers or self._contents.abandoned or self._spare_pages)
-
-    @property
-    def reclaims_by_itself(self) -> bool:
-        return False
 
     @property
     def reclaiming_waits(self) -> bool:

@@ -20,7 +20,7 @@ import aiohttp
 import pytest
 
 from shadow_nodes.core.machine import Machine
-from shadow_nodes.core.machine.row_reader import StoredRows
+from shadow_nodes.core.machine.rows import StoredRows
 from shadow_nodes.running_mark import refuse_live_copy
 from shadow_nodes.storage.copying import read_store
 from shadow_nodes.storage.data_directory import (

@@ -116,11 +116,6 @@ class SignalReading(msgspec.Struct, frozen=True):
     threshold: float
     over_ms: int
 
-    @property
-    def foreseen(self) -> bool:
-        """Whether only the forecast is over the threshold."""
-        return self.value < self.threshold
-
     def __str__(self) -> str:
         ahead = f", {self.forecast:.4g} ahead" if self.forecast else ""
         return f"{self.signal} {self.value:.4g}{ahead}, threshold {self.threshold:.4g}, over for {self.over_ms} ms"

@@ -3,7 +3,7 @@
 Model: nodes say which shards they hold (shard_lists.py). A queue is unlisted if etcd has neither its record nor a
 tombstone. Nodes may know a new queue before this manager hears of it, so a queue counts only if it is still unlisted at
 a second look.
-Invariant: nothing is changed here. Such a queue may have been deleted, so an operator decides (admin/unlisted.py).
+Invariant: nothing is changed here. Such a queue may have been deleted, so an operator decides (admin/restored.py).
 """
 
 from __future__ import annotations

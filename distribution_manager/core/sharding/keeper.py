@@ -1,6 +1,6 @@
 """Adds, opens and closes the shards of the standard queues whose home shard this manager owns.
 
-Model: a *round* asks all shards of a queue for their summaries, and then takes one step (steps.py). Only the queue's
+Model: a *round* asks all shards of a queue for their summaries, and then takes one step (demand.py). Only the queue's
 record says how far a change has come, so the next owner goes on with it.
 Invariant: nothing is written unless the home shard's log has the present layout, and etcd still has the record with
 which the round began.
@@ -36,10 +36,9 @@ from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.change_reasons import NO_ETCD
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard_scan import ShardScan
-from distribution_manager.core.sharding.demand import Demand
+from distribution_manager.core.sharding.demand import Demand, choose_open, has_layout, next_state
 from distribution_manager.core.sharding.planner import Planner
 from distribution_manager.core.sharding.recalling import copy_bars
-from distribution_manager.core.sharding.steps import choose_open, has_layout, next_state
 from shadowq.protocol.commands import Readiness, Result, ShardKey, Summary, Watch
 
 

@@ -16,8 +16,7 @@ from operator import attrgetter
 
 import msgspec
 
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.rows import Kind, RowReader
 from shadow_nodes.core.store_interface import RowChanges
 from shadowq.protocol.commands import FINGERPRINT_BYTES, Items, Refusal, Sent, Value, fingerprints
 from shadowq.protocol.limits import CALL_LOG_BYTES_MAX, KIB, RETRY_WINDOW_MS

@@ -16,12 +16,12 @@ from shadow_nodes.core.machine import kept_results
 from shadow_nodes.core.machine.call_log import CallLog
 from shadow_nodes.core.machine.dedup_window import Attempt, Bar, Duplicate
 from shadow_nodes.core.machine.outbox import Outbox
-from shadow_nodes.core.machine.row_reader import RowReader
 from shadow_nodes.core.machine.rows import (
     READ_ON_DEMAND,
     AcceptedRow,
     HeaderRow,
     Kind,
+    RowReader,
     SessionRow,
     StampedRow,
     check_version,

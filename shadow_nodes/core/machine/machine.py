@@ -34,7 +34,7 @@ from shadow_nodes.core.machine.digest import digest
 from shadow_nodes.core.machine.head import head_ms
 from shadow_nodes.core.machine.redrive import redrive
 from shadow_nodes.core.machine.restore import restore
-from shadow_nodes.core.machine.row_reader import NoRows, RowReader
+from shadow_nodes.core.machine.rows import NoRows, RowReader
 from shadow_nodes.core.machine.send_run import SendRun, plain_send
 from shadow_nodes.core.machine.sessions import SessionState
 from shadow_nodes.core.machine.state import State

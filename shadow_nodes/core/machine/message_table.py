@@ -21,8 +21,7 @@ from msgspec.structs import force_setattr
 
 from shadow_nodes.core.machine.message import FRESH, Delivery, Message, Past, counted_bytes
 from shadow_nodes.core.machine.order import Container
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import Kind, Page
+from shadow_nodes.core.machine.rows import Kind, Page, RowReader
 from shadowq.protocol.commands import Content, memory_bytes
 from shadowq.protocol.limits import MIB
 

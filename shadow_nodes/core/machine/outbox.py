@@ -23,8 +23,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine.row_reader import NoRows, RowReader
-from shadow_nodes.core.machine.rows import Kind, encode
+from shadow_nodes.core.machine.rows import Kind, NoRows, RowReader, encode
 from shadow_nodes.core.machine.stored_content import StoredContent, size_of, stored, whole
 from shadow_nodes.core.store_interface import LateRow, RowChanges
 from shadowq.protocol import versions

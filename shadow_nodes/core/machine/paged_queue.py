@@ -12,8 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from shadow_nodes.core.machine.message import Message
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import Kind, Page, decode_page, encode, message_from, message_row
+from shadow_nodes.core.machine.rows import Kind, Page, RowReader, decode_page, encode, message_from, message_row
 from shadow_nodes.core.store_interface import RowChanges
 from shadowq.protocol.errors import UnreadableError
 

@@ -7,12 +7,13 @@ them. Random session ids are too large for that, so they are inside the rows.
 from __future__ import annotations
 
 import enum
+from typing import NamedTuple, Protocol
 
 import msgspec
 
 from shadow_nodes.core.machine.consumer_load import ConsumerLoad
 from shadow_nodes.core.machine.message import FRESH, Delivery, Message, Past
-from shadow_nodes.core.store_interface import Row
+from shadow_nodes.core.store_interface import Row, Store
 from shadowq.protocol.commands import (
     NO_QUEUE_RECORD,
     NO_REPLICA_SET,
@@ -28,11 +29,15 @@ from shadowq.protocol.commands import (
     ReplicaSet,
     Sent,
     Settings,
+    ShardKey,
     Statuses,
     Value,
 )
 from shadowq.protocol.errors import UnreadableError
+from shadowq.protocol.limits import KIB
 from shadowq.protocol.versions import NEWEST, OLDEST
+
+READ_AHEAD_BYTES_MAX = 256 * KIB
 
 
 class Kind(enum.IntEnum):
@@ -265,3 +270,39 @@ def message_from(key: int, row: MessageRow) -> Message:
         row.past,
         row.size_bytes,
     )
+
+
+class RowReader(Protocol):
+    """How a state machine reads those rows of its checkpoint that it does not keep in memory."""
+
+    def read(self, kind: int, key: int) -> bytes:
+        """A row that must exist. Raises CorruptError, UnreadableError, OSError."""
+
+    def read_ahead(self, kind: int, keys: list[int]) -> dict[int, bytes]:
+        """Some of these rows, the first ones first."""
+
+
+class StoredRows(NamedTuple):
+    """The rows of one shard in a store."""
+
+    store: Store
+    shard: ShardKey
+
+    def read(self, kind: int, key: int) -> bytes:
+        value = self.store.read_row(self.shard, kind, key)
+        if value is None:
+            raise UnreadableError(f"shard {self.shard}: row ({kind}, {key}) is not in the store")
+        return value
+
+    def read_ahead(self, kind: int, keys: list[int]) -> dict[int, bytes]:
+        return self.store.read_ahead(self.shard, kind, keys, READ_AHEAD_BYTES_MAX)
+
+
+class NoRows:
+    """For a machine that makes no checkpoints, and so keeps everything in memory."""
+
+    def read(self, kind: int, key: int) -> bytes:
+        raise UnreadableError(f"row ({kind}, {key}) was not kept: this machine has no store")
+
+    def read_ahead(self, kind: int, keys: list[int]) -> dict[int, bytes]:
+        return {}

@@ -24,8 +24,7 @@ from shadow_nodes.core.machine.message import Message, Past
 from shadow_nodes.core.machine.message_table import MessageTable
 from shadow_nodes.core.machine.order import Order
 from shadow_nodes.core.machine.outbox import Accepted, Outbox
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import IndexRow, RetriesRow, TailRow
+from shadow_nodes.core.machine.rows import IndexRow, RetriesRow, RowReader, TailRow
 from shadow_nodes.core.machine.sessions import Sessions
 from shadow_nodes.core.machine.standard import StandardOrder
 from shadow_nodes.core.machine.stored_content import LARGE_BYTES, StoredContent, size_of, stored

@@ -12,8 +12,7 @@ from itertools import chain
 
 from shadow_nodes.core.machine.message import Message
 from shadow_nodes.core.machine.paged_queue import PagedQueue
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import Kind, Page, TailRow
+from shadow_nodes.core.machine.rows import Kind, Page, RowReader, TailRow
 from shadow_nodes.core.store_interface import RowChanges
 
 

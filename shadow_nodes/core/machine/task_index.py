@@ -12,8 +12,7 @@ import msgspec
 
 from shadow_nodes.core.machine.consumer_load import ConsumerLoad
 from shadow_nodes.core.machine.message import Message
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import IndexRow, Kind
+from shadow_nodes.core.machine.rows import IndexRow, Kind, RowReader
 from shadow_nodes.core.machine.tree import PAGE_ITEMS_MAX, K, Page, Pages, Tree, V
 from shadowq.protocol.tasks import Failure, Phase, Status
 

@@ -16,8 +16,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import Kind, encode
+from shadow_nodes.core.machine.rows import Kind, RowReader, encode
 from shadow_nodes.core.store_interface import RowChanges
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import KIB

@@ -37,6 +37,12 @@ class PostgresStore:
     ``mark_dir``: None while the store is a copy in the making. ``writes_min``: the count of its first transaction.
     """
 
+    can_be_taken_over = True
+    """The database's lock ends with a connection, not with the process."""
+    next_write_is_long = True
+    """Any write may have to wait for a failover."""
+    reclaims_by_itself = True
+
     def __init__(
         self, database: Database, catalog: Catalog, mark_dir: Path | None, *, writes_min: int, size_bytes: int
     ) -> None:
@@ -108,16 +114,6 @@ class PostgresStore:
     def set_phase(self, phase: Phase) -> None:
         with self._transaction() as changes:
             changes.add("UPDATE shadowq.store SET phase = $1", phase.value)
-
-    @property
-    def can_be_taken_over(self) -> bool:
-        """The database's lock ends with a connection, not with the process."""
-        return True
-
-    @property
-    def next_write_is_long(self) -> bool:
-        """Any write may have to wait for a failover."""
-        return True
 
     # --- reading ---------------------------------------------------------------------------------------------------
 
@@ -205,10 +201,6 @@ class PostgresStore:
     @property
     def has_space_to_reclaim(self) -> bool:
         return bool(self._catalog.garbage)
-
-    @property
-    def reclaims_by_itself(self) -> bool:
-        return True
 
     def reclaim_space(self) -> bool:
         """Writes do not wait while it looks for the next page, which may lie behind millions of dead rows."""

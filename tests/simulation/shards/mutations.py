@@ -33,10 +33,10 @@ SHARD_MUTATIONS = (
         "            return answered(request, verdict, result, summary)\n            refused = ",
         "calm-shards",
     ),
-    _fault("S2, idle while messages are in flight", "sharding/steps", "not (summary.held or", "not (summary.ready or"),
+    _fault("S2, idle while messages are in flight", "sharding/demand", "not (summary.held or", "not (summary.ready or"),
     _fault(
         "S2, idle before its log has the layout",
-        "sharding/steps",
+        "sharding/demand",
         "if not has_layout(queue, queue.shard(number), summary):",
         "if False:",
     ),
@@ -52,7 +52,7 @@ SHARD_MUTATIONS = (
     ),
     _fault("S5, empty though all shards are silent", "sharding/dispatcher", "default=0)", "default=self._tickets)"),
     _fault(
-        "an idle shard opens at once", "sharding/steps", 'return "closed" if wanted or', 'return "open" if wanted or'
+        "an idle shard opens at once", "sharding/demand", 'return "closed" if wanted or', 'return "open" if wanted or'
     ),
     _fault(
         "closed shards are not read",

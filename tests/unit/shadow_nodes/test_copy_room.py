@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.copy_room import FORGET_SECONDS, REST_SECONDS_MAX, REST_SECONDS_MIN, CopyRoom, Rests
+from shadow_nodes.copy_room import FORGET_SECONDS, REST_SECONDS_MAX, REST_SECONDS_MIN, CopyRoom, RateLimit, Rests
 from shadow_nodes.load_meter import DiskSpace
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
@@ -45,3 +45,11 @@ def test_a_long_attempt_gets_a_long_rest_and_only_the_first_is_news(took_s: floa
     later_s = rest_s + REST_SECONDS_MIN + FORGET_SECONDS
     assert rests.begin("b", later_s, later_s)
     assert list(rests._until_s) == ["b"]
+
+
+def test_copies_share_the_rate_and_idle_time_is_not_saved_up() -> None:
+    rate_limit = RateLimit(1_000)
+    assert rate_limit.wait_s(500, 10.0) == 0.5
+    assert rate_limit.wait_s(500, 10.0) == 1.0  # another copy at the same time
+    assert rate_limit.wait_s(250, 10.5) == 0.75
+    assert rate_limit.wait_s(125, 60.0) == 0.125

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes import former_files, running_mark
+from shadow_nodes import running_mark
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
 from shadow_nodes.running_mark import RunningMark, refuse_live_copy
 from shadow_nodes.storage import witness
@@ -267,19 +267,19 @@ def test_files_from_two_moments_of_the_last_second(
 
 @each_copier
 def test_a_copy_of_the_former_release_while_it_runs(writer: Writer, tmp_path: Path, copier: str) -> None:
-    if not former_files._born_ns(writer.data):
+    if not running_mark._born_ns(writer.data):
         pytest.skip("this file system does not tell when files were created")
     kept = copy(writer.data, tmp_path / "kept", copier)
     assert not is_accepted(kept)
     for name in (MARK, WAL):  # as the error advises, some time later
-        os.utime(kept / name, ns=(0, former_files._born_ns(kept / name) + former_files.MARK_COPIED_NS_MAX))
+        os.utime(kept / name, ns=(0, running_mark._born_ns(kept / name) + running_mark.MARK_COPIED_NS_MAX))
     assert is_accepted(kept)
     writer.store.close()
     assert is_accepted(copy(writer.data, tmp_path / "stopped", copier))
 
 
 def test_originals_of_the_former_release_after_a_crash_and_a_chown(writer: Writer) -> None:
-    while (writer.data / WAL).stat().st_mtime_ns <= former_files._born_ns(writer.data / WAL):
+    while (writer.data / WAL).stat().st_mtime_ns <= running_mark._born_ns(writer.data / WAL):
         writer.write(0)  # a node takes longer than a tick of the kernel's clock to start
     writer.crash()
     assert is_accepted(chown(writer.data))
@@ -290,7 +290,7 @@ def test_originals_of_the_former_release_whose_clock_was_ahead_at_first(
     writer: Writer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     writer.crash()
-    monkeypatch.setattr(former_files, "_born_ns", lambda _: time.time_ns() + 3_600 * 10**9)
+    monkeypatch.setattr(running_mark, "_born_ns", lambda _: time.time_ns() + 3_600 * 10**9)
     assert is_accepted(writer.data)
 
 
@@ -360,7 +360,7 @@ def test_a_database_of_the_former_release_that_is_older_than_its_log(
     writer: Writer, monkeypatch: pytest.MonkeyPatch, has_mark: bool
 ) -> None:
     """The store would open, and vote, long before it finds that out."""
-    monkeypatch.setattr(former_files, "_born_ns", lambda _: 0)
+    monkeypatch.setattr(running_mark, "_born_ns", lambda _: 0)
     if has_mark:
         writer.mark()
     monkeypatch.setattr(witness, "_outdate_copies", lambda *_: None)

@@ -8,8 +8,7 @@ from distribution_manager.core.cluster.records import QueueMetadata, node_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.placement import NotEnoughRegionsError
 from distribution_manager.core.placement.promoter import PromotionConfig
-from distribution_manager.core.sharding.demand import Demand
-from distribution_manager.core.sharding.steps import choose_open
+from distribution_manager.core.sharding.demand import Demand, choose_open
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
 from tests.cluster.sharded_world import ShardedWorld, bodies
 

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import Kind, bars, call_log
-from shadow_nodes.core.machine.row_reader import NoRows
+from shadow_nodes.core.machine.rows import NoRows
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,
     UNNUMBERED,
