@@ -18,10 +18,10 @@ from pathlib import Path
 
 from benchmarks.measuring import python_build
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
+from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.postgres.location import NodeName
 from shadow_nodes.storage.postgres.opening import open_or_replace
-from shadow_nodes.storage.sqlite import SqliteStore
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.node_messages import Position, Token
 from tests.postgres_server import PostgresServer, programs

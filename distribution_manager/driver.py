@@ -197,7 +197,7 @@ class ManagerDriver:
         self.links.managers.set_targets(self._managers)
 
     def introduce(self, node: str, address: str) -> None:
-        """Dials a node that etcd may not know yet (admin/node_registry.py)."""
+        """Dials a node that etcd may not know yet (admin/cluster/node_registry.py)."""
         if self._introduced.get(node) != address:
             self._introduced[node] = address
             self._update_links()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 
-from distribution_manager.core.cluster.directory import Unreadable
 from distribution_manager.core.events import (
     EtcdSplitChanged,
     Event,
@@ -25,6 +24,7 @@ from distribution_manager.core.events import (
     ShardLost,
     StoreSetBack,
 )
+from distribution_manager.core.metadata.etcd_cache import Unreadable
 from shadowq.now import utc_text
 
 log = logging.getLogger(__name__)

@@ -23,22 +23,22 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.access.role_sessions import RoleSessions
 from distribution_manager.access.roles import read_roles_file
 from distribution_manager.admin.access_keys import AccessKeysApi
-from distribution_manager.admin.activity import ActivityApi
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.backup import BackupApi
-from distribution_manager.admin.checkup import CheckupApi
-from distribution_manager.admin.drills_api import DrillsApi
-from distribution_manager.admin.health import ManagerHealth
-from distribution_manager.admin.metrics import Metrics
-from distribution_manager.admin.node_registry import Nodes, NodesApi
+from distribution_manager.admin.cluster.node_registry import Nodes, NodesApi
+from distribution_manager.admin.disasters.backup import BackupApi
+from distribution_manager.admin.disasters.recovery import RecoveryApi
+from distribution_manager.admin.disasters.restore import RestoreApi
+from distribution_manager.admin.disasters.salvage import SalvageApi
+from distribution_manager.admin.monitoring.activity import ActivityApi
+from distribution_manager.admin.monitoring.doctor import CheckupApi
+from distribution_manager.admin.monitoring.drills_api import DrillsApi
+from distribution_manager.admin.monitoring.health import ManagerHealth
+from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.requests_api import RequestsApi
+from distribution_manager.admin.monitoring.usage import UsageApi
 from distribution_manager.admin.outages import HeardPeers
-from distribution_manager.admin.queue_settings import QueueSettingsApi
-from distribution_manager.admin.queues_api import QueuesApi
-from distribution_manager.admin.recovery import RecoveryApi
-from distribution_manager.admin.requests_api import RequestsApi
-from distribution_manager.admin.restore import RestoreApi
-from distribution_manager.admin.salvage import SalvageApi
-from distribution_manager.admin.usage import UsageApi
+from distribution_manager.admin.queues.queue_settings import QueueSettingsApi
+from distribution_manager.admin.queues.queues_api import QueuesApi
 from distribution_manager.config import ManagerConfig
 from distribution_manager.console.server import Console
 from distribution_manager.coordination.etcd import EtcdCoordination

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.config import ManagerConfig
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.manager import CoreConfig

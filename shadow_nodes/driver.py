@@ -21,10 +21,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol
 
-from shadow_nodes.core.copies import Pull, SnapshotLoad
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.node import NodeBatch, NodeCore
 from shadow_nodes.core.pending import LinkId, Outgoing
+from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import ShardWrite
 from shadow_nodes.writer_thread import WriterThread
 from shadowq.clock import Clock

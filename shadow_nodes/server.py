@@ -18,19 +18,8 @@ from functools import partial
 import msgspec
 from aiohttp import web
 
-from shadow_nodes.catch_up import CatchUp
-from shadow_nodes.catch_up_routes import ReplicaRoutes
-from shadow_nodes.config import NodeSettings
-from shadow_nodes.copy_room import CopyRoom, RateLimit
-from shadow_nodes.core.copies import Pull
-from shadow_nodes.core.node import NodeConfig, NodeCore
-from shadow_nodes.core.pending import LinkId
-from shadow_nodes.core.store_interface import Store
-from shadow_nodes.deprecated import deprecated_gauges
-from shadow_nodes.driver import NodeDriver
-from shadow_nodes.health import NodeHealth
-from shadow_nodes.joining import Joining
-from shadow_nodes.load_meter import (
+from shadow_nodes.capacity.copy_limits import CopyRoom, RateLimit
+from shadow_nodes.capacity.disk_and_cpu_meter import (
     LOAD_INTERVAL_SECONDS,
     DiskSpace,
     LoadMeter,
@@ -38,13 +27,24 @@ from shadow_nodes.load_meter import (
     space_of_database,
     space_of_directory,
 )
-from shadow_nodes.memory_limits import MemoryLimits
-from shadow_nodes.memory_meter import SCARCE_INTERVAL_SECONDS, MemoryMeter
+from shadow_nodes.capacity.memory_limits import MemoryLimits
+from shadow_nodes.capacity.memory_meter import SCARCE_INTERVAL_SECONDS, MemoryMeter
+from shadow_nodes.config import NodeSettings
+from shadow_nodes.core.node import NodeConfig, NodeCore
+from shadow_nodes.core.pending import LinkId
+from shadow_nodes.core.replica_catch_up import Pull
+from shadow_nodes.core.store_interface import Store
+from shadow_nodes.deprecated import deprecated_gauges
+from shadow_nodes.driver import NodeDriver
+from shadow_nodes.health import NodeHealth
+from shadow_nodes.joining import Joining
 from shadow_nodes.metrics import InDatabase, NodeMetrics
-from shadow_nodes.recovery_routes import RecoveryRoutes
-from shadow_nodes.restore_routes import RestoreRoutes
+from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.opening import allow_new_format, in_new_format
-from shadow_nodes.storage.sqlite import SqliteStore
+from shadow_nodes.transfer.catch_up import CatchUp
+from shadow_nodes.transfer.catch_up_routes import ReplicaRoutes
+from shadow_nodes.transfer.recovery_routes import RecoveryRoutes
+from shadow_nodes.transfer.restore_routes import RestoreRoutes
 from shadowq.net.certificates import Certificates, client_tls, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import HealthListener, health_answer

@@ -12,10 +12,10 @@ from typing import Final
 
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
+from shadowq_dev.account_region import Home
 from shadowq_dev.clock import MovableClock
 from shadowq_dev.cluster import Cluster
 from shadowq_dev.declared_queues import DeclaredQueues, joined
-from shadowq_dev.home import Home
 from shadowq_dev.settings import Settings
 from shadowq_dev.storage import directory_of, stored_homes
 

@@ -15,7 +15,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.queues.service import QueueService
 from shadowq.protocol.errors import ConfigError, RejectedError
 from shadowq.quoting import excerpt
-from shadowq_dev.home import Home
+from shadowq_dev.account_region import Home
 
 log = logging.getLogger(__name__)
 

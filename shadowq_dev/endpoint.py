@@ -24,8 +24,8 @@ from distribution_manager.frontends.http.messages import Headers, HttpRequest, H
 from distribution_manager.frontends.sqs.config import SqsConfig
 from shadowq.protocol.errors import ConfigError
 from shadowq.quoting import excerpt
+from shadowq_dev.account_region import Home, caller_home, home_in_url, queue_home
 from shadowq_dev.clusters import Clusters
-from shadowq_dev.home import Home, caller_home, home_in_url, queue_home
 from shadowq_dev.messages_page import MESSAGES, as_page, question_of, queue_name_of
 from shadowq_dev.settings import Settings
 from shadowq_dev.sts import answer_sts, is_for_sts

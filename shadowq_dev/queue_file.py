@@ -17,16 +17,16 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from distribution_manager.core.cluster.schedules import SCHEDULE_PREFIX
-from distribution_manager.core.cluster.task_attributes import TASK_ATTRIBUTES, is_task_attribute
+from distribution_manager.core.queue_config.schedules import SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES, is_task_attribute
 from distribution_manager.queues.attribute_validation import SETTABLE
 from distribution_manager.queues.tags import is_own_tag
-from distribution_manager.queues.texts import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol.errors import ConfigError
 from shadowq.quoting import excerpt
 from shadowq.text_files import TextFileError, parse_toml, read_text, suggestion
+from shadowq_dev.account_region import home_in_arn
 from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, log
-from shadowq_dev.home import home_in_arn
 
 ELASTICMQ: Final = (".conf", ".hocon")
 NAMES: Final = ("tags", *sorted(SETTABLE | TASK_ATTRIBUTES))

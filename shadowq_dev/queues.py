@@ -21,13 +21,13 @@ from distribution_manager.queues.errors import InvalidRedriveError
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.queues.results import Message
 from distribution_manager.queues.service import QueueService
-from distribution_manager.queues.texts import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name
 from shadow_nodes.core.node import NodeCore
 from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import Phase
+from shadowq_dev.account_region import Home, home_in_arn
 from shadowq_dev.declared_queues import DeclaredQueue, create_declared
-from shadowq_dev.home import Home, home_in_arn
 
 
 class Queues(QueueService):

@@ -14,8 +14,8 @@ from typing import Final
 from shadowq.protocol.addresses import Address, parse_address
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import about
+from shadowq_dev.account_region import ACCOUNT, REGION, Home
 from shadowq_dev.declared_queues import DeclaredQueue, joined
-from shadowq_dev.home import ACCOUNT, REGION, Home
 from shadowq_dev.queue_file import read_queue_file
 
 HOST: Final = "127.0.0.1"

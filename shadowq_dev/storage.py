@@ -18,7 +18,7 @@ from shadow_nodes.storage.memory import MemoryStore
 from shadowq import disk
 from shadowq.private_files import make_private
 from shadowq.protocol.errors import ConfigError, OutcomeUnknownError, ShadowQError
-from shadowq_dev.home import Home
+from shadowq_dev.account_region import Home
 
 RECORDS: Final = "records.db"
 
@@ -53,7 +53,7 @@ class DiskStorage:
 
     def __init__(self, data: Path) -> None:
         """Raises ConfigError. Nothing was changed then."""
-        from shadow_nodes.storage.sqlite import SqliteStore  # noqa: PLC0415 - slow, and seldom needed
+        from shadow_nodes.storage.database.sqlite import SqliteStore  # noqa: PLC0415 - slow, and seldom needed
 
         self.records = MemoryCluster()
         try:

@@ -1,7 +1,7 @@
 """Plans and carries out a recovery through the managers, and exports what a given-up store holds.
 
 Model: every manager is asked for its plan, since one that is cut off takes the others for lost. The manager that knows
-most does the work (distribution_manager/admin/recovery.py).
+most does the work (distribution_manager/admin/disasters/recovery.py).
 Invariant: no node is given up that any manager in the operator's reach can reach.
 """
 

@@ -10,31 +10,31 @@ from typing import cast
 
 from aiohttp import web
 
-from distribution_manager.admin.balance import BalanceApi
-from distribution_manager.admin.bridge import BridgeApi
-from distribution_manager.admin.draining import DrainApi
-from distribution_manager.admin.geography import GeographyApi
-from distribution_manager.admin.health import ManagerHealth
+from distribution_manager.admin.cluster.draining import DrainApi
+from distribution_manager.admin.cluster.explain_placement import GeographyApi
+from distribution_manager.admin.cluster.promotion import PromotionApi
+from distribution_manager.admin.cluster.rebalance import BalanceApi
+from distribution_manager.admin.cluster.upgrade import UpgradeApi
+from distribution_manager.admin.disasters.rollbacks import RestoredApi, UnlistedApi
 from distribution_manager.admin.inspector import INSPECT_SHARDS_MAX, Inspector
-from distribution_manager.admin.log_api import LogApi
-from distribution_manager.admin.messages_api import MessagesApi
-from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.monitoring.availability_counts import Tally, shown_verdict
+from distribution_manager.admin.monitoring.health import ManagerHealth
+from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.regions import RegionsApi
+from distribution_manager.admin.operation_log.log_api import LogApi
+from distribution_manager.admin.operation_log.replay import ReplayApi
 from distribution_manager.admin.operators import Operators
 from distribution_manager.admin.outages import answer_in_time
-from distribution_manager.admin.promotion import PromotionApi
-from distribution_manager.admin.regions import RegionsApi
-from distribution_manager.admin.replay import ReplayApi
-from distribution_manager.admin.restored import RestoredApi, UnlistedApi
+from distribution_manager.admin.queues.bridge import BridgeApi
+from distribution_manager.admin.queues.messages_api import MessagesApi
+from distribution_manager.admin.queues.shards_api import ShardsApi
 from distribution_manager.admin.server import Call, add_routes, handles
-from distribution_manager.admin.shards_api import ShardsApi
 from distribution_manager.admin.slow_answers import Slowly
-from distribution_manager.admin.upgrade import UpgradeApi
-from distribution_manager.admin.verdicts import Tally, shown_verdict
-from distribution_manager.core.availability import Judge
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
-from distribution_manager.core.cluster.shard_layout import is_asynchronous
-from distribution_manager.core.cluster.task_attributes import COPY_TO, LIMITS, subscribers_of
+from distribution_manager.core.health.queue_availability import Judge
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, LIMITS, subscribers_of
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.browser import MessageBrowser
 from distribution_manager.queues.service import QueueService

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from math import inf
 
 from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, PeerClock, agreed_offset
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import FailureDetector
+from distribution_manager.core.cluster.link_events import News
 from distribution_manager.core.cluster.manager_messages import ManagerMessage
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
@@ -22,8 +22,8 @@ from distribution_manager.core.commit_notices import CommitNotices
 from distribution_manager.core.events import Event, OwnerEvent
 from distribution_manager.core.idleness import Idleness
 from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
-from distribution_manager.core.news import News
-from distribution_manager.core.recent_calls import RecentCalls
+from distribution_manager.core.metadata.etcd_cache import Directory
+from distribution_manager.core.resend_detector import RecentCalls
 from distribution_manager.core.timers import Timers
 from shadowq.now import Now
 from shadowq.protocol import versions

@@ -6,8 +6,8 @@ import enum
 
 import msgspec
 
-from distribution_manager.core.cluster.directory import Unreadable
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.core.metadata.etcd_cache import Unreadable
 from shadowq.protocol.commands import OutboxMessage, ShardKey
 
 
@@ -133,13 +133,13 @@ class QueueRecordRestored(msgspec.Struct, frozen=True):
 
 
 class QueuesUnlisted(msgspec.Struct, frozen=True):
-    """Nodes hold ``count`` queues that etcd lacks (restored/unlisted_queues.py)."""
+    """Nodes hold ``count`` queues that etcd lacks (recovery/unlisted_queues.py)."""
 
     count: int
 
 
 class RecoveryNoticed(msgspec.Struct, frozen=True):
-    """A store or this manager's etcd is from before a recovery (restored/recoveries.py). ``text`` says what to do."""
+    """A store or this manager's etcd is from before a recovery (recovery_fencing.py). ``text`` says what to do."""
 
     text: str
 
@@ -151,7 +151,7 @@ class LayoutChanged(msgspec.Struct, frozen=True):
 
 
 class EtcdSplitChanged(msgspec.Struct, frozen=True):
-    """``text``: which managers use another etcd (restored/etcd_split.py); "" if none is heard any more."""
+    """``text``: which managers use another etcd (recovery/etcd_split_brain.py); "" if none is heard any more."""
 
     text: str
 
@@ -164,7 +164,7 @@ class RevocationCopied(msgspec.Struct, frozen=True):
 
 
 class ReachChanged(msgspec.Struct, frozen=True):
-    """``cut_off``: why this manager is cut off (reach.py); "" if it no longer is."""
+    """``cut_off``: why this manager is cut off (partition_detector.py); "" if it no longer is."""
 
     cut_off: str
 

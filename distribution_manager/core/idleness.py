@@ -7,9 +7,9 @@ full pace.
 
 from __future__ import annotations
 
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import FailureDetector
 from distribution_manager.core.limits import IDLE_AFTER_MS
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.shard_scan import IDLE_SHARDS_PER_TICK, SHARDS_PER_TICK
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 

@@ -68,14 +68,14 @@ TOMBSTONE_KEPT_MS_MIN = 3_600_000
 JOB_KEPT_MS = 30 * 24 * 3_600_000
 """For this long after its last message, an operator's send, copy, release or replay can be resumed without repeats."""
 SOURCES_CHECK_MS = 3_600_000
-"""How often owners look for sources that their shards can forget (restored/gone_sources.py)."""
+"""How often owners look for sources that their shards can forget (recovery/source_cleanup.py)."""
 
 # --- many shards ---------------------------------------------------------------------------------------------------
 
 TIMERS_PER_TURN_MAX = 200
 """Further timers that are due wait for the next turn. Links and clients are served in between."""
 IDLE_OWNERS_TOLD_MAX = 25
-"""Idle owners that read the news at one tick (news.py). Each transaction under way makes it one less."""
+"""Idle owners that read the news at one tick (link_events.py). Each transaction under way makes it one less."""
 ADOPTIONS_MAX = 10
 """Takeovers under way that no request has asked for. Each takes milliseconds of processor time from clients."""
 ADOPTION_SLOT_MS = 10_000

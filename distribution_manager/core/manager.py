@@ -13,8 +13,6 @@ from typing import get_args
 
 import msgspec
 
-from distribution_manager.core.availability import Judge
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import NodeLink
 from distribution_manager.core.cluster.manager_messages import (
     NO_ORIGIN,
@@ -33,9 +31,7 @@ from distribution_manager.core.cluster.manager_messages import (
     Withdraw,
 )
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, shard_record_key, shards_of
-from distribution_manager.core.cluster.schedules import SCHEDULE_PREFIX
 from distribution_manager.core.environment import ConnectionId, Environment, Work
-from distribution_manager.core.etcd_loss import EtcdLoss
 from distribution_manager.core.events import (
     OutboxRead,
     OwnerEvent,
@@ -49,39 +45,43 @@ from distribution_manager.core.events import (
     ShardLost,
     TombstoneMet,
 )
+from distribution_manager.core.health.etcd_loss import EtcdLoss
+from distribution_manager.core.health.health_reports import Views
+from distribution_manager.core.health.heartbeats import Pulses
+from distribution_manager.core.health.owner_search import OwnerSearch
+from distribution_manager.core.health.partition_detector import Reach
+from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.outbox_delivery import deliver
-from distribution_manager.core.owner_search import OwnerSearch
 from distribution_manager.core.ownership import Ownership
-from distribution_manager.core.placement.growth import Growth
+from distribution_manager.core.placement.default_shadow_factor import Growth
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.latency_report import LatencyReport
-from distribution_manager.core.placement.neighbours import Neighbours
 from distribution_manager.core.placement.node_balance import NodeBalance
+from distribution_manager.core.placement.owner_balancer import Neighbours
 from distribution_manager.core.placement.promoter import Promoter, PromotionConfig
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
-from distribution_manager.core.pulses import Pulses
-from distribution_manager.core.reach import Reach
-from distribution_manager.core.restored.deleted_queues import DeletedQueues
-from distribution_manager.core.restored.gone_sources import GoneSources
-from distribution_manager.core.restored.queue_records import INSPECT_REQUEST, QueueRecords
-from distribution_manager.core.restored.recoveries import Recoveries
-from distribution_manager.core.restored.shard_lists import ShardLists
-from distribution_manager.core.restored.store_ages import StoreAges
-from distribution_manager.core.restored.strays import STRAYS_REQUEST, Strays
-from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
+from distribution_manager.core.queue_config.schedules import SCHEDULE_PREFIX
+from distribution_manager.core.recovery.deleted_queue_cleanup import DeletedQueues
+from distribution_manager.core.recovery.orphan_replicas import STRAYS_REQUEST, Strays
+from distribution_manager.core.recovery.recovery_fencing import Recoveries
+from distribution_manager.core.recovery.replica_inventory import ShardLists
+from distribution_manager.core.recovery.rollback_detector import StoreAges
+from distribution_manager.core.recovery.source_cleanup import GoneSources
+from distribution_manager.core.recovery.stale_queue_records import INSPECT_REQUEST, QueueRecords
+from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
 from distribution_manager.core.shard.succession import has_failed
-from distribution_manager.core.sharding.dispatcher import Dispatchers
-from distribution_manager.core.sharding.keeper import Keeper
-from distribution_manager.core.sharding.near_shards import NearShards, may_refuse
-from distribution_manager.core.sharding.planner import Planner
+from distribution_manager.core.sharding.autoscaler import Keeper
 from distribution_manager.core.sharding.queue_poll import QueuePoll
+from distribution_manager.core.sharding.receive_dispatcher import Dispatchers
+from distribution_manager.core.sharding.send_routing import NearShards, may_refuse
+from distribution_manager.core.sharding.shard_placement import Planner
 from distribution_manager.core.upgrade import Upgrade
-from distribution_manager.core.views import Views
 from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import UNNUMBERED, Command, Receive, Send, ShardKey, Submit

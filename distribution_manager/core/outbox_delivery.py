@@ -16,14 +16,14 @@ from itertools import takewhile
 import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, UnreadableValueError, queue_key, reservation_key
-from distribution_manager.core.cluster.shard_layout import places_by_shard
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import OutboxRead
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
-from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.shard_layout import places_by_shard
+from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.leader import Leader

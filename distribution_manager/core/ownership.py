@@ -48,7 +48,7 @@ class Ownership:
         self.active: dict[ShardKey, ShardOwner] = {}
         """The owners that have done anything since the reader of the metrics took them out."""
         self.turning_away: dict[ShardKey, None] = {}
-        """The shards whose stuck takeovers have sent a request elsewhere. views.py empties it."""
+        """The shards whose stuck takeovers have sent a request elsewhere. health_reports.py empties it."""
         self.takeovers = 0
         self.losses = 0
         self._env = env
@@ -80,7 +80,7 @@ class Ownership:
     # --- news ------------------------------------------------------------------------------------------------------
 
     def tell(self, shards: Iterable[ShardKey]) -> None:
-        """Has the owners of these shards read the news (news.py)."""
+        """Has the owners of these shards read the news (link_events.py)."""
         for shard in shards:
             owner = self.owners.get(shard)
             if owner is not None:
@@ -237,7 +237,8 @@ class Ownership:
     def adopt_orphans(self, needs_owner: Callable[[ShardKey, ShardRecord], bool]) -> None:
         """Takes over orphans among a few shards: their owner is gone, and no request has come for them since.
 
-        An operator's decision after a restore leaves no owner at all (admin/restored.py, restored/logged_queues.py).
+        An operator's decision after a restore leaves no owner at all (admin/disasters/rollbacks.py,
+        recovery/logged_queues.py).
 
         Without an owner, nobody would replace their lost replicas, deliver their outbox or expire their messages. If
         the record names this process, but the shard was never used, it is taken only if it ``needs_owner``.

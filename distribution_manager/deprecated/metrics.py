@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from distribution_manager.admin.queue_metrics import QUEUES_SHOWN_MAX, Family
+from distribution_manager.admin.monitoring.queue_metrics import QUEUES_SHOWN_MAX, Family
 from distribution_manager.core.manager import ManagerCore
 from shadowq.deprecated import metric_help
 from shadowq.slices import one_by_one

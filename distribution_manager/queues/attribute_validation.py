@@ -1,7 +1,7 @@
 """Which attributes a queue can have, and with which values. These are SQS's rules, with ShadowQ's own attributes.
 
-For a new attribute, begin with its meaning and its default, in core/cluster/queue_attributes.py. Then add its values
-here and, if nodes need it, a field to ``Settings`` in shadowq/protocol/commands.py.
+For a new attribute, begin with its meaning and its default, in core/queue_config/queue_attributes.py. Then add its
+values here and, if nodes need it, a field to ``Settings`` in shadowq/protocol/commands.py.
 
 Source: https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SetQueueAttributes.html
 """
@@ -16,7 +16,8 @@ import msgspec
 from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.policy import read_policy
 from distribution_manager.config import NAME_PATTERN
-from distribution_manager.core.cluster.queue_attributes import (
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     FAILBACK,
     PREFERRED_PRIMARY_REGION,
@@ -29,10 +30,15 @@ from distribution_manager.core.cluster.queue_attributes import (
     is_number,
     region_names,
 )
-from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX
-from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE, ON_FULL, SHARD_ATTRIBUTES, SHARD_NUMBERS, SIZES
-from distribution_manager.core.cluster.task_attributes import is_task_attribute
+from distribution_manager.core.queue_config.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.shard_layout import (
+    ACKNOWLEDGE,
+    ON_FULL,
+    SHARD_ATTRIBUTES,
+    SHARD_NUMBERS,
+    SIZES,
+)
+from distribution_manager.core.queue_config.task_attributes import is_task_attribute
 from distribution_manager.queues import task_attribute_validation
 from distribution_manager.queues.errors import (
     InvalidAttributeError,
@@ -40,7 +46,7 @@ from distribution_manager.queues.errors import (
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
-from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
+from distribution_manager.queues.text_validation import find_invalid_character, is_xml_text, utf8_length
 from shadowq.json_bounds import check_json_bounds
 from shadowq.protocol.limits import (
     DELAY_SECONDS_MAX,

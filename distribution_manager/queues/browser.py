@@ -5,7 +5,7 @@ Managers remember nothing in between. So any manager can do the next step, and t
 The cursor goes through the shards one after the other. The first step of an act changes nothing: it notes in the
 cursor where each shard ends. So no repeated or late step reaches a message that has arrived since.
 Invariant: a step may be repeated. Each message is acted on once all the same: a copy by its key, which the target
-remembers for the job; a release likewise; the other acts by their nature (machine/tasks/repairing.py).
+remembers for the job; a release likewise; the other acts by their nature (machine/tasks/operator_repairs.py).
 """
 
 from __future__ import annotations

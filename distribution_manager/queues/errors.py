@@ -6,14 +6,14 @@ Permissions and limits per key have two errors of their own: ``AccessDeniedError
 
 from __future__ import annotations
 
-from distribution_manager.core.cluster.queue_transactions import (
+from distribution_manager.core.cluster.records import UnreadableValueError
+from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
+from distribution_manager.core.metadata.queue_transactions import (
     AttributesDifferError,
     ChangedMeanwhileError,
     NoSuchQueueError,
 )
-from distribution_manager.core.cluster.records import UnreadableValueError
-from distribution_manager.core.cluster.redrive_tasks import NoSuchRedriveError, RedriveRunningError
-from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
+from distribution_manager.core.metadata.redrive_tasks import NoSuchRedriveError, RedriveRunningError
 from distribution_manager.queues.results import REASONS, RefusalReason
 from shadowq.protocol.commands import Refusal
 from shadowq.protocol.errors import RejectedError
@@ -57,7 +57,7 @@ class ShardNotNamedError(RejectedError):
 
 
 class InvalidQueueNameError(RejectedError):
-    """No queue can have this name: see ``queues/texts.py``."""
+    """No queue can have this name: see ``queues/text_validation.py``."""
 
 
 class InvalidMessageError(RejectedError):

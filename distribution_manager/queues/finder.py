@@ -9,12 +9,12 @@ from typing import TypeVar
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import InvalidQueueNameError, NoSuchQueueError, QueueUnavailableError
 from distribution_manager.queues.shards import ShardCalls
-from distribution_manager.queues.texts import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name
 
 LOOK_UPS_PER_SECOND_MAX = 200
 """How often a name that this manager's copy of etcd lacks is looked up there. Beyond that, a current copy decides."""

@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster import done_calls
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
-from distribution_manager.core.cluster.shard_layout import live_shards_with, places_by_shard, shard_of_group
-from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION
-from distribution_manager.core.recent_calls import RecentCalls
+from distribution_manager.core.metadata import idempotent_changes
+from distribution_manager.core.queue_config.shard_layout import live_shards_with, places_by_shard, shard_of_group
+from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
+from distribution_manager.core.resend_detector import RecentCalls
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.later import Later, OrCoroutine
 from distribution_manager.queues.errors import (
@@ -30,7 +30,6 @@ from distribution_manager.queues.errors import (
     QueueUnavailableError,
 )
 from distribution_manager.queues.finder import QueueFinder
-from distribution_manager.queues.invocations import NO_INVOCATION, Invocation, without
 from distribution_manager.queues.message_rules import (
     check_receive,
     check_references,
@@ -41,6 +40,7 @@ from distribution_manager.queues.message_rules import (
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
 from distribution_manager.queues.receipts import Handle, handles_by_shard, set_outcomes
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
+from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation, without
 from distribution_manager.queues.shards import references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
 from shadowq.protocol import versions
@@ -377,7 +377,7 @@ class MessageCalls(QueueFinder):
             return False
         try:
             async with asyncio.timeout(BINDING_S_MAX):
-                records = [await self._etcd.run(lambda: done_calls.bind(call, queue.queue_id))]
+                records = [await self._etcd.run(lambda: idempotent_changes.bind(call, queue.queue_id))]
         except (TimeoutError, QueueUnavailableError):
             records = list(self._directory.done_calls.values())
         for known in records:

@@ -22,7 +22,7 @@ from distribution_manager.queues.errors import (
     drop_tracebacks,
 )
 from distribution_manager.queues.results import RefusalReason
-from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
+from distribution_manager.queues.text_validation import find_invalid_character, is_xml_text, utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import (
     ATTRIBUTE_NAME_CHARACTERS_MAX,

@@ -1,4 +1,4 @@
-"""Whether a queue can do what a message asks for. core/cluster/task_options.py reads the attributes themselves."""
+"""Whether a queue can do what a message asks for. core/queue_config/task_options.py reads the attributes themselves."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from graphlib import CycleError, TopologicalSorter
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.queue_attributes import DEFAULTS
-from distribution_manager.core.cluster.task_attributes import KEEP_ORIGINALS, STATUS_RETENTION
-from distribution_manager.core.cluster.task_options import (
+from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
+from distribution_manager.core.queue_config.task_attributes import KEEP_ORIGINALS, STATUS_RETENTION
+from distribution_manager.core.queue_config.task_options import (
     PREFIX,
     InvalidOptionError,
     options_of,
@@ -18,7 +18,7 @@ from distribution_manager.core.cluster.task_options import (
 )
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import unpack_attributes
-from distribution_manager.queues.texts import utf8_length
+from distribution_manager.queues.text_validation import utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.tasks import PRIORITY_NORMAL, TaskOptions
 from shadowq.v1 import TEXT_BYTES_MAX

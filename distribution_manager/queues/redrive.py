@@ -1,8 +1,8 @@
 """Runs redrive tasks (SQS: message move tasks): the manager of a dead-letter queue's home shard moves its messages.
 
-Model: the tasks are in etcd (cluster/redrive_tasks.py), so that after a failover the next owner goes on with them. Each
-step is a replicated ``Redrive`` command. It puts messages into the queue's outbox, and the owner delivers them from
-there, each once.
+Model: the tasks are in etcd (metadata/redrive_tasks.py), so that after a failover the next owner goes on with them.
+Each step is a replicated ``Redrive`` command. It puts messages into the queue's outbox, and the owner delivers them
+from there, each once.
 Invariant: a task ends as COMPLETED only after its last message has been delivered. Its count of moved messages may be
 too low after a manager has died. No message is lost or moved twice.
 """
@@ -17,7 +17,7 @@ import msgspec
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.redrive_tasks import CANCELLED, CANCELLING, COMPLETED, FAILED, RedriveTask
+from distribution_manager.core.metadata.redrive_tasks import CANCELLED, CANCELLING, COMPLETED, FAILED, RedriveTask
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService

@@ -16,9 +16,14 @@ from uuid import UUID
 
 from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.principals import Principal
-from distribution_manager.core.cluster import done_calls, queue_transactions, redrive_tasks
-from distribution_manager.core.cluster.done_calls import DoneAlreadyError
-from distribution_manager.core.cluster.queue_attributes import (
+from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
+from distribution_manager.core.cluster.transactions import Remove, Transaction
+from distribution_manager.core.metadata import idempotent_changes, queue_transactions, redrive_tasks
+from distribution_manager.core.metadata.idempotent_changes import DoneAlreadyError
+from distribution_manager.core.metadata.redrive_tasks import RedriveTask
+from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
+from distribution_manager.core.placement.queue_preferences import preferences_of
+from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
     TAGS,
@@ -27,13 +32,8 @@ from distribution_manager.core.cluster.queue_attributes import (
     region_names,
     settings_of,
 )
-from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
-from distribution_manager.core.cluster.redrive_tasks import RedriveTask
-from distribution_manager.core.cluster.schedules import schedules_of
-from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES, conflict
-from distribution_manager.core.cluster.transactions import Remove, Transaction
-from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
-from distribution_manager.core.placement.queue_preferences import preferences_of
+from distribution_manager.core.queue_config.schedules import schedules_of
+from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, conflict
 from distribution_manager.queues.attribute_validation import (
     check_attributes,
     check_changed_placement,
@@ -50,15 +50,15 @@ from distribution_manager.queues.errors import (
     NoSuchRedriveError,
     QueueUnavailableError,
 )
-from distribution_manager.queues.invocations import NO_INVOCATION, Invocation
+from distribution_manager.queues.etcd_procedures import Procedure
 from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCalls
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
-from distribution_manager.queues.procedures import Procedure
 from distribution_manager.queues.record_limits import check_growth
+from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.queues.shards import together
 from distribution_manager.queues.tags import attributes_in, attributes_without, check_tags, is_own_tag
 from distribution_manager.queues.task_checks import Asker
-from distribution_manager.queues.texts import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol import versions
 from shadowq.protocol.commands import FIRST_ATTEMPT, Configure, Seal
 
@@ -121,7 +121,7 @@ class QueueService(MessageCalls):
             raise InvalidAttributeError("", reason)
         try:
             created = await self._etcd.run(
-                lambda: done_calls.once(
+                lambda: idempotent_changes.once(
                     self._recorded(invocation),
                     queue_transactions.create_queue(
                         wanted, best.replicas, owner, attempt, shadow_factor, others=others
@@ -148,12 +148,12 @@ class QueueService(MessageCalls):
     async def is_done(self, invocation: Invocation) -> bool:
         """Whether another attempt of this call has created, changed or deleted its queue."""
         call = self._recorded(invocation)
-        return bool(call) and await self._etcd.run(lambda: done_calls.is_done(call))
+        return bool(call) and await self._etcd.run(lambda: idempotent_changes.is_done(call))
 
     async def _record_unchanged(self, invocation: Invocation) -> None:
         """A first attempt has left no other behind. So programs that declare their queues cost no write."""
         if (call := self._recorded(invocation)) and invocation[1] != FIRST_ATTEMPT:
-            await self._etcd.run(lambda: done_calls.record(call))
+            await self._etcd.run(lambda: idempotent_changes.record(call))
 
     def check_may_tag(self, name: str, queue: QueueMetadata | None, keys: Iterable[str], asker: Asker | None) -> None:
         """ShadowQ's own tags set attributes, and need the permission for that. Raises AccessDeniedError."""
@@ -259,7 +259,7 @@ class QueueService(MessageCalls):
             )
 
         try:
-            after = await self._etcd.run(lambda: done_calls.once(self._recorded(invocation), change()))
+            after = await self._etcd.run(lambda: idempotent_changes.once(self._recorded(invocation), change()))
         except DoneAlreadyError:  # that attempt may not have reached the shards
             after = await self._read_again(queue)
         if changes or factor is not None:
@@ -319,7 +319,7 @@ class QueueService(MessageCalls):
         def delete() -> Procedure[None]:
             nonlocal attempts
             attempts += 1
-            return done_calls.once(self._recorded(invocation), queue_transactions.delete_queue(queue, now_ms))
+            return idempotent_changes.once(self._recorded(invocation), queue_transactions.delete_queue(queue, now_ms))
 
         try:
             with suppress(DoneAlreadyError):

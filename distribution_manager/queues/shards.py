@@ -12,10 +12,10 @@ from typing import NoReturn, TypeVar
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key, shards_of
-from distribution_manager.core.cluster.shard_layout import (
+from distribution_manager.core.metadata import queue_transactions
+from distribution_manager.core.queue_config.shard_layout import (
     fixed_shards,
     further_shards,
     live_shards_with,
@@ -23,7 +23,7 @@ from distribution_manager.core.cluster.shard_layout import (
 )
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.queues.errors import NoQuorumError, NoSuchQueueError, ShardNotNamedError, refusal_error
-from distribution_manager.queues.procedures import Procedures
+from distribution_manager.queues.etcd_procedures import Procedures
 from distribution_manager.queues.receipts import name_unknown_shard
 from shadowq.protocol.commands import Command, Refused, Result, ShardKey, Summary
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from distribution_manager.core.cluster import queue_attributes as meaning
+from distribution_manager.core.queue_config import queue_attributes as meaning
 from distribution_manager.queues.attribute_validation import check_attributes
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError
-from distribution_manager.queues.texts import find_invalid_character
+from distribution_manager.queues.text_validation import find_invalid_character
 from shadowq.quoting import excerpt
 
 TAG_PREFIX = "shadowq:"

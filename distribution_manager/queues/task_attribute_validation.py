@@ -6,27 +6,27 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
-from distribution_manager.core.cluster.cron import is_plain
-from distribution_manager.core.cluster.queue_attributes import DEFAULTS, region_names
-from distribution_manager.core.cluster.schedules import (
+from distribution_manager.core.queue_config.cron import is_plain
+from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, region_names
+from distribution_manager.core.queue_config.schedules import (
     PAUSED_SCHEDULES,
     SCHEDULE_PREFIX,
     Schedule,
     decode_schedule,
     schedules_of,
 )
-from distribution_manager.core.cluster.task_attributes import (
+from distribution_manager.core.queue_config.task_attributes import (
     COPY_TO,
     KEEP_ORIGINALS,
     TASK_CHOICES,
     TASK_NUMBERS,
     subscribers_of,
 )
-from distribution_manager.core.cluster.task_options import own_name
+from distribution_manager.core.queue_config.task_options import own_name
 from distribution_manager.queues import message_rules
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidMessageError
 from distribution_manager.queues.option_validation import with_options
-from distribution_manager.queues.texts import is_name, is_queue_name, is_xml_text, utf8_length
+from distribution_manager.queues.text_validation import is_name, is_queue_name, is_xml_text, utf8_length
 from shadowq.protocol.tasks import NO_OPTIONS
 from shadowq.quoting import QUOTED_CHARACTERS_MAX
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX

@@ -14,12 +14,10 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from shadow_nodes.core.census import Census
-from shadow_nodes.core.copies import Copies, SnapshotLoad
-from shadow_nodes.core.losses import Losses
+from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
-from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
+from shadow_nodes.core.memory_budget import PLENTY, MemoryRoom
 from shadow_nodes.core.pending import (
     SMALL_RESULTS_BYTES_MAX,
     TURN_OUTBOX_BYTES_MAX,
@@ -29,9 +27,11 @@ from shadow_nodes.core.pending import (
     Pending,
 )
 from shadow_nodes.core.replica import EntryResults, Replica
+from shadow_nodes.core.replica_catch_up import Copies, SnapshotLoad
+from shadow_nodes.core.replica_stats import Census
 from shadow_nodes.core.response_size import result_bytes
-from shadow_nodes.core.room_keeper import RoomKeeper
-from shadow_nodes.core.store_aging import StoreAging
+from shadow_nodes.core.space_reclaimer import RoomKeeper
+from shadow_nodes.core.store_generation import StoreAging
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
 from shadowq.now import Now
 from shadowq.protocol import versions

@@ -47,7 +47,7 @@ class Pending:
         self.dirty: dict[ShardKey, Replica] = {}
         """Replicas with something to write."""
         self.touched: dict[ShardKey, Replica] = {}
-        """Replicas that may have changed in any way: see census.py."""
+        """Replicas that may have changed in any way: see replica_stats.py."""
         self.unwritten_bytes = 0
         """Entries that have come since the last batch was taken."""
         self.erased: list[ShardKey] = []

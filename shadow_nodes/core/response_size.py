@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from shadow_nodes.core.machine.stored_content import size_of
+from shadow_nodes.core.machine.backlog.stored_content import size_of
 from shadowq.protocol.commands import Batch, Exported, OutboxMessage, Result, Statuses, weight_bytes
 from shadowq.protocol.limits import ENTRY_BYTES_MAX, MESSAGE_WEIGHT_BYTES
 from shadowq.protocol.tasks import Status, failures_bytes

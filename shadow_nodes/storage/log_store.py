@@ -30,17 +30,17 @@ from typing import NamedTuple
 
 import msgspec
 
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, RowChanges, ShardWrite, StoreIdentity
 from shadow_nodes.storage.chunks import RowsByKind, by_kind, first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
-from shadow_nodes.storage.log_part import PART_BYTES_MIN, LogPart, Place, as_parts
-from shadow_nodes.storage.log_places import LogPlaces, Run
-from shadow_nodes.storage.segment_use import SegmentUse
-from shadow_nodes.storage.segments import BLOCK_BYTES, Commit, SegmentLog, data_place, place_after
-from shadow_nodes.storage.sqlite import SqliteStore
+from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.log.entry_locations import LogPlaces, Run
+from shadow_nodes.storage.log.log_part import PART_BYTES_MIN, LogPart, Place, as_parts
+from shadow_nodes.storage.log.segment_use import SegmentUse
+from shadow_nodes.storage.log.segments import BLOCK_BYTES, Commit, SegmentLog, data_place, place_after
 from shadow_nodes.storage.transitions import after_write, check_erase
-from shadow_nodes.storage.unfolded import Unfolded
+from shadow_nodes.storage.write_buffer import Unfolded
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import MIB

@@ -31,12 +31,12 @@ from shadow_nodes.storage.data_directory import (
     sync_directory,
     write_durably,
 )
-from shadow_nodes.storage.first_format import FirstFormatStore, has_first_format
+from shadow_nodes.storage.database.first_format import FirstFormatStore, has_first_format
+from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.database.sqlite_files import format_of
+from shadow_nodes.storage.database.tables import SEPARATE_LOG_VERSION, is_full
+from shadow_nodes.storage.disk_reserve import RESERVE
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.reserve import RESERVE
-from shadow_nodes.storage.sqlite import SqliteStore
-from shadow_nodes.storage.sqlite_files import format_of
-from shadow_nodes.storage.tables import SEPARATE_LOG_VERSION, is_full
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 
 COPYING = "copying"
@@ -140,7 +140,7 @@ def in_new_format(store: SqliteStore) -> SqliteStore | LogStore:
 def adopt_copy(path_dir: Path) -> None:
     """Makes the complete, closed store in COPYING the directory's store. Raises OSError."""
     for path in (path_dir / COPYING).iterdir():
-        path.touch()  # files that are older than those they replace look like a copy: see running_mark.py
+        path.touch()  # files that are older than those they replace look like a copy: see copied_data_detector.py
     (path_dir / COPYING).rename(path_dir / COMPLETE)
     sync_directory(path_dir)
     _take_over(path_dir)

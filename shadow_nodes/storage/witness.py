@@ -1,6 +1,6 @@
 """The witness: an empty file, whose name says when the store's files were last written.
 
-No copy can overwrite a name. So older files that were copied back over the store show: see running_mark.py.
+No copy can overwrite a name. So older files that were copied back over the store show: see copied_data_detector.py.
 Model: it is renewed once a second, and before and after each change of the database file.
 Invariants:
 - Between two renewals, the store only appends to its logs. So files that are no older than the witness are an earlier

@@ -399,7 +399,7 @@ OUTSIDE = "*"
 
 
 class Export(Value, frozen=True, tag=45):
-    """Since version 2: returns the batch that waits for a bridge. See machine/bridging.py.
+    """Since version 2: returns the batch that waits for a bridge. See machine/commands/bridging.py.
 
     If that batch has the number ``delivered``, it is deleted first. If there is none, up to ``max_messages`` visible
     messages become the next one.

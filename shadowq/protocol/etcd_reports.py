@@ -1,6 +1,6 @@
 """What a manager says about its etcd to managers that are not registered there. Nodes relay it with heartbeats.
 
-The protocol is in distribution_manager/core/restored/etcd_split.py.
+The protocol is in distribution_manager/core/recovery/etcd_split_brain.py.
 """
 
 from __future__ import annotations

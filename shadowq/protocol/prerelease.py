@@ -1,8 +1,8 @@
 """Log entries of the pre-release, commit a410e06, which came before cluster version 1.
 
 Model: they had no attempt. When their store is migrated, they get ATTEMPT, which no owner draws. Replicas apply such
-entries by the rules of their time (shadow_nodes/core/machine/prerelease.py). Their messages keep their ids, although
-an id then had one bit less for the index.
+entries by the rules of their time (shadow_nodes/core/machine/commands/prerelease.py). Their messages keep their ids,
+although an id then had one bit less for the index.
 """
 
 from __future__ import annotations

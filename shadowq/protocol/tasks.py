@@ -121,7 +121,7 @@ BORROWER = "@bridge"
 
 
 class Loan(enum.IntEnum):
-    """Whether a task is only lent to a bridge: see machine/tasks/lending.py. Since version 4."""
+    """Whether a task is only lent to a bridge: see machine/tasks/bridge_loans.py. Since version 4."""
 
     NONE = 0
     LENT = 1

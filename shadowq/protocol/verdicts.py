@@ -1,4 +1,4 @@
-"""The verdict on a queue, as the admin API gives it. distribution_manager/core/availability.py makes it."""
+"""The verdict on a queue, as the admin API gives it. The manager's core/health/queue_availability.py makes it."""
 
 from __future__ import annotations
 

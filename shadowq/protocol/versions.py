@@ -46,11 +46,11 @@ SHARDED_QUEUES = 2
 ASYNCHRONOUS_QUEUES = 2
 """One replica may acknowledge a send (Entry.first_node)."""
 DEEP_QUEUES = 2
-"""Deep queues have a tail (machine/window.py)."""
+"""Deep queues have a tail (machine/backlog/window.py)."""
 TASKS = 2
 """Tasks, fair queues, copies, schedules and repairs of messages (tasks.py)."""
 BRIDGES = 2
-"""Bridges have commands (machine/bridging.py)."""
+"""Bridges have commands (machine/commands/bridging.py)."""
 BACKUPS = 2
 """Queues are restored from backups (Restore)."""
 EXPIRING_SOURCES = 2

@@ -11,16 +11,16 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.queue_attributes import (
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     PREFERRED_PRIMARY_REGION,
     SHADOW_FACTOR,
     TAGS,
     redrive_policy,
 )
-from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.shard_layout import ON_FULL
-from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
+from distribution_manager.core.queue_config.shard_layout import ON_FULL
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
 
 _POLICIES = ("Policy", "RedrivePolicy", "RedriveAllowPolicy")
 _QUEUE_ARN = re.compile(r'("arn:[^:"]*:sqs:[^:"]*:[^:"]*:)([^:"]+)"')

@@ -13,8 +13,8 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from distribution_manager.admin.backup_messages import Access, Catalog, LoadAnswer, decode
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from shadowq.admin import routes
 from shadowq.admin.route import Request
 from shadowq.client.admin import TIMEOUT_S, AdminClient

@@ -1,9 +1,10 @@
 """What is wrong with a cluster, and what to do: the judgement of ``shadowq doctor``.
 
-Model: a Look is what all managers report at one moment (admin/checkup.py), with the status of the queues as one of them
-knows it. Each function below looks for one kind of trouble. Two looks are compared, and a finding counts only if both
-have it. So what passes by itself, such as a replica that is behind for a moment, is no finding.
-During an outage one look has to do. Whether a queue can be used is the verdict of the managers (core/availability.py).
+Model: a Look is what all managers report at one moment (admin/monitoring/doctor.py), with the status of the queues as
+one of them knows it. Each function below looks for one kind of trouble. Two looks are compared, and a finding counts
+only if both have it. So what passes by itself, such as a replica that is behind for a moment, is no finding.
+During an outage one look has to do. Whether a queue can be used is the verdict of the managers
+(core/health/queue_availability.py).
 Invariant: a healthy cluster has no findings, whatever its load. Each finding names a place, and a way out.
 """
 

@@ -6,7 +6,7 @@ import argparse
 import time
 from typing import Any, Final
 
-from distribution_manager.core.cluster.shard_layout import (
+from distribution_manager.core.queue_config.shard_layout import (
     ACKNOWLEDGE,
     MAX_SHARDS,
     ON_FULL,

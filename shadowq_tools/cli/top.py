@@ -1,7 +1,7 @@
 """``shadowq top``: managers, nodes and the queues that matter now, live in the terminal.
 
-Model: a thread asks for one report after the other (admin/activity.py). The screen shows the last one, and answers keys
-at once. Without a terminal, one report is printed.
+Model: a thread asks for one report after the other (admin/monitoring/activity.py). The screen shows the last one, and
+answers keys at once. Without a terminal, one report is printed.
 Invariant: old numbers never pass for new ones. While no manager answers, the first line says so.
 """
 

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.ineffective_denies import ineffective_denies
-from distribution_manager.core.cluster.queue_attributes import SHADOW_FACTOR, TAGS
-from distribution_manager.core.cluster.task_attributes import COPY_TO, KEEP_ORIGINALS, STATUS_RETENTION
+from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTOR, TAGS
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge.sqs.endpoint import Endpoint, InvalidRequestError, MissingQueueError, region_of
 from shadowq_tools.bridge.sqs.ends import EndError, UnreachableError, is_fifo

@@ -29,8 +29,8 @@ from distribution_manager.core.cluster.transactions import Outcome, Put, Remove,
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT
 from distribution_manager.core.manager import CoreConfig
 from distribution_manager.core.placement.promoter import PromotionConfig
-from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.node import NodeConfig
+from shadow_nodes.core.replica_catch_up import Pull
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, LOG_RETAINED_BYTES_DEFAULT
 from shadowq.protocol.versions import NEWEST, OLDEST

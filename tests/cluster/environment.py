@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from tests.cluster.loop import Loop
 
 if TYPE_CHECKING:
-    from shadow_nodes.core.copies import Pull
+    from shadow_nodes.core.replica_catch_up import Pull
     from tests.cluster.process import Process, Waiting
 
 Action = Callable[..., object]

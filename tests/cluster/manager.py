@@ -9,7 +9,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.manager_messages import Greeting
 from distribution_manager.core.cluster.records import (
     ManagerProcess,
@@ -23,6 +22,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import Change, Outcome, Put, Snapshot, Transaction
 from distribution_manager.core.events import Event
 from distribution_manager.core.manager import CoreConfig, ManagerCore
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.placement.topology import Topology
 from distribution_manager.core.routing.router import OnAnswer
 from distribution_manager.core.shard.leader import Leader

@@ -1,19 +1,19 @@
 """A node of a virtual cluster: the production core over a store in memory.
 
 Model: it is driven as ``shadow_nodes/driver.py`` drives it, one batch at a time, and copies from other nodes as
-``shadow_nodes/catch_up.py`` does.
+``shadow_nodes/transfer/catch_up.py`` does.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from shadow_nodes.core.copies import Pull, SnapshotLoad
-from shadow_nodes.core.memory_room import PLENTY, needed_bytes
+from shadow_nodes.capacity.disk_and_cpu_meter import short_of_memory
+from shadow_nodes.core.memory_budget import PLENTY, needed_bytes
 from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
 from shadow_nodes.core.pending import Outgoing
+from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import LogEntry, Row
-from shadow_nodes.load_meter import short_of_memory
 from shadow_nodes.storage.memory import MemoryStore, Ticket
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Load, Position

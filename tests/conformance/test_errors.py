@@ -129,7 +129,7 @@ NOT_BY = {
     ("CancelMessageMoveTask", "UnsupportedOperation"): "SQS answers InvalidParameterValue for a task that has ended",
     ("ListMessageMoveTasks", "InvalidAddress"): "the operation has no QueueUrl",
     ("StartMessageMoveTask", "InvalidAddress"): "the operation has no QueueUrl",
-    ("ReceiveMessage", "OverLimit"): "120,000 messages: tests/unit/shadow_nodes/core/machine/test_standard.py",
+    ("ReceiveMessage", "OverLimit"): "120,000 messages: tests/unit/shadow_nodes/core/machine/ordering/test_standard.py",
 }
 NOTHING_UNSUPPORTED = frozenset(model.OPERATIONS) - {name for name, error in PARTICULAR if error[:3] == "Uns"}
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.core.cluster.queue_attributes import SHADOW_FACTOR, TAGS
-from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES
-from distribution_manager.core.cluster.task_attributes import TASK_ATTRIBUTES
+from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTOR, TAGS
+from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES
+from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES
 from shadowq.v1 import DECLARATIONS, FUNCTIONS
 
 from .conftest import Bench, eventually

@@ -10,7 +10,7 @@ import sys
 from contextlib import closing
 
 from shadow_nodes.core.machine import Machine
-from shadow_nodes.core.machine.rows import READ_ON_DEMAND, Kind, StoredRows
+from shadow_nodes.core.machine.checkpoints.rows import READ_ON_DEMAND, Kind, StoredRows
 from shadow_nodes.core.store_interface import Checkpoint, RowChanges, ShardWrite
 from shadow_nodes.storage.opening import open_or_replace
 from shadowq.protocol.commands import decode_entry

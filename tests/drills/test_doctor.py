@@ -22,7 +22,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from shadow_nodes.core.machine.late_deletes import LATE_APART_MS, LATE_DELETES_MIN
+from shadow_nodes.core.machine.diagnostics.late_deletes import LATE_APART_MS, LATE_DELETES_MIN
 from shadowq.protocol.limits import DELIVERIES_MAX
 from shadowq_tools import cli
 from shadowq_tools.cli.arguments import ATTENTION

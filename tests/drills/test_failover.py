@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from shadow_nodes.storage.data_directory import SEGMENTS
-from shadow_nodes.storage.segments import BLOCK_BYTES
+from shadow_nodes.storage.log.segments import BLOCK_BYTES
 from shadowq_tools.drills import faults
 from shadowq_tools.drills.checkers import check
 from shadowq_tools.drills.history import History, Recorder

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from shadow_nodes.storage.reserve import RESERVE_FRACTION
+from shadow_nodes.storage.disk_reserve import RESERVE_FRACTION
 from shadowq.protocol.limits import KIB
 from shadowq_tools.drills import faults
 from shadowq_tools.drills.workload import make_client

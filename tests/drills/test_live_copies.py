@@ -19,9 +19,9 @@ from random import Random
 import aiohttp
 import pytest
 
+from shadow_nodes.copied_data_detector import refuse_live_copy
 from shadow_nodes.core.machine import Machine
-from shadow_nodes.core.machine.rows import StoredRows
-from shadow_nodes.running_mark import refuse_live_copy
+from shadow_nodes.core.machine.checkpoints.rows import StoredRows
 from shadow_nodes.storage.copying import read_store
 from shadow_nodes.storage.data_directory import (
     CONDEMNED,
@@ -33,8 +33,8 @@ from shadow_nodes.storage.data_directory import (
     WAL,
     DirectoryLock,
 )
+from shadow_nodes.storage.database.tables import PAGE_BYTES
 from shadow_nodes.storage.opening import open_locked
-from shadow_nodes.storage.tables import PAGE_BYTES
 from shadow_nodes.storage.witness import witnesses
 from shadowq.clock import Clock
 from shadowq.protocol.commands import (

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.storage.data_directory import DATABASE
+from shadow_nodes.storage.database.sqlite_files import format_of
+from shadow_nodes.storage.database.tables import SEPARATE_LOG_VERSION
 from shadow_nodes.storage.opening import ALLOWED
 from shadow_nodes.storage.postgres.mark import MARK_FILE
-from shadow_nodes.storage.sqlite_files import format_of
-from shadow_nodes.storage.tables import SEPARATE_LOG_VERSION
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.versions import NEWEST, RECOVERIES
 from shadowq.version import VERSION

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from distribution_manager.access.secret_encryption import SecretCipher
-from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.core.cluster.records import AccessKeyRecord, access_key_key, decode_record
 from distribution_manager.driver import ManagerDriver
 from shadowq.deprecated import KEYS_OPTIONS, METRICS
@@ -22,7 +22,7 @@ from shadowq_tools.deprecated.keys_in_etcd import KeysInEtcd
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.state import load_state
 from tests.releases import REPOSITORY
-from tests.unit.distribution_manager.admin.test_queue_metrics import Driver, World
+from tests.unit.distribution_manager.admin.monitoring.test_queue_metrics import Driver, World
 from tests.waiting import wait_for
 
 

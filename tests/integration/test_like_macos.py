@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.storage.segments import SEGMENTS
-from shadow_nodes.storage.sqlite_files import connect
+from shadow_nodes.storage.database.sqlite_files import connect
+from shadow_nodes.storage.log.segments import SEGMENTS
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.unit.shadowq_dev.test_program import client, running
 

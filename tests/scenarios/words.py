@@ -19,7 +19,7 @@ from distribution_manager.core.cluster.manager_messages import (
 )
 from distribution_manager.core.cluster.records import NodeRecord, ShardRecord, decode_record
 from distribution_manager.core.cluster.transactions import Outcome, Put, Transaction
-from shadow_nodes.core.copies import Pull
+from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.store_interface import LogEntry
 from shadowq.protocol.commands import (
     Batch,

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.queue_attributes import settings_of
 from distribution_manager.core.cluster.records import QueueMetadata, UnreadableValueError
+from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
+from distribution_manager.core.queue_config.queue_attributes import settings_of
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Batch, Command, Configure, Refused, Result, Seal, Summary
 from shadowq.protocol.ids import SESSION_BITS

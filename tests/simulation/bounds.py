@@ -8,37 +8,43 @@ from typing import Any
 
 from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector
-from distribution_manager.core.placement import node_balance, node_gaps, node_rates, repair
-from distribution_manager.core.shard import early_acks, log_fetch, membership, replication, sequencer
-from distribution_manager.core.sharding import keeper
-from shadow_nodes.core import copies, node, replica
-from shadow_nodes.core.machine import kept_results, machine, outbox, paged_queue, receiving, state, tree, window
-from shadow_nodes.core.machine.tasks import reporting
+from distribution_manager.core.placement import node_balance, node_imbalance, node_rates, repair
+from distribution_manager.core.shard import async_acks, log_fetch, membership, replication, sequencer
+from distribution_manager.core.sharding import autoscaler
+from shadow_nodes.core import node, replica, replica_catch_up
+from shadow_nodes.core.machine import machine, outbox, state
+from shadow_nodes.core.machine.backlog import paged_queue, window
+from shadow_nodes.core.machine.checkpoints import btree
+from shadow_nodes.core.machine.commands import receiving
+from shadow_nodes.core.machine.idempotency import session_results
 from shadow_nodes.core.machine.tasks import timers as task_timers
-from shadow_nodes.storage import log_store, packs, segments, sqlite, transaction
+from shadow_nodes.core.machine.tasks import worker_reports
+from shadow_nodes.storage import log_store
+from shadow_nodes.storage.database import packs, sqlite, transaction
+from shadow_nodes.storage.log import segments
 
 PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
     "window_bytes": [(replication, "WINDOW_BYTES_MAX"), (replication, "AWAY_WINDOW_BYTES_MAX")],
     "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication, "APPEND_BYTES_MAX")],
-    "ahead_ms": [(early_acks, "AHEAD_MS_MAX")],
-    "ahead_messages": [(early_acks, "AHEAD_MESSAGES_MAX")],
+    "ahead_ms": [(async_acks, "AHEAD_MS_MAX")],
+    "ahead_messages": [(async_acks, "AHEAD_MESSAGES_MAX")],
     "fetch_entries": [(log_fetch, "FETCH_ENTRIES_MAX")],
     "entries_under_way": [(sequencer, "ENTRIES_UNDER_WAY_MAX")],
     "expire_per_entry": [(machine, "EXPIRE_PER_ENTRY_MAX")],
     "window_ms": [(state, "DEDUPLICATION_WINDOW_MS"), (state, "RECEIVE_ATTEMPT_WINDOW_MS")],
     "content_bytes": [(replica, "CONTENT_BYTES_MAX")],
-    "large_bytes": [(state, "LARGE_BYTES"), (receiving, "LARGE_BYTES"), (kept_results, "LARGE_BYTES")],
+    "large_bytes": [(state, "LARGE_BYTES"), (receiving, "LARGE_BYTES"), (session_results, "LARGE_BYTES")],
     "outbox_kept_bytes": [(outbox, "KEPT_BYTES_MAX")],
     "outbox_encoded_bytes": [(outbox, "ENCODED_AT_ONCE_BYTES_MAX")],
     "window_messages": [(window, "FIFO_WINDOW_MESSAGES"), (window, "STANDARD_WINDOW_MESSAGES")],
     "refill_messages": [(window, "REFILL_MESSAGES")],
     "page_messages": [(paged_queue, "PAGE_MESSAGES")],
-    "page_items": [(tree, "PAGE_ITEMS_MAX")],
-    "pages_cached": [(tree, "PAGES_CACHED_MAX")],
+    "page_items": [(btree, "PAGE_ITEMS_MAX")],
+    "pages_cached": [(btree, "PAGES_CACHED_MAX")],
     "task_work": [(task_timers, "WORK_PER_ENTRY")],
     "task_work_per_batch": [(task_timers, "WORK_PER_BATCH")],
-    "outbox_full": [(task_timers, "OUTBOX_FULL_MESSAGES"), (reporting, "OUTBOX_FULL_MESSAGES")],
+    "outbox_full": [(task_timers, "OUTBOX_FULL_MESSAGES"), (worker_reports, "OUTBOX_FULL_MESSAGES")],
     "learner_timeout_ms": [(repair, "LEARNER_TIMEOUT_MS")],
     "commit_notice_ms": [(commit_notices, "COMMIT_NOTICE_MS")],
     "set_logged_ms": [(membership, "SET_LOGGED_TIMEOUT_MS")],
@@ -52,13 +58,13 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
         (commit_notices, "MANY_SHARDS_MIN"),
         (node, "SHARDS_LISTED_PER_TICK"),
     ],
-    "layout_step_ms": [(keeper, "LAYOUT_STEP_MS")],
+    "layout_step_ms": [(autoscaler, "LAYOUT_STEP_MS")],
     "learners": [(repair, "LEARNERS_MAX")],
-    "rate_gap_min": [(node_gaps, "RATE_GAP_MIN")],
+    "rate_gap_min": [(node_imbalance, "RATE_GAP_MIN")],
     "rate_slots": [(node_rates, "RATE_SLOTS_MAX")],
     "rate_round_ms": [(node_rates, "ROUND_MS")],
     "look_interval_ms": [(node_balance, "LOOK_INTERVAL_MS")],
-    "log_kept_ms": [(copies, "LOG_KEPT_MS")],
+    "log_kept_ms": [(replica_catch_up, "LOG_KEPT_MS")],
     "segment_bytes": [(segments, "SEGMENT_BYTES")],
     "thrifty_bytes": [(segments, "THRIFTY_BYTES")],
     "dead_bytes": [(log_store, "DEAD_BYTES_MAX")],

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from shadow_nodes.core.copies import Pull
+from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.store_interface import ReplicaRecord
 from shadowq.protocol.ids import SESSION_BITS
 from tests.cluster.environment import Action

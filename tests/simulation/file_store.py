@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from shadow_nodes.core.store_interface import ReplicaRecord, ShardWrite, StoreIdentity
 from shadow_nodes.storage.data_directory import SEGMENT_MARK
-from shadow_nodes.storage.log_part import offset_of
+from shadow_nodes.storage.log.log_part import offset_of
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.memory import Ticket
 from shadowq.protocol.commands import ShardKey

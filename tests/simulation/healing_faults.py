@@ -10,8 +10,8 @@ from copy import deepcopy
 from random import Random
 from typing import TYPE_CHECKING
 
-from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, queue_id_of
+from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.shard.logged_members import as_logged, corrected
 from shadow_nodes.storage.memory import MemoryStore
 from tests.cluster.loop import SECOND

@@ -12,7 +12,7 @@ import msgspec
 
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT
 from distribution_manager.core.shard.sequencer import UNIX_STEP_MS
-from shadow_nodes.storage.segments import BLOCK_BYTES
+from shadow_nodes.storage.log.segments import BLOCK_BYTES
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.loop import MS, SECOND
 from tests.simulation import swarm

@@ -1,40 +1,40 @@
 """Deliberate faults in the code for clients' retries. See mutations.py.
 
 The first seeds of their profiles find them, except the sixth. That is found by
-tests/unit/distribution_manager/core/sharding/test_recalling.py.
+tests/unit/distribution_manager/core/sharding/test_retry_lookup.py.
 """
 
 from __future__ import annotations
 
 from tests.simulation.mutation import MANAGER, NODE, Mutation
 
-_RETRIES = f"{NODE}/machine/retries.py"
+_RETRIES = f"{NODE}/machine/idempotency/retries.py"
 
 RETRY_MUTATIONS = (
     Mutation(
         "retries: a first attempt that comes after its retry is stored",
-        f"{NODE}/machine/sending.py",
+        f"{NODE}/machine/commands/sending.py",
         "if settled := retries.settled_messages(state, command):",
         "if settled := []:",
         "none",
     ),
     Mutation(
         "retries: only the first call of a bundle is logged",
-        f"{NODE}/machine/sending.py",
+        f"{NODE}/machine/commands/sending.py",
         "record = (command.calls, session, counter)",
         "record = (command.calls[:12], session, counter)",
         "bundles",
     ),
     Mutation(
         "retries: a restart forgets the calls",
-        f"{NODE}/machine/checkpoint.py",
+        f"{NODE}/machine/checkpoints/checkpoint.py",
         "if row.retries is not None:",
         "if False:",
         "files",
     ),
     Mutation(
         "retries: only the home shard is asked",
-        f"{MANAGER}/sharding/recalling.py",
+        f"{MANAGER}/sharding/retry_lookup.py",
         "[] if is_for_home else",
         "[] if True else",
         "calm-shards",
@@ -48,7 +48,7 @@ RETRY_MUTATIONS = (
     ),
     Mutation(
         "retries: a shard opens without the bars",
-        f"{MANAGER}/sharding/keeper.py",
+        f"{MANAGER}/sharding/autoscaler.py",
         "if opening and ended.summaries[queue.home].has_bars:",
         "if False:",
         "calm-shards",
@@ -62,14 +62,14 @@ RETRY_MUTATIONS = (
     ),
     Mutation(
         "retries: an abandoned receive still takes messages",
-        f"{NODE}/machine/receiving.py",
+        f"{NODE}/machine/commands/receiving.py",
         "if retries.barred(state, command):",
         "if False:",
         "none",
     ),
     Mutation(
         "retries: a receive recalls the messages of its whole bundle",
-        f"{NODE}/machine/call_log.py",
+        f"{NODE}/machine/idempotency/call_log.py",
         "if is_bundle(self.calls) else",
         "if False else",
         "bundles",

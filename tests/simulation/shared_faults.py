@@ -11,7 +11,7 @@ from random import Random
 
 from distribution_manager.core.cluster.records import shard_record_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
-from shadow_nodes.core.memory_room import ROW_MEMORY_BYTES
+from shadow_nodes.core.memory_budget import ROW_MEMORY_BYTES
 from tests.cluster.loop import SECOND
 from tests.simulation.healing_faults import HealingFaults
 from tests.simulation.node_process import NodeProcess

@@ -1,4 +1,4 @@
-"""Holds the managers' verdicts on queues (core/availability.py) against what their clients get.
+"""Holds the managers' verdicts on queues (core/health/queue_availability.py) against what their clients get.
 
 Model: each manager judges each queue twice a second. A verdict follows heartbeats, so it may be wrong for LAG_US.
 Invariants checked here: while a queue is "available", its requests are not left unanswered for longer. A shard that has
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ManagerProcess as Process
 from distribution_manager.core.cluster.records import queue_id_of
-from distribution_manager.core.cluster.shard_layout import is_asynchronous
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Command, Receive, Refused, Result
 from shadowq.protocol.limits import NO_PROGRESS_MS

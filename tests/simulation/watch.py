@@ -43,9 +43,9 @@ from distribution_manager.core.shard.change_reasons import BUSIER_NODE, CLAIMED,
 from distribution_manager.core.shard.membership import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
-from distribution_manager.core.sharding.keeper import Keeper
+from distribution_manager.core.sharding.autoscaler import Keeper
 from shadow_nodes.core.machine import Machine
-from shadow_nodes.core.machine.kept_results import with_contents
+from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import (

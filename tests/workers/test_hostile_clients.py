@@ -13,12 +13,12 @@ from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from grpc_health.v1.health_pb2_grpc import HealthStub
 
 from distribution_manager.access.principals import Principal
-from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX
+from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.calls.errors import CallError
 from distribution_manager.frontends.grpc import open_services, work_stream
 from distribution_manager.frontends.grpc.decoding import FIELDS_MAX, decode_request
-from distribution_manager.frontends.grpc.demand import RECEIVES_MAX
+from distribution_manager.frontends.grpc.flow_control import RECEIVES_MAX
 from distribution_manager.queues.errors import NoSuchQueueError
 from distribution_manager.queues.service import QueueService
 from shadowq import Client, ClientError, v1

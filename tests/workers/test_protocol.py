@@ -16,7 +16,7 @@ import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from distribution_manager.frontends.grpc.demand import Demand, Source
+from distribution_manager.frontends.grpc.flow_control import Demand, Source
 from shadowq import Client, ClientError, NewTask
 from shadowq.v1 import SERVICE
 from shadowq_dev.testing import ShadowQ

@@ -7,8 +7,8 @@ from collections import deque
 
 import pytest
 
-from distribution_manager.frontends.grpc.demand import Demand, Receive, Source
-from distribution_manager.frontends.grpc.recalling import searches
+from distribution_manager.frontends.grpc.flow_control import Demand, Receive, Source
+from distribution_manager.frontends.grpc.retry_lookup import searches
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.recalls import Seen
 

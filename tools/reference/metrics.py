@@ -11,7 +11,7 @@ import ast
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from distribution_manager.admin.queue_metrics import QUEUES_SHOWN_MAX
+from distribution_manager.admin.monitoring.queue_metrics import QUEUES_SHOWN_MAX
 from tools.reference.markdown import ROOT, code, page, prose, table
 
 PACKAGES = {

@@ -8,11 +8,11 @@ from __future__ import annotations
 import tomllib
 from pathlib import Path
 
-from distribution_manager.core.cluster.queue_attributes import DEFAULTS_FIFO, TAGS, effective
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.schedules import SCHEDULE_PREFIX
-from distribution_manager.core.cluster.shard_layout import shard_defaults
-from distribution_manager.core.cluster.task_attributes import TASK_ATTRIBUTES, TASK_CHOICES, TASK_NUMBERS
+from distribution_manager.core.queue_config.queue_attributes import DEFAULTS_FIFO, TAGS, effective
+from distribution_manager.core.queue_config.schedules import SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.shard_layout import shard_defaults
+from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES, TASK_CHOICES, TASK_NUMBERS
 from distribution_manager.frontends.sqs.task_forms import STATUS
 from distribution_manager.queues.attribute_validation import CHOICES, FIFO_ONLY, NUMBERS, READABLE
 from distribution_manager.queues.task_attribute_validation import STANDARD_ONLY

@@ -2,7 +2,7 @@
 
 Model: nodes report a Sighting of each manager: whether its link to the node is up, suspect, silent or closed. A
 shard's owner is gone when a quorum of the shard's nodes see its link silent (for SILENCE_BOUND_MS) or closed. It is
-suspected when they have missed its pulses (pulses.py), or did a moment ago while one still does.
+suspected when they have missed its pulses (heartbeats.py), or did a moment ago while one still does.
 Invariant: our own link to the owner has no vote. If it breaks, other managers and nodes may still reach the owner.
 """
 

@@ -32,7 +32,7 @@ class ManagerPing(Value, frozen=True, tag=2):
 
 
 class ManagerPulse(Value, frozen=True, tag=10):
-    """A quick heartbeat, and its answer: see pulses.py. Since version 3."""
+    """A quick heartbeat, and its answer: see heartbeats.py. Since version 3."""
 
 
 class OwnerLoad(Value, frozen=True):
@@ -44,7 +44,7 @@ class OwnerLoad(Value, frozen=True):
 
 
 class ManagerLoad(Value, frozen=True):
-    """See placement/neighbours.py and placement/node_rates.py."""
+    """See placement/owner_balancer.py and placement/node_rates.py."""
 
     owner: OwnerLoad
     node_rates: dict[str, int]
@@ -57,7 +57,7 @@ class NodeView(Value, frozen=True):
 
 
 class View(Value, frozen=True):
-    """See views.py. ``nodes``: those that the sender has links to. ``stalled``: its shards that make no progress."""
+    """See health_reports.py. ``nodes``: those linked to the sender. ``stalled``: its shards that make no progress."""
 
     nodes: dict[str, NodeView]
     has_etcd: bool

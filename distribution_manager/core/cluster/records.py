@@ -10,7 +10,7 @@
     latency/<manager>      -> LatencyRecord, under a lease
     keys/<access key id>   -> AccessKeyRecord
     moves/<queue id>       -> RedriveTasks (redrive_tasks.py)
-    calls/<byte>           -> DoneCalls (done_calls.py)
+    calls/<byte>           -> DoneCalls (idempotent_changes.py)
     drains/node/<id>, drains/region/<name> -> Drain
     promotions/<n>         -> MoveSlot, under a lease (placement/move_slots.py)
     promotions/balance     -> the same, for replicas that move (placement/node_balance.py)
@@ -151,8 +151,8 @@ class ShardPlace(StoredRecord, frozen=True):
 class QueueMetadata(StoredRecord, frozen=True):
     """``attributes``: as given to SetQueueAttributes, without defaults. ``version``: rises with every change.
 
-    ``shadow_factor_grows``: nobody named a ShadowFactor, so it rises as regions are added (placement/growth.py). It is
-    never written at version 1: managers of release 0.1.0 would drop it.
+    ``shadow_factor_grows``: nobody named a ShadowFactor, so it rises as regions are added
+    (placement/default_shadow_factor.py). It is never written at version 1: managers of release 0.1.0 would drop it.
     ``restored_from``: the cut of a backup and the id of the queue there; "" if the queue was not restored.
     ``layout``: each shard by its number; empty if there is one. ``layout_number`` rises with each change of it.
     """

@@ -12,7 +12,6 @@ from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import (
     QueueMetadata,
@@ -21,6 +20,7 @@ from distribution_manager.core.cluster.records import (
     queue_id_of,
     region_drain_key,
 )
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.placement.repair_plan import free_sites

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import LATE_MS, FailureDetector, ManagerLink, NodeLink
 from distribution_manager.core.cluster.records import LatencyRecord, LinkStats, encode_record, latency_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
+from distribution_manager.core.metadata.etcd_cache import Directory
 from shadowq.now import Now
 
 PUBLISH_INTERVAL_MIN_MS = 5_000

@@ -1,8 +1,8 @@
 """Spreads replicas over the nodes of each region. docs/joining.md has the rules for operators.
 
-Model: every manager notes for how long two fit nodes of a region have had a gap (node_gaps.py). Once it has lasted, the
-manager looks for shards of its own that would narrow it. If it finds some, it takes the cluster's one slot for such
-moves, and moves a few replicas at a time (replica_moves.py).
+Model: every manager notes for how long two fit nodes of a region have had a gap (node_imbalance.py). Once it has
+lasted, the manager looks for shards of its own that would narrow it. If it finds some, it takes the cluster's one slot
+for such moves, and moves a few replicas at a time (replica_moves.py).
 Invariants: a replica stays in its region, so all that a queue asks of its placement goes on holding. Moves are planned
 only while none is under way, so no two managers close the same gap.
 """
@@ -18,7 +18,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARNERS_MAX
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.move_slots import MoveSlots
-from distribution_manager.core.placement.node_gaps import Gap, NodeShares
+from distribution_manager.core.placement.node_imbalance import Gap, NodeShares
 from distribution_manager.core.placement.node_rates import NodeRates, ShardRate
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.replica_moves import ReplicaMoves

@@ -22,7 +22,6 @@ import msgspec
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
-from distribution_manager.core.placement.cut_links import CutLinks
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.learned_forecast import Network
 from distribution_manager.core.placement.load_signals import (
@@ -35,7 +34,7 @@ from distribution_manager.core.placement.load_signals import (
 )
 from distribution_manager.core.placement.node_load import NodeLoads
 from distribution_manager.core.placement.placement import Placement, rank_primaries
-from distribution_manager.core.placement.queue_outlooks import QueueOutlooks, message_rate
+from distribution_manager.core.placement.queue_forecasts import QueueOutlooks, message_rate
 from distribution_manager.core.placement.queue_preferences import (
     for_shard,
     preferences_of,
@@ -44,6 +43,7 @@ from distribution_manager.core.placement.queue_preferences import (
 )
 from distribution_manager.core.placement.shard_moves import ShardMove, ShardMoves
 from distribution_manager.core.placement.topology import Topology
+from distribution_manager.core.placement.unreachable_regions import CutLinks
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.leader import Leader

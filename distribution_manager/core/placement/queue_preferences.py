@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.queue_attributes import (
+from distribution_manager.core.cluster.records import QueueMetadata, number_of
+from distribution_manager.core.placement.load_signals import Thresholds
+from distribution_manager.core.placement.placement import Preferences
+from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     FAILBACK,
     PREFERRED_PRIMARY_REGION,
@@ -15,9 +18,6 @@ from distribution_manager.core.cluster.queue_attributes import (
     effective,
     region_names,
 )
-from distribution_manager.core.cluster.records import QueueMetadata, number_of
-from distribution_manager.core.placement.load_signals import Thresholds
-from distribution_manager.core.placement.placement import Preferences
 from shadowq.protocol.commands import ShardKey
 
 

@@ -14,7 +14,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import MoveStage, ReplicaMove
 from distribution_manager.core.limits import ADOPTION_SLOT_MS, LEARNER_SLOT_MS
 from distribution_manager.core.ownership import Ownership
-from distribution_manager.core.placement.node_gaps import Gap
+from distribution_manager.core.placement.node_imbalance import Gap
 from distribution_manager.core.placement.node_rates import NodeRates
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 
 import msgspec
 
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import FailureDetector
 from distribution_manager.core.cluster.records import LinkStats
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.placement.latency_report import effective_ms, measured
 from distribution_manager.core.placement.placement import UNKNOWN_ROUND_TRIP_MS, Site
 

@@ -14,7 +14,6 @@ from math import inf
 
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Forward, Origin, Reply, Verdict, Withdraw
 from distribution_manager.core.cluster.records import ManagerProcess
-from distribution_manager.core.cluster.shard_layout import further_shards
 from distribution_manager.core.environment import ConnectionId, Environment
 from distribution_manager.core.limits import (
     CONFIRM_RESULTS_MS,
@@ -23,6 +22,7 @@ from distribution_manager.core.limits import (
     REROUTE_INTERVAL_MS,
     UNREACHED_MS,
 )
+from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.waiting_bytes import WaitingBytes
 from shadowq.protocol import versions
@@ -102,7 +102,7 @@ class Router:
         self._disowned = disowned
         self._unreached = unreached
         self.refuses: Callable[[ShardKey], bool] = lambda _: False
-        """Whether our own clients' requests for a shard end at once, with an unknown outcome: see reach.py."""
+        """Whether our clients' requests for a shard end at once, with an unknown outcome (partition_detector.py)."""
         self._next_owner = next_owner
         self._counter = 0
         self._forward_number = 0

@@ -1,7 +1,8 @@
 """Which sends the replicas may leave out. The commit is no answer to those: they wait for their result.
 
-Model: only Recall and Bars fence the attempts of a call (machine/retries.py). The owner sees those that it sequences,
-and a replica names the fences of earlier owners. Until then, or with too many fences, any call may be fenced.
+Model: only Recall and Bars fence the attempts of a call (machine/idempotency/retries.py). The owner sees those that it
+sequences, and a replica names the fences of earlier owners. Until then, or with too many fences, any call may be
+fenced.
 Invariant: a send that is acknowledged without a result is stored, under the id of its own operation.
 """
 

@@ -3,7 +3,7 @@
 Model: it begins with the log that the takeover chose, and an opening entry of its own epoch. When that is committed and
 applied, the owner serves. Each request waits in one of four parts: WaitingReceives, Sequencer, Results or ReadIndex.
 These parts do the work; this file connects them.
-Invariant: nothing is answered before a quorum holds it under this epoch. The one exception is in early_acks.py.
+Invariant: nothing is answered before a quorum holds it under this epoch. The one exception is in async_acks.py.
 Whatever waits here has a flush or an alarm ahead of it: the simulation checks that.
 """
 
@@ -13,10 +13,8 @@ from collections.abc import Callable
 from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.queue_attributes import settings_of
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
-from distribution_manager.core.cluster.shard_layout import record_for_log
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import (
@@ -38,9 +36,11 @@ from distribution_manager.core.limits import (
     SUMMARY_MESSAGES_MIN,
     TAKEOVER_RETRY_MS,
 )
+from distribution_manager.core.queue_config.queue_attributes import settings_of
+from distribution_manager.core.queue_config.shard_layout import record_for_log
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard.ack_latency import AckLatencies
-from distribution_manager.core.shard.early_acks import EarlyAcks
+from distribution_manager.core.shard.async_acks import EarlyAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
 from distribution_manager.core.shard.membership import Deposed, Membership, RecordChange
 from distribution_manager.core.shard.membership_steps import MembershipStep
@@ -253,13 +253,13 @@ class Leader:
     def queue_record_is_outdated(self) -> bool:
         """Whether the log has a newer record of the queue than this manager knows. It is then not used.
 
-        This manager may hear of it late; or etcd was restored from a backup (restored/queue_records.py).
+        This manager may hear of it late; or etcd was restored from a backup (recovery/stale_queue_records.py).
         """
         metadata = self._env.directory.metadata(self.shard)
         return metadata is not None and metadata.version < self._logged_queue_version
 
     def _queue_to_log(self, metadata: QueueMetadata) -> QueueRecord:
-        """The queue's record, if the log may lack it: a restored etcd may lose it (restored/unlisted_queues.py)."""
+        """The queue's record, if the log may lack it: a restored etcd may lose it (recovery/unlisted_queues.py)."""
         if self._version < versions.LOGGED_QUEUE_RECORDS or metadata.version <= self._logged_queue_version:
             return NO_QUEUE_RECORD
         self._logged_queue_version = metadata.version

@@ -35,11 +35,11 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored
 from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, SET_LOGGED_TIMEOUT_MS, SETTLE_AFTER_MS
 from distribution_manager.core.shard import change_reasons
+from distribution_manager.core.shard.commit_pacer import Pacer
 from distribution_manager.core.shard.logged_members import as_logged, corrected
 from distribution_manager.core.shard.membership_steps import MembershipStep, after, cause_of
-from distribution_manager.core.shard.pacer import Pacer
+from distribution_manager.core.shard.replica_removal import Retirement
 from distribution_manager.core.shard.replication import Replication
-from distribution_manager.core.shard.retirement import Retirement
 from distribution_manager.core.shard.sequencer import Sequencer
 from distribution_manager.core.shard.succession import can_be_claimed
 from shadowq.protocol.commands import Note, ReplicaSet, Tick

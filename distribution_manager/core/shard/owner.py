@@ -144,7 +144,7 @@ class ShardOwner:
             self._follow(state)
 
     def read_news(self) -> None:
-        """Acts on what has happened to links, and to the cluster's version, since the last call: see news.py."""
+        """Acts on what has happened to links, and to the cluster's version, since the last call: see link_events.py."""
         news, read = self._env.news, self._news_read
         if read == news.last:
             return

@@ -67,7 +67,7 @@ class Replication:
         self.followers: dict[str, Follower] = {}
         self.voters = JointQuorum()
         self.pace_of: Follower | None = None
-        """Commits wait for this follower, too: see pacer.py."""
+        """Commits wait for this follower, too: see commit_pacer.py."""
         self.acting = ""
         """The node that computes the results: the primary, unless it is out of reach or slow."""
         self.window: deque[WindowEntry] = deque(entries)

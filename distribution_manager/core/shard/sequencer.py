@@ -26,8 +26,8 @@ from distribution_manager.core.limits import (
     SWEEP_INTERVAL_MS,
 )
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.shard.async_acks import EarlyAcks
 from distribution_manager.core.shard.attempt_fences import AttemptFences
-from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication import Replication
 from shadowq.protocol import versions

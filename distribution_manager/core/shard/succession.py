@@ -11,9 +11,9 @@ from __future__ import annotations
 from math import inf
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
-from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import CLAIM_REPLICAS_MIN, SUCCESSOR_STAGGER_MS
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Stale

@@ -36,11 +36,11 @@ from distribution_manager.core.cluster.records import (
     manager_key,
     shard_record_key,
 )
-from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
 from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetch  # noqa: F401 - 0.2 had it here
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.shard_time import ShardTime
@@ -320,7 +320,7 @@ class Takeover:
         return self.step is Step.FENCE and any(answer.retired for answer in self.fenced.values())
 
     def hear_of_set(self, known: ReplicaSet) -> None:
-        """A replica outside the record's set has applied this one: see restored/strays.py."""
+        """A replica outside the record's set has applied this one: see recovery/orphan_replicas.py."""
         if known.version > self.record.version:
             self._correct_record(known)
 

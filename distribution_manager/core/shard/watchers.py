@@ -1,4 +1,4 @@
-"""Managers that wait at the owner to hear that messages are ready: the other end of sharding/dispatcher.py.
+"""Managers that wait at the owner to hear that messages are ready: the other end of sharding/receive_dispatcher.py.
 
 Model: a Watch is answered when a receive would probably find messages, or when it has waited long enough.
 Invariant: the answer is only a hint. It takes no messages, and no client is told "empty" because of it.

@@ -1,7 +1,7 @@
 """A client's receive from a queue, however many shards that has.
 
 Model: with one shard, the receive waits at its owner (routing/long_poll.py). With several, it waits at this manager
-(dispatcher.py), and visits shards that have messages. It goes over to that if it hears of more shards.
+(receive_dispatcher.py), and visits shards that have messages. It goes over to that if it hears of more shards.
 Invariant: it takes new messages from one shard at a time, and ends with the first that it gets.
 """
 
@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.shard_layout import live_shards_with
 from distribution_manager.core.limits import SHARD_SILENT_MS
+from distribution_manager.core.queue_config.shard_layout import live_shards_with
 from distribution_manager.core.routing.long_poll import LongPoll
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer
-from distribution_manager.core.sharding.dispatcher import NOTHING, Consumer, Dispatchers
+from distribution_manager.core.sharding.receive_dispatcher import NOTHING, Consumer, Dispatchers
 from shadowq.protocol.commands import FIRST_ATTEMPT, Batch, Recall, Recalled, Receive, Result, ShardKey, Summary
 
 

@@ -10,10 +10,10 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Container, Mapping
 from dataclasses import dataclass
 
-from distribution_manager.core.cluster.queue_attributes import DEFAULTS
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.task_attributes import STATUS_RETENTION
-from distribution_manager.core.cluster.task_options import DEPENDENCIES_MAX
+from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
+from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
+from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX
 from distribution_manager.queues.shards import together
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RETRY_WINDOW_MS

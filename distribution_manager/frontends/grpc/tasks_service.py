@@ -27,8 +27,8 @@ from distribution_manager.frontends.grpc.submitting import submit
 from distribution_manager.frontends.grpc.work_stream import WorkStream
 from distribution_manager.frontends.trace_parents import from_w3c
 from distribution_manager.queues.errors import drop_tracebacks
-from distribution_manager.queues.invocations import Invocation, invocation_of
 from distribution_manager.queues.results import RefusalReason
+from distribution_manager.queues.retry_headers import Invocation, invocation_of
 from shadowq.v1 import GRPC_AUDIENCE, SERVICE
 from shadowq.v1 import tasks_pb2 as pb
 

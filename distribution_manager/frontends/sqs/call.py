@@ -39,8 +39,8 @@ from distribution_manager.queues.errors import (
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
-from distribution_manager.queues.invocations import Invocation, invocation_of
 from distribution_manager.queues.results import Message, RefusalReason
+from distribution_manager.queues.retry_headers import Invocation, invocation_of
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts

@@ -12,9 +12,9 @@ import base64
 
 import msgspec
 
-from distribution_manager.core.cluster import queue_attributes as meaning
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.redrive_tasks import RedriveTask
+from distribution_manager.core.metadata.redrive_tasks import RedriveTask
+from distribution_manager.core.queue_config import queue_attributes as meaning
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, missing_parameter

@@ -10,10 +10,10 @@ import msgspec
 from distribution_manager.access.policy import BATCHES
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import (
+    delete_and_visibility,
     message_move_tasks,
     models,
     queues,
-    received_messages,
     receives,
     sends,
     tags_and_permissions,
@@ -56,14 +56,14 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
     models.AddPermissionRequest: [("AddPermission", tags_and_permissions.add_permission)],
     models.CancelMessageMoveTaskRequest: [("CancelMessageMoveTask", message_move_tasks.cancel_message_move_task)],
     models.ChangeMessageVisibilityBatchRequest: [
-        ("ChangeMessageVisibilityBatch", _on_queue(received_messages.change_message_visibility_batch))
+        ("ChangeMessageVisibilityBatch", _on_queue(delete_and_visibility.change_message_visibility_batch))
     ],
     models.ChangeMessageVisibilityRequest: [
-        ("ChangeMessageVisibility", _on_queue(received_messages.change_message_visibility))
+        ("ChangeMessageVisibility", _on_queue(delete_and_visibility.change_message_visibility))
     ],
     models.CreateQueueRequest: [("CreateQueue", queues.create_queue)],
-    models.DeleteMessageBatchRequest: [("DeleteMessageBatch", _on_queue(received_messages.delete_message_batch))],
-    models.DeleteMessageRequest: [("DeleteMessage", _on_queue(received_messages.delete_message))],
+    models.DeleteMessageBatchRequest: [("DeleteMessageBatch", _on_queue(delete_and_visibility.delete_message_batch))],
+    models.DeleteMessageRequest: [("DeleteMessage", _on_queue(delete_and_visibility.delete_message))],
     models.GetQueueAttributesRequest: [("GetQueueAttributes", queues.get_queue_attributes)],
     models.GetQueueUrlRequest: [("GetQueueUrl", queues.get_queue_url)],
     models.ListDeadLetterSourceQueuesRequest: [("ListDeadLetterSourceQueues", queues.list_dead_letter_source_queues)],
@@ -72,7 +72,7 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
     models.QueueRequest: [
         ("DeleteQueue", queues.delete_queue),
         ("ListQueueTags", tags_and_permissions.list_queue_tags),
-        ("PurgeQueue", received_messages.purge_queue),
+        ("PurgeQueue", delete_and_visibility.purge_queue),
     ],
     models.ReceiveMessageRequest: [("ReceiveMessage", _on_queue(receives.receive_message))],
     models.RemovePermissionRequest: [("RemovePermission", tags_and_permissions.remove_permission)],
@@ -87,7 +87,7 @@ _TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
 _BUNDLINGS = {
     "SendMessage": sends.SENDS,
     "ReceiveMessage": receives.RECEIVES,
-    "DeleteMessage": received_messages.DELETES,
+    "DeleteMessage": delete_and_visibility.DELETES,
 }
 
 OPERATIONS: dict[str, ApiOperation] = {

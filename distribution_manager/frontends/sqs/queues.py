@@ -7,8 +7,8 @@ import binascii
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from distribution_manager.core.cluster.queue_attributes import effective
-from distribution_manager.core.cluster.task_attributes import is_task_attribute
+from distribution_manager.core.queue_config.queue_attributes import effective
+from distribution_manager.core.queue_config.task_attributes import is_task_attribute
 from distribution_manager.frontends.sqs import errors, task_forms
 from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, check_count
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, missing_parameter
@@ -29,7 +29,7 @@ from distribution_manager.frontends.sqs.models import (
 from distribution_manager.frontends.sqs.validation import check_range
 from distribution_manager.queues.attribute_validation import COUNTS, READABLE, unknown_attribute
 from distribution_manager.queues.errors import AttributesDifferError
-from distribution_manager.queues.texts import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 LIST_MAX = 1_000

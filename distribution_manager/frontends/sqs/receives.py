@@ -3,7 +3,7 @@
 Model: equal receives of one message each become one short poll for as many messages. Its first message is for the first
 call, and so on. Calls that are left without one go on alone, for the rest of their wait.
 Invariant: a message goes to no other call than the one at its place, even if that client has hung up. The shard would
-give it to that client's retry, too (machine/retries.py).
+give it to that client's retry, too (machine/idempotency/retries.py).
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from functools import partial
 from hashlib import sha256
 
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.task_options import PROGRESS
+from distribution_manager.core.queue_config.task_options import PROGRESS
 from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, SharedWork, check_count
-from distribution_manager.frontends.sqs.digests import attributes_md5, text_md5
+from distribution_manager.frontends.sqs.md5_digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.models import (
     AttributeValue,
     ReceivedMessage,
@@ -26,7 +26,6 @@ from distribution_manager.frontends.sqs.models import (
 from distribution_manager.frontends.sqs.validation import TRACE_HEADER, check_range, check_visibility
 from distribution_manager.later import Later
 from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
-from distribution_manager.queues.invocations import Invocation, first_attempts
 from distribution_manager.queues.message_rules import (
     Attribute,
     check_id,
@@ -35,6 +34,7 @@ from distribution_manager.queues.message_rules import (
     unpack_attributes,
 )
 from distribution_manager.queues.results import Message
+from distribution_manager.queues.retry_headers import Invocation, first_attempts
 from shadowq.protocol.commands import UNNUMBERED
 from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX, WAIT_SECONDS_MAX
 from shadowq.protocol.transfers import LOAN_ATTRIBUTE

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.shard_layout import has_size
+from distribution_manager.core.queue_config.shard_layout import has_size
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import Call, refusal_error, sqs_error
-from distribution_manager.frontends.sqs.digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value, missing_parameter
+from distribution_manager.frontends.sqs.md5_digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.models import (
     FailedEntry,
     SendEntry,
@@ -31,12 +31,12 @@ from distribution_manager.frontends.sqs.validation import (
 from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS_MAX
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.invocations import first_attempts
 from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
 from distribution_manager.queues.message_rules import check_id, content_bytes, errors_of, pack_attributes
 from distribution_manager.queues.option_validation import may_ask
 from distribution_manager.queues.results import RefusalReason, SentMessage
-from distribution_manager.queues.texts import utf8_length
+from distribution_manager.queues.retry_headers import first_attempts
+from distribution_manager.queues.text_validation import utf8_length
 from shadowq.protocol.commands import Content, ShardKey
 from shadowq.protocol.limits import DELAY_SECONDS_MAX, MESSAGE_BYTES_MAX
 

@@ -22,7 +22,7 @@ from distribution_manager.frontends.sqs.models import (
 )
 from distribution_manager.queues.attribute_validation import statements_of
 from distribution_manager.queues.errors import ChangedMeanwhileError, QueueUnavailableError
-from distribution_manager.queues.texts import is_name
+from distribution_manager.queues.text_validation import is_name
 
 PERMISSION_ACTIONS_MAX = 7
 POLICY_ATTEMPTS_MAX = 16

@@ -19,7 +19,7 @@ from distribution_manager.queues.message_rules import (
     check_attribute_value,
     check_attributes,
 )
-from distribution_manager.queues.texts import is_name, utf8_length
+from distribution_manager.queues.text_validation import is_name, utf8_length
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, VISIBILITY_SECONDS_MAX
 from shadowq.quoting import excerpt
 

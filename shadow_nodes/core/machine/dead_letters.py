@@ -1,17 +1,17 @@
 """When a message goes to the dead-letter queue, and how it enters the outbox for that.
 
 Model: a message is *exhausted* after ``maxReceiveCount`` receives. The next receive that meets it dead-letters it. A
-full queue may also evict messages (size.py), and a task may fail for other reasons (tasks/ending.py).
+full queue may also evict messages (size_limits.py), and a task may fail for other reasons (tasks/completion.py).
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine.message import Message
+from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.task_index import Task
 from shadow_nodes.core.machine.tasks import failures
+from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Receive
 from shadowq.protocol.tasks import Phase

@@ -14,33 +14,31 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine import (
+from shadow_nodes.core.machine import retention, size_limits
+from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog.stored_content import whole
+from shadow_nodes.core.machine.checkpoints import checkpoint
+from shadow_nodes.core.machine.checkpoints.btree import PAGE_MEMORY_BYTES
+from shadow_nodes.core.machine.checkpoints.rows import NoRows, RowReader
+from shadow_nodes.core.machine.checkpoints.state_digest import digest
+from shadow_nodes.core.machine.commands import (
     bridging,
-    browsing,
-    checkpoint,
-    kept_results,
+    delete_and_visibility,
     maintenance,
     prerelease,
-    receipt_handles,
     receiving,
-    retention,
-    retries,
     sending,
-    size,
-    window,
 )
-from shadow_nodes.core.machine.consumption import consumption
-from shadow_nodes.core.machine.digest import digest
-from shadow_nodes.core.machine.head import head_ms
-from shadow_nodes.core.machine.redrive import redrive
-from shadow_nodes.core.machine.restore import restore
-from shadow_nodes.core.machine.rows import NoRows, RowReader
-from shadow_nodes.core.machine.send_run import SendRun, plain_send
-from shadow_nodes.core.machine.sessions import SessionState
+from shadow_nodes.core.machine.commands.redrive import redrive
+from shadow_nodes.core.machine.commands.restore import restore
+from shadow_nodes.core.machine.commands.send_run import SendRun, plain_send
+from shadow_nodes.core.machine.diagnostics import browsing
+from shadow_nodes.core.machine.diagnostics.consumption import consumption
+from shadow_nodes.core.machine.idempotency import retries, session_results
+from shadow_nodes.core.machine.idempotency.sessions import SessionState
+from shadow_nodes.core.machine.ordering.head_rank import head_ms
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.stored_content import whole
-from shadow_nodes.core.machine.tasks import arriving, ending, repairing, reporting, status, timers
-from shadow_nodes.core.machine.tree import PAGE_MEMORY_BYTES
+from shadow_nodes.core.machine.tasks import completion, enqueue, operator_repairs, status, timers, worker_reports
 from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed
@@ -224,8 +222,8 @@ class Machine:
         if state.table.has_garbage:
             state.table.free_garbage()
         may_lack_contents = wants_results and state.sessions.has_large_results
-        if may_lack_contents and sum(map(kept_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
-            return list(map(kept_results.with_contents, results))
+        if may_lack_contents and sum(map(session_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
+            return list(map(session_results.with_contents, results))
         return results
 
     def _once(
@@ -270,14 +268,16 @@ class Machine:
                 if state.queue.closed and isinstance(command, Offer | TaskOffer):
                     return Refused(Refusal.CLOSED)
                 if state.settings.messages_max or state.settings.bytes_max:
-                    return size.send(state, command, session, counter)
+                    return size_limits.send(state, command, session, counter)
                 return sending.send(state, command, session, counter)
             case Delete():
-                return receipt_handles.delete(state, command)
+                return delete_and_visibility.delete(state, command)
             case ChangeVisibility():
                 if retries.is_change_barred(state, command):
                     return Refused(Refusal.RETRIED)
-                return retries.once(state, command.call, lambda: receipt_handles.change_visibility(state, command))
+                return retries.once(
+                    state, command.call, lambda: delete_and_visibility.change_visibility(state, command)
+                )
             case Tick():
                 retention.tick(state)
             case Recall() | ListBars() | Bars():
@@ -285,7 +285,7 @@ class Machine:
             case Export():
                 return _SEALED if state.sealed else bridging.export(state, command)
             case Accept(after=int(after)):
-                if command.messages and size.is_reached(state):
+                if command.messages and size_limits.is_reached(state):
                     return Refused(Refusal.FULL)
                 reached = bridging.accept_after(state, command, after, session, counter)
                 if reached.taken < len(command.messages):
@@ -301,14 +301,14 @@ class Machine:
                 state.accepted.forget(command.sources)
             case Redrive():
                 return redrive(state, command)
-            case Cancel() | Describe() if not arriving.index_all_names(state):
+            case Cancel() | Describe() if not enqueue.index_all_names(state):
                 return Refused(Refusal.ADOPTING)
             case Cancel():
-                return retries.once(state, command.call, lambda: ending.cancel(state, command))
+                return retries.once(state, command.call, lambda: completion.cancel(state, command))
             case Repair():
-                return _SEALED if state.sealed else repairing.repair(state, command)
+                return _SEALED if state.sealed else operator_repairs.repair(state, command)
             case Report():
-                return _SEALED if state.sealed else reporting.report(state, command)
+                return _SEALED if state.sealed else worker_reports.report(state, command)
             case Describe():
                 return status.describe(state, command)
             case Recur():
@@ -401,7 +401,7 @@ class Machine:
         session = self._state.sessions.by_id.get(session_id)
         if session is None or counter < session.answered_below or counter not in session.results:
             return False, None
-        return True, kept_results.with_contents(session.results[counter])
+        return True, session_results.with_contents(session.results[counter])
 
     def fenced_calls(self) -> list[bytes]:
         """The fingerprints of the sends that have a bar."""
@@ -441,7 +441,7 @@ class Machine:
         return consumption(self._state, self.summary(now_ms), now_ms)
 
     def digest(self) -> str:
-        """A hexadecimal digest of the state, to compare replicas. It is slow: see digest.py."""
+        """A hexadecimal digest of the state, to compare replicas. It is slow: see state_digest.py."""
         return digest(self._state, self.applied)
 
     # --- checkpoints
@@ -457,7 +457,7 @@ class Machine:
 
     def kept_results_bytes(self) -> int:
         """The large contents that it would copy into the rows of sessions."""
-        return kept_results.copied_bytes(self._state)
+        return session_results.copied_bytes(self._state)
 
     def take_changes(self) -> RowChanges:
         """The rows that changed since the last call. The caller writes Checkpoint(self.applied, changes)."""

@@ -23,8 +23,8 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine.rows import Kind, NoRows, RowReader, encode
-from shadow_nodes.core.machine.stored_content import StoredContent, size_of, stored, whole
+from shadow_nodes.core.machine.backlog.stored_content import StoredContent, size_of, stored, whole
+from shadow_nodes.core.machine.checkpoints.rows import Kind, NoRows, RowReader, encode
 from shadow_nodes.core.store_interface import LateRow, RowChanges
 from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Content, OutboxMessage
@@ -220,7 +220,7 @@ def _read_moving(read_former: Callable[[], Content], rows: RowReader, number: in
 class Accepted:
     """For each source (``outbox_name``), the number of the last message accepted from it.
 
-    The shard's owner says when a source is gone: see restored/gone_sources.py in the manager's core.
+    The shard's owner says when a source is gone: see recovery/source_cleanup.py in the manager's core.
     """
 
     __slots__ = ("changed", "deleted", "last", "next_number", "numbers", "stamps", "used_ms")

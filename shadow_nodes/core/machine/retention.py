@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine import window
+from shadow_nodes.core.machine.backlog import window
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol import versions
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX

@@ -13,24 +13,24 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine.bars import BarTable
-from shadow_nodes.core.machine.call_log import CallLog
-from shadow_nodes.core.machine.consumer_load import ConsumerLoad
-from shadow_nodes.core.machine.dedup_window import Attempt, DedupWindow, Duplicate
-from shadow_nodes.core.machine.failure_attribute import with_failure
-from shadow_nodes.core.machine.fifo import FifoOrder
-from shadow_nodes.core.machine.late_deletes import LateDeletes
-from shadow_nodes.core.machine.message import Message, Past
-from shadow_nodes.core.machine.message_table import MessageTable
-from shadow_nodes.core.machine.order import Order
+from shadow_nodes.core.machine.backlog.message import Message, Past
+from shadow_nodes.core.machine.backlog.message_table import MessageTable
+from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES, StoredContent, size_of, stored
+from shadow_nodes.core.machine.backlog.tail import Tail
+from shadow_nodes.core.machine.checkpoints.rows import IndexRow, RetriesRow, RowReader, TailRow
+from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
+from shadow_nodes.core.machine.idempotency.attempt_fences import BarTable
+from shadow_nodes.core.machine.idempotency.call_log import CallLog
+from shadow_nodes.core.machine.idempotency.dedup_window import Attempt, DedupWindow, Duplicate
+from shadow_nodes.core.machine.idempotency.sessions import Sessions
+from shadow_nodes.core.machine.ordering.fifo import FifoOrder
+from shadow_nodes.core.machine.ordering.fifo_round_robin import Turns
+from shadow_nodes.core.machine.ordering.order import Order
+from shadow_nodes.core.machine.ordering.standard import StandardOrder
 from shadow_nodes.core.machine.outbox import Accepted, Outbox
-from shadow_nodes.core.machine.rows import IndexRow, RetriesRow, RowReader, TailRow
-from shadow_nodes.core.machine.sessions import Sessions
-from shadow_nodes.core.machine.standard import StandardOrder
-from shadow_nodes.core.machine.stored_content import LARGE_BYTES, StoredContent, size_of, stored
-from shadow_nodes.core.machine.tail import Tail
-from shadow_nodes.core.machine.task_index import Task, TaskIndex
-from shadow_nodes.core.machine.turns import Turns
+from shadow_nodes.core.machine.tasks.failure_attribute import with_failure
+from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
+from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     NO_QUEUE_RECORD,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import msgspec
 
-from shadow_nodes.core.machine.rows import Kind, decode_header
+from shadow_nodes.core.machine.checkpoints.rows import Kind, decode_header
 from shadow_nodes.storage.postgres.connection import Statement
 from shadowq.protocol.answers import DECODING_ERRORS
 

@@ -68,7 +68,7 @@ LANGUAGE sql IMMUTABLE PARALLEL SAFE AS $$
     )::uuid
 $$;
 
--- Kinds and fields are those of core/machine/rows.py. Contents are read only if a query asks for them.
+-- Kinds and fields are those of core/machine/checkpoints/rows.py. Contents are read only if a query asks for them.
 CREATE VIEW shadowq.jobs AS
 SELECT
     header.queue,

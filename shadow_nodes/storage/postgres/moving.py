@@ -18,6 +18,7 @@ from pathlib import Path
 from shadow_nodes.storage import opening as embedded
 from shadow_nodes.storage.copying import copy_and_compare
 from shadow_nodes.storage.data_directory import DirectoryLock, has_store, move_aside, sync_directory
+from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.postgres import schema
 from shadow_nodes.storage.postgres.database import Database
@@ -25,7 +26,6 @@ from shadow_nodes.storage.postgres.location import Location, NodeName
 from shadow_nodes.storage.postgres.mark import FORMER_MARK_FILE, MARK_FILE, Mark, read_mark
 from shadow_nodes.storage.postgres.opening import explaining, find_store, load, lock_both
 from shadow_nodes.storage.postgres.tables import Phase
-from shadow_nodes.storage.sqlite import SqliteStore
 from shadowq.protocol.errors import ConfigError
 
 MOVED = "moved"

@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.task_options import PROGRESS, InvalidOptionError, options_of
+from distribution_manager.core.queue_config.task_options import PROGRESS, InvalidOptionError, options_of
 from shadowq.protocol.ids import decode_handle
 from shadowq.protocol.tasks import NO_OPTIONS, Loan
 from shadowq.protocol.transfers import Message

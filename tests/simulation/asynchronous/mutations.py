@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.simulation.mutation import MANAGER, NODE, Mutation
 
-EARLY = f"{MANAGER}/shard/early_acks.py"
+EARLY = f"{MANAGER}/shard/async_acks.py"
 LEADER = f"{MANAGER}/shard/leader.py"
 
 
@@ -28,5 +28,5 @@ ASYNC_MUTATIONS = (
     _fault("a closed shard acknowledges", f"{NODE}/machine/machine.py", "or state.queue.closed or", "or"),
     _fault("a cut is not counted", f"{NODE}/replica.py", "queue, cut,", "queue, cut[1:],"),
     _fault("a deleted log is not counted", f"{NODE}/replica.py", "if item.entry.epoch < epoch]", "if False]"),
-    _fault("all entries are counted", f"{NODE}/losses.py", " if entry.first_node == self._node", ""),
+    _fault("all entries are counted", f"{NODE}/async_losses.py", " if entry.first_node == self._node", ""),
 )

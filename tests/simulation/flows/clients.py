@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.task_options import options_of
+from distribution_manager.core.queue_config.task_options import options_of
 from shadowq.protocol.commands import Content, Send, Submit, encode
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import EPOCH_MS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from shadowq.protocol.commands import ShardKey
 from tests.simulation.drain import Drainer
 from tests.simulation.flows.clients import FlowDrainer

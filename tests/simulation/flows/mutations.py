@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.simulation.mutation import MANAGER, NODE, Mutation
 
 MACHINE = f"{NODE}/machine"
-REPAIRING = f"{MACHINE}/tasks/repairing.py"
+REPAIRING = f"{MACHINE}/tasks/operator_repairs.py"
 DELIVERY = f"{MANAGER}/outbox_delivery.py"
 
 
@@ -14,12 +14,12 @@ def _fault(profile: str, name: str, path: str, before: str, after: str) -> Mutat
 
 
 FLOW_MUTATIONS = (
-    _fault("repairs", "a moved message stays", REPAIRING, "ending.end(state, task, Phase.MOVED, REASON)", "pass"),
+    _fault("repairs", "a moved message stays", REPAIRING, "completion.end(state, task, Phase.MOVED, REASON)", "pass"),
     _fault("repairs", "a message in flight is taken", REPAIRING, "elif task.phase is Phase.IN_FLIGHT:", "elif False:"),
     _fault(
         "repairs",
         "a restored queue forgets what it has accepted",
-        f"{MACHINE}/restore.py",
+        f"{MACHINE}/commands/restore.py",
         'outbox_name("", _outbox_id(source, command.cut))',
         'outbox_name("", _outbox_id(source, ""))',
     ),

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.queues.redrive import BATCH_MAX
 from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import Accept, Act, Command, OutboxMessage, Received, Redrive, Repair, ShardKey

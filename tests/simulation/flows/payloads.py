@@ -24,7 +24,12 @@ BODY_BYTES = MIB // SCALE
 LIMIT_BYTES = MEMORY_MAX_MIN // SCALE
 SCALED_BYTES_MIN = 256 * KIB
 """Smaller constants are not about payloads."""
-SCALED_MODULES = ("shadow_nodes.core.", "shadow_nodes.memory_meter", "distribution_manager.core.", "shadowq.protocol.")
+SCALED_MODULES = (
+    "shadow_nodes.core.",
+    "shadow_nodes.capacity.memory_meter",
+    "distribution_manager.core.",
+    "shadowq.protocol.",
+)
 
 
 @contextmanager

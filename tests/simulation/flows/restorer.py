@@ -16,10 +16,10 @@ from distribution_manager.admin.backup_messages import LoadAnswer
 from distribution_manager.core.cluster import records
 from distribution_manager.core.cluster.records import QueueMetadata, Reservation, ShardRecord, encode_record
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
-from shadow_nodes.core.memory_room import needed_bytes
+from shadow_nodes.core.memory_budget import needed_bytes
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import Row
-from shadow_nodes.restore_routes import SNAPSHOT_NUMBER, _loaded
+from shadow_nodes.transfer.restore_routes import SNAPSHOT_NUMBER, _loaded
 from shadowq.protocol.commands import Accept, Restore, Settle, ShardKey, encode
 from shadowq.protocol.copies import LogEntry
 from shadowq.protocol.ids import SESSION_BITS

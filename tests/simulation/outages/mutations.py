@@ -47,7 +47,7 @@ CLAIM_MUTATIONS = (
     ),
     _mutation(
         "a successor changes the layout before etcd names it",
-        f"{MANAGER}/sharding/keeper.py",
+        f"{MANAGER}/sharding/autoscaler.py",
         "if not leader.membership.recorded:",
         "if False:",
         "a_successor_changes_no_layout_before_etcd_names_it",
@@ -83,7 +83,14 @@ CLAIM_MUTATIONS = (
 )
 
 VERDICT_MUTATIONS = tuple(
-    Mutation(f"verdicts: {name}", f"{MANAGER}/availability.py", before, after, "outages", test="test_verdicts.py")
+    Mutation(
+        f"verdicts: {name}",
+        f"{MANAGER}/health/queue_availability.py",
+        before,
+        after,
+        "outages",
+        test="test_verdicts.py",
+    )
     for name, before, after in (
         ("no quorum is needed", "return self._without_quorum(shard, record)", "return AVAILABLE"),
         ("all replicas are needed", "needed = quorum(len(record.replicas))", "needed = len(record.replicas)"),

@@ -10,10 +10,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata, number_of, queue_id_of
-from distribution_manager.core.cluster.shard_layout import evicts, further_shards, live_shards_with, shard_of_group
+from distribution_manager.core.metadata import queue_transactions
+from distribution_manager.core.queue_config.shard_layout import evicts, further_shards, live_shards_with, shard_of_group
 from distribution_manager.core.routing.request import Request
 from distribution_manager.queues.shards import references_by_shard
 from shadowq.protocol.commands import (

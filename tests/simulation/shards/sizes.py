@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from shadow_nodes.core.machine.backlog.stored_content import whole
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.stored_content import whole
 from shadowq.protocol.commands import Content, Offer, Refusal, Refused, Result, Send, Submit, TaskOffer
 from tests.simulation.history import MessageId
 

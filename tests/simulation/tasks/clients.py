@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.task_options import options_of
+from distribution_manager.core.queue_config.task_options import options_of
 from shadowq.protocol.commands import Cancel, Command, Content, Describe, Report, Send, Submit, encode
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.tasks import Course, WorkReport

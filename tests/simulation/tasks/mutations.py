@@ -4,35 +4,40 @@ from __future__ import annotations
 
 from tests.simulation.mutation import MANAGER, NODE, Mutation
 
-ARRIVING = f"{NODE}/machine/tasks/arriving.py"
+ENQUEUE = f"{NODE}/machine/tasks/enqueue.py"
 BACKOFF = f"{NODE}/machine/tasks/backoff.py"
 DEAD_LETTERS = f"{NODE}/machine/dead_letters.py"
 DEPENDENCIES = f"{NODE}/machine/tasks/dependencies.py"
-ENDING = f"{NODE}/machine/tasks/ending.py"
+COMPLETION = f"{NODE}/machine/tasks/completion.py"
 FAILURES = f"{NODE}/machine/tasks/failures.py"
-LANES = f"{NODE}/machine/tasks/lanes.py"
-REPORTING = f"{NODE}/machine/tasks/reporting.py"
-TAKING = f"{NODE}/machine/tasks/taking.py"
+LANES = f"{NODE}/machine/tasks/priority_lanes.py"
+REPORTING = f"{NODE}/machine/tasks/worker_reports.py"
+DEQUEUE = f"{NODE}/machine/tasks/dequeue.py"
 TIMERS = f"{NODE}/machine/tasks/timers.py"
-COPIES = f"{NODE}/machine/passing_on.py"
-SENDING = f"{NODE}/machine/sending.py"
-HANDLES = f"{NODE}/machine/receipt_handles.py"
+COPIES = f"{NODE}/machine/fan_out.py"
+SENDING = f"{NODE}/machine/commands/sending.py"
+HANDLES = f"{NODE}/machine/commands/delete_and_visibility.py"
 RUNS = f"{MANAGER}/shard/schedule_runs.py"
 
 _FAULTS = (
-    ("starvation: priorities are always strict", ARRIVING, "* rules.advantage_ms", "* (1 << 40)"),
-    ("priority: it counts half", ARRIVING, "* rules.advantage_ms", "* rules.advantage_ms // 2"),
+    ("starvation: priorities are always strict", ENQUEUE, "* rules.advantage_ms", "* (1 << 40)"),
+    ("priority: it counts half", ENQUEUE, "* rules.advantage_ms", "* rules.advantage_ms // 2"),
     ("fairness: nobody is noisy", LANES, "group.load.is_noisy(index.load, now_ms)", "False"),
     ("turns: a FIFO group keeps its place", LANES, "group.turn = state.table.take_key()", "group.turn = 0"),
     (
         "order: a FIFO receive skips a task",
-        TAKING,
-        "lanes.behind(state, task) if",
-        "(task := lanes.behind(state, task)) and lanes.behind(state, task) if",
+        DEQUEUE,
+        "priority_lanes.behind(state, task) if",
+        "(task := priority_lanes.behind(state, task)) and priority_lanes.behind(state, task) if",
     ),
-    ("in flight: a late heartbeat ignores the limits", HANDLES, "not taking.may_fly_again(state, message)", "False"),
+    ("in flight: a late heartbeat ignores the limits", HANDLES, "not dequeue.may_fly_again(state, message)", "False"),
     ("in flight: plain messages do not count", f"{NODE}/machine/state.py", "limits.in_flight - self.in_flight", "room"),
-    ("rate: a second is short", f"{NODE}/machine/consumer_load.py", "RATE_STEP_MS + 1_000", "RATE_STEP_MS + 900"),
+    (
+        "rate: a second is short",
+        f"{NODE}/machine/tasks/fairness_and_rate_limits.py",
+        "RATE_STEP_MS + 1_000",
+        "RATE_STEP_MS + 900",
+    ),
     (
         "rate: a group counts only first receives",
         LANES,
@@ -42,36 +47,36 @@ _FAULTS = (
     ("delay: it ends early", TIMERS, "_due(index.delays, now_ms, budget)", "_due(index.delays, now_ms + 200, budget)"),
     (
         "backoff: it counts from the receive",
-        TAKING,
+        DEQUEUE,
         "delivery.until_ms + wait_ms",
         "delivery.last_ms + wait_ms",
     ),
     (
         "deadline: it is a second late",
-        ARRIVING,
+        ENQUEUE,
         "max(options.expires_unix_ms -",
         "max(options.expires_unix_ms + 1_000 -",
     ),
     (
         "expiry: retention begins late",
-        ARRIVING,
+        ENQUEUE,
         "task.since_ms = message.sent_ms",
         "task.since_ms = message.sent_ms + 3_000",
     ),
     ("dependencies: one of two is enough", DEPENDENCIES, "in references:", "in references[:1]:"),
     (
         "dependencies: any end counts as done",
-        ENDING,
+        COMPLETION,
         "task.key), failure)",
         'task.key), "")',
     ),
     (
         "unique: a receive frees the key",
-        ARRIVING,
+        ENQUEUE,
         "if until_ms > state.now_ms else None",
         "if until_ms > state.now_ms and not ((task := state.find(key)) and task.delivery.number) else None",
     ),
-    ("unique: the key is free early", ARRIVING, "state.now_ms + unique_ms if", "state.now_ms + unique_ms // 2 if"),
+    ("unique: the key is free early", ENQUEUE, "state.now_ms + unique_ms if", "state.now_ms + unique_ms // 2 if"),
     ("schedules: late runs are not made up", RUNS, "unix_ms - self._settings.retention_ms", "unix_ms - 500"),
     (
         "schedules: a new owner repeats runs",
@@ -86,7 +91,7 @@ _FAULTS = (
         "if message.number <= last:",
         "if message.number <= last and not message.copy:",
     ),
-    ("notices: none for a failure", ENDING, " or task.key >= index.inherited_below", ""),
+    ("notices: none for a failure", COMPLETION, " or task.key >= index.inherited_below", ""),
     (
         "dead letters: they are dropped",
         DEAD_LETTERS,
@@ -111,22 +116,22 @@ _FAULTS = (
     ("status: it is forgotten early", TIMERS, "now_ms - state.settings.rules.status_ms", "now_ms - 1_000"),
     (
         "cancel: it ends a task in flight",
-        ENDING,
+        COMPLETION,
         "command.running and state.version >= versions.CANCEL_RUNNING",
         "True",
     ),
-    ("resurrected: a cancelled task stays", ENDING, "end(state, found, Phase.CANCELLED)", "pass"),
+    ("resurrected: a cancelled task stays", COMPLETION, "end(state, found, Phase.CANCELLED)", "pass"),
     ("unexpected: a topic keeps originals", SENDING, "if not settings.keeps_originals:", "if False:"),
     ("empty: the summary overlooks a task", TIMERS, "plain.ready + index.offer,", "plain.ready + index.offer // 2,"),
     (
         "lost: a task expires with its timeout",
         TIMERS,
-        "taking.give_back(state, task, task.delivery)",
-        "ending.expire(state, task)",
+        "dequeue.give_back(state, task, task.delivery)",
+        "completion.expire(state, task)",
     ),
     (
         "digest: a start forgets the load",
-        f"{NODE}/machine/task_index.py",
+        f"{NODE}/machine/tasks/task_index.py",
         "self.load = stored.load",
         "self.load = ConsumerLoad(stored.load.in_flight)",
     ),

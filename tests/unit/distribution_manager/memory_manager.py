@@ -10,11 +10,11 @@ from distribution_manager.access.access_control import AccessControl
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryWatch
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.queue_attributes import settings_of
 from distribution_manager.core.cluster.records import NodeRecord, QueueMetadata, encode_record, node_key
-from distribution_manager.core.cluster.shard_layout import record_for_log
 from distribution_manager.core.cluster.transactions import Put, Snapshot, Transaction
 from distribution_manager.core.manager import CoreConfig
+from distribution_manager.core.queue_config.queue_attributes import settings_of
+from distribution_manager.core.queue_config.shard_layout import record_for_log
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.later import Later
 from distribution_manager.links.settings import LinkSettings

@@ -11,10 +11,10 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from shadow_nodes import catch_up_routes
-from shadow_nodes.catch_up_routes import ReplicaRoutes
 from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.memory import MemoryStore
+from shadow_nodes.transfer import catch_up_routes
+from shadow_nodes.transfer.catch_up_routes import ReplicaRoutes
 from shadowq.net.certificates import client_tls
 from shadowq.protocol.node_messages import Appended, Learn, Ping, Pong, Token
 from tests.unit.shadow_nodes.node_harness import SHARD, Manager, append, sends_entry, until

@@ -19,9 +19,9 @@ import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
 from shadow_nodes.storage.data_directory import DATABASE, RUNNING, SEGMENT_MARK
+from shadow_nodes.storage.database.sqlite_files import format_of
+from shadow_nodes.storage.database.tables import FORMAT_VERSION, SEPARATE_LOG_VERSION
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.sqlite_files import format_of
-from shadow_nodes.storage.tables import FORMAT_VERSION, SEPARATE_LOG_VERSION
 from shadowq.protocol.node_messages import Appended, Fence, Position, Stale, Token
 from tests.unit.shadow_nodes.node_harness import SHARD, TOKEN, Manager, append, files_in, sends_entry
 from tests.waiting import wait_for

@@ -17,7 +17,7 @@ from botocore.exceptions import ClientError
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from shadowq.protocol.errors import ConfigError
 from shadowq_dev import clusters
-from shadowq_dev.home import Home, caller_home, queue_home
+from shadowq_dev.account_region import Home, caller_home, queue_home
 from shadowq_dev.queue_file import read_queue_file
 from shadowq_dev.settings import ANY_PORT, Settings
 from shadowq_dev.testing import ShadowQ

@@ -9,7 +9,7 @@ import {
 } from "../vendor/libraries.js";
 import { Icon, Pager } from "./elements.js";
 
-export const PAGE_ROWS = 25; // NAMED_MAX in admin/activity.py
+export const PAGE_ROWS = 25; // NAMED_MAX in admin/monitoring/activity.py
 const NO_ROWS = [];
 const features = tableFeatures({
   rowSortingFeature,

@@ -6,8 +6,8 @@ from zlib import crc32
 
 from shadow_nodes.core.machine import dead_letters
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import lending
+from shadow_nodes.core.machine.tasks import bridge_loans
+from shadow_nodes.core.machine.tasks.task_index import Task
 
 BACKOFF_DOUBLINGS_MAX = 32
 
@@ -19,7 +19,7 @@ def retry_wait_ms(state: State, task: Task, delay_ms: int) -> int:
 
 def _backoff_ms(state: State, task: Task) -> int:
     """An exponential backoff is shortened by up to half. All replicas compute the same jitter."""
-    if lending.lends_to(state, task.consumer):
+    if bridge_loans.lends_to(state, task.consumer):
         return 0
     rules, receives = state.settings.rules, max(task.attempts, 1)
     if not rules.backoff_max_ms:

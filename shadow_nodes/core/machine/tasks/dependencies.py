@@ -9,8 +9,8 @@ task, and managers refuse a batch with a cycle.
 from __future__ import annotations
 
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import ending, lanes, lending, status
+from shadow_nodes.core.machine.tasks import bridge_loans, completion, priority_lanes, status
+from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.tasks import Action, Phase, Status, releases_dependents
 
 Batch = list[tuple[Task, tuple[str, ...]]]
@@ -27,8 +27,8 @@ def link(state: State, batch: Batch) -> None:
             elif isinstance(other, Task):
                 task.waits_for += (other.key,)
                 state.index.dependents.put((other.key, task.key), True)
-            elif lending.has_left(other):
-                task.waits_for += (lending.KEY_OF_LEFT_TASK,)
+            elif bridge_loans.has_left(other):
+                task.waits_for += (bridge_loans.KEY_OF_LEFT_TASK,)
             elif not releases_dependents(other):
                 failure = f"dependency {reference}: {other.phase.text}"
         _go_on(state, task, failure)
@@ -58,6 +58,8 @@ def release_one(state: State) -> None:
 def _go_on(state: State, task: Task, failure: str) -> None:
     action = state.settings.rules.on_failed_dependency
     if failure and action is not Action.RUN:
-        ending.fail(state, task, action, Phase.DROPPED, failure)
+        completion.fail(state, task, action, Phase.DROPPED, failure)
     else:
-        lanes.move(state, task, Phase.BLOCKED if task.waits_for else lanes.phase_when_free(state, task))
+        priority_lanes.move(
+            state, task, Phase.BLOCKED if task.waits_for else priority_lanes.phase_when_free(state, task)
+        )

@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.task_index import Task
+from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol import versions
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.tasks import Failure, Phase, WorkReport, failures_bytes

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.task_index import Task
-from shadow_nodes.core.machine.tasks import failures, lanes
+from shadow_nodes.core.machine.tasks import failures, priority_lanes
+from shadow_nodes.core.machine.tasks.task_index import Task
 from shadowq.protocol.commands import Describe, Statuses
 from shadowq.protocol.tasks import Phase, Status
 
@@ -62,7 +62,7 @@ def _present_status(state: State, task: Task) -> Status:
 
 def _what_it_waits_for(state: State, task: Task) -> str:
     group = state.index.groups[task.group_id]
-    if not lanes.room_of(state, group):
+    if not priority_lanes.room_of(state, group):
         return "group limit"
     if not group.offer:
         return "earlier messages of its group"

@@ -14,9 +14,9 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine.checkpoints.btree import Tree
 from shadow_nodes.core.machine.state import TICK_INTERVAL_MS, State
-from shadow_nodes.core.machine.tasks import arriving, dependencies, ending, lanes, retiming, taking
-from shadow_nodes.core.machine.tree import Tree
+from shadow_nodes.core.machine.tasks import completion, dependencies, dequeue, enqueue, priority_lanes, retiming
 from shadowq.protocol.commands import Delete, Entry, Send, Summary
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, EXPIRE_PER_ENTRY_MAX
 from shadowq.protocol.tasks import Phase
@@ -46,31 +46,31 @@ def before_entry(state: State, entry: Entry) -> None:
     index, now_ms, budget = state.index, state.now_ms, _budget(entry)
     for _, key in _due(index.flights, now_ms, budget):
         task = index.tasks[key]
-        taking.give_back(state, task, task.delivery)
+        dequeue.give_back(state, task, task.delivery)
     for _, key in _due(index.delays, now_ms, budget):
-        lanes.move(state, index.tasks[key], Phase.READY)
+        priority_lanes.move(state, index.tasks[key], Phase.READY)
     for _, group_id in _due(index.group_timers, now_ms, budget):
-        lanes.arrange(state, index.groups[group_id])
+        priority_lanes.arrange(state, index.groups[group_id])
     for timer in _due(index.unique_timers, now_ms, budget):
         index.unique.pop(index.unique_timers[timer])
         index.unique_timers.pop(timer)
     for ended in _due(index.ended_timers, now_ms - state.settings.rules.status_ms, budget):
-        ending.forget_status(state, ended)
+        completion.forget_status(state, ended)
     if not _outbox_is_full(state):
         for _, key in _due(index.deadlines, now_ms, budget):
             if state.has_moved_enough:
                 break
-            ending.miss_deadline(state, index.tasks[key])
+            completion.miss_deadline(state, index.tasks[key])
         for _, key in _due(index.ages, now_ms - state.settings.retention_ms, budget):
             if state.has_moved_enough:
                 break
-            ending.expire(state, index.tasks[key])
+            completion.expire(state, index.tasks[key])
 
 
 def after_entry(state: State, entry: Entry) -> None:
     index, budget = state.index, _budget(entry)
-    if arriving.adopts_all(state):
-        arriving.adopt_oldest(state, budget)
+    if enqueue.adopts_all(state):
+        enqueue.adopt_oldest(state, budget)
     for _ in range(2 * budget):  # a task with one dependent takes two steps
         if not _may_release(state) or (state.has_moved_enough and _next_release_fails(state)):
             break
@@ -80,9 +80,9 @@ def after_entry(state: State, entry: Entry) -> None:
             break
         index.reviewed = index.groups.after(index.reviewed)
         if index.reviewed is not None:
-            lanes.arrange(state, index.groups[index.reviewed])
+            priority_lanes.arrange(state, index.groups[index.reviewed])
     retiming.retime_some(state, budget)
-    if index.is_empty and not (arriving.adopts_all(state) or state.settings.rules.concern_all_messages):
+    if index.is_empty and not (enqueue.adopts_all(state) or state.settings.rules.concern_all_messages):
         state.task_mode = False
     index.pages.release()
 
@@ -116,7 +116,7 @@ def with_tasks(state: State, plain: Summary, now_ms: int) -> Summary:
     index, rules = state.index, state.settings.rules
     returned, woken = _count_due(index.flights, now_ms), _count_due(index.delays, now_ms)
     timer_ms = _earliest(_first_ms(index.flights), _first_ms(index.delays), _first_ms(index.group_timers))
-    unfinished = arriving.adopts_all(state) or _may_release(state) or index.reviewed is not None
+    unfinished = enqueue.adopts_all(state) or _may_release(state) or index.reviewed is not None
     unfinished |= index.retimed is not None
     ready = min(plain.ready + index.offer, state.room_for_tasks(now_ms))
     retention_ms = _first_ms(index.ages, state.settings.retention_ms)

@@ -26,7 +26,7 @@ from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.access.role_sessions import Credentials, RoleSessions, SessionKey
 from distribution_manager.access.roles import read_roles_file
 from distribution_manager.access.tokens import ExpiredError, UnauthenticatedError
-from distribution_manager.core.cluster.directory import Directory
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from shadowq.background_tasks import BackgroundTasks

@@ -11,8 +11,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.health import ManagerHealth
-from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.monitoring.health import ManagerHealth
+from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.core.cluster.records import encode_record, meta_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.net.cluster_secret import ClusterSecret

@@ -14,9 +14,9 @@ from aiohttp import web
 from distribution_manager.admin import operators
 from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.health import ManagerHealth
-from distribution_manager.admin.log_reader import Extent, LogReader
-from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.monitoring.health import ManagerHealth
+from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.operation_log.log_reader import Extent, LogReader
 from distribution_manager.admin.server import add_routes
 from distribution_manager.core.cluster.records import ROLES, token_digest
 from shadowq.logs import LineLimit

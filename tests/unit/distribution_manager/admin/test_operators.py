@@ -11,8 +11,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.health import ManagerHealth
-from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.monitoring.health import ManagerHealth
+from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.queues.errors import QueueUnavailableError
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver

@@ -27,7 +27,7 @@ from distribution_manager.core.limits import (
     SHARD_LISTS_INTERVAL_MS,
     TIMERS_PER_TURN_MAX,
 )
-from distribution_manager.core.restored.shard_lists import ShardLists
+from distribution_manager.core.recovery.replica_inventory import ShardLists
 from distribution_manager.core.shard import replication
 from distribution_manager.core.timers import STALE_SLACK, Timers
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key

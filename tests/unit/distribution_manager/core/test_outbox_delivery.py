@@ -19,7 +19,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.limits import DEAD_LETTER_WAIT_MS
-from distribution_manager.core.restored.set_back_shards import set_back_shards
+from distribution_manager.core.recovery.rolled_back_shards import set_back_shards
 from shadowq.protocol.commands import Batch, Content, Export, Purge, Receive, Received, Send
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.process import EPOCH_MS

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from distribution_manager.admin.recovery_survey import survey
+from distribution_manager.admin.disasters.recovery_survey import survey
 from distribution_manager.core.cluster.records import CLUSTER_VERSION_KEY, ClusterVersion, decode_record
 from distribution_manager.core.cluster.transactions import Outcome
 from shadowq.protocol.commands import Content, Send, Upgrade, decode_entry

@@ -21,7 +21,7 @@ from distribution_manager.queues.message_rules import (
     pack_attributes,
     unpack_attributes,
 )
-from distribution_manager.queues.texts import find_invalid_character, is_name, is_queue_name, is_xml_text
+from distribution_manager.queues.text_validation import find_invalid_character, is_name, is_queue_name, is_xml_text
 from shadowq.protocol.commands import Content
 
 anything = st.text(st.characters(exclude_categories=["Cs"]))

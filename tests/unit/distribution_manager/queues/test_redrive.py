@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.redrive_tasks import FAILED, RedriveTask
+from distribution_manager.core.metadata.redrive_tasks import FAILED, RedriveTask
 from distribution_manager.queues.redrive import STUCK_SECONDS_MAX, _RedriveRun
 from shadowq.protocol.commands import Redriven
 from shadowq.protocol.limits import CHECKPOINT_COPIED_BYTES_MAX, MIB

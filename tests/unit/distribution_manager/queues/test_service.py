@@ -8,7 +8,7 @@ import pytest
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL
-from distribution_manager.admin.metrics import Metrics
+from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.manager_messages import Verdict
@@ -24,9 +24,9 @@ from distribution_manager.core.cluster.records import (
     queue_key,
     shard_record_key,
 )
-from distribution_manager.core.cluster.redrive_tasks import redrive_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.manager import CoreConfig
+from distribution_manager.core.metadata.redrive_tasks import redrive_key
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks

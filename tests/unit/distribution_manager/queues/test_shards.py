@@ -9,13 +9,13 @@ import pytest
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.queue_attributes import effective
 from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace, shard_record_key
-from distribution_manager.core.cluster.shard_layout import shard_of_group
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.placement.queue_preferences import for_shard, wants_failback
+from distribution_manager.core.queue_config.queue_attributes import effective
+from distribution_manager.core.queue_config.shard_layout import shard_of_group
 from distribution_manager.driver import Answer
-from distribution_manager.queues import procedures
+from distribution_manager.queues import etcd_procedures
 from distribution_manager.queues.errors import (
     AttributesDifferError,
     InvalidAttributeError,
@@ -128,7 +128,7 @@ async def test_a_manager_that_has_not_heard_of_a_shard_misses_nothing(
 ) -> None:
     queues, former = manager.queues, msgspec.structs.replace(queue, shards=1, layout=(), layout_number=0)
     with monkeypatch.context() as without_etcd:
-        without_etcd.setattr(procedures.Procedures, "run", is_down)
+        without_etcd.setattr(etcd_procedures.Procedures, "run", is_down)
         assert await queues.delete(former, await receipts(manager, queue), INTERNAL) == [None, None]
         assert await queues.counts(former) == Counts(4, 0, 0)
         await queues.purge(former, INTERNAL)
@@ -141,7 +141,7 @@ async def test_a_manager_that_has_not_heard_of_a_shard_misses_nothing(
 async def test_no_shard_takes_sends_while_a_deletion_waits_for_etcd(
     manager: MemoryManager, queue: QueueMetadata, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(procedures.Procedures, "run", is_down)
+    monkeypatch.setattr(etcd_procedures.Procedures, "run", is_down)
     with pytest.raises(QueueUnavailableError):
         await manager.queues.delete_queue(queue, INTERNAL)
     assert all(manager.machine(shard).sealed for shard in queue.shard_keys)
@@ -282,7 +282,7 @@ async def test_without_etcd_a_late_deletion_spares_a_new_queue(
     manager.core.env.version = 4
     await queues.delete_queue(queue, INTERNAL, (call, 2))
     new = await queues.create_queue(queue.name, {}, {})
-    monkeypatch.setattr(procedures.Procedures, "run", is_down)
+    monkeypatch.setattr(etcd_procedures.Procedures, "run", is_down)
     await queues.delete_queue(new, INTERNAL, (call, 1))
     assert not manager.machine(new.home).sealed
     with pytest.raises(QueueUnavailableError):
@@ -303,7 +303,7 @@ async def test_the_retry_of_an_interrupted_deletion_spares_a_new_queue(
     await queues.delete_queue(queue, INTERNAL)  # as DeletionRecovery does
     new = await queues.create_queue(queue.name, {}, {}, invocation=(call[:-1] + b"d", 1))  # the same key in etcd
     if not has_etcd:
-        monkeypatch.setattr(procedures.Procedures, "run", is_down)
+        monkeypatch.setattr(etcd_procedures.Procedures, "run", is_down)
     with pytest.raises(NoSuchQueueError):
         await queues.delete_queue(new, INTERNAL, (call, 2))
     assert not manager.machine(new.home).sealed

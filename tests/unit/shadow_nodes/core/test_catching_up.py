@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.copies import Pull
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.node import NodeConfig, NodeCore
+from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.store_interface import LogEntry
 from shadow_nodes.storage.memory import MemoryStore
 from shadowq.now import Now

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.copies import LOG_KEPT_MS
-from shadow_nodes.core.machine import Kind, retention, sending
-from shadow_nodes.core.machine.message_table import READ_AHEAD_BELOW_BYTES
-from shadow_nodes.core.machine.paged_queue import PAGE_MESSAGES
-from shadow_nodes.core.machine.standard import StandardOrder
-from shadow_nodes.core.machine.window import REFILL_MESSAGES
+from shadow_nodes.core.machine import Kind, retention
+from shadow_nodes.core.machine.backlog.message_table import READ_AHEAD_BELOW_BYTES
+from shadow_nodes.core.machine.backlog.paged_queue import PAGE_MESSAGES
+from shadow_nodes.core.machine.backlog.window import REFILL_MESSAGES
+from shadow_nodes.core.machine.commands import sending
+from shadow_nodes.core.machine.ordering.standard import StandardOrder
+from shadow_nodes.core.replica_catch_up import LOG_KEPT_MS
 from shadowq.now import Now
 from shadowq.protocol.commands import Configure, Content, Delete, Purge, Receive, Send, Settings, Tick, Upgrade
 from shadowq.protocol.errors import UnreadableError

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from shadow_nodes.core import replica as replica_module
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.replica import SHORT_LOG_BYTES_MAX
 from shadow_nodes.core.store_interface import ShardWrite

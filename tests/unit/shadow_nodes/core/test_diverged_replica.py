@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shadow_nodes.core.losses import Losses
+from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord

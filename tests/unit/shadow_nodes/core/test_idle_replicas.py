@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
+from shadow_nodes.core.memory_budget import PLENTY, MemoryRoom
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.node_messages import Erase, Fence, Hello, Load
 from shadowq.protocol.versions import NEWEST, OLDEST

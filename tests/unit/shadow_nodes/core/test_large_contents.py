@@ -13,8 +13,9 @@ import pytest
 
 from shadow_nodes.core import node as node_module
 from shadow_nodes.core import replica as replica_module
-from shadow_nodes.core.machine import Machine, machine, message_table, outbox, state
-from shadow_nodes.core.memory_room import UNWRITTEN_BYTES_MIN, MemoryRoom, needed_bytes
+from shadow_nodes.core.machine import Machine, machine, outbox, state
+from shadow_nodes.core.machine.backlog import message_table
+from shadow_nodes.core.memory_budget import UNWRITTEN_BYTES_MIN, MemoryRoom, needed_bytes
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.storage import chunks, log_store
 from shadowq.now import Now

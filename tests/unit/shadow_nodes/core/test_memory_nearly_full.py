@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.machine.message_table import GARBAGE_FREED_PER_ENTRY_MAX
-from shadow_nodes.core.memory_room import MemoryRoom, even_share, needed_bytes
+from shadow_nodes.core.machine.backlog.message_table import GARBAGE_FREED_PER_ENTRY_MAX
+from shadow_nodes.core.memory_budget import MemoryRoom, even_share, needed_bytes
 from shadow_nodes.core.node import NodeCore
 from shadowq.protocol.commands import Purge, Receive
 from shadowq.protocol.limits import CONTENT_BYTES_MAX

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core import outcomes, replica
-from shadow_nodes.core.losses import Losses
+from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import ReplicaRecord, Store
+from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.memory import MemoryStore
-from shadow_nodes.storage.sqlite import SqliteStore
 from shadowq.now import Now
 from shadowq.protocol.commands import (
     Accept,

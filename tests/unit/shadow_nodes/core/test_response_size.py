@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.losses import Losses
+from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.response_size import result_bytes
 from shadow_nodes.core.store_interface import ReplicaRecord

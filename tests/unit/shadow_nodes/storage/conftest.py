@@ -7,18 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from shadow_nodes.storage import (
-    log_places,
-    log_store,
-    packs,
-    pieces,
-    segments,
-    shard_state,
-    sqlite,
-    sqlite_files,
-    transaction,
-    unfolded,
-)
+from shadow_nodes.storage import log_store, write_buffer
+from shadow_nodes.storage.database import packs, pieces, shard_state, sqlite, sqlite_files, transaction
+from shadow_nodes.storage.log import entry_locations, segments
 from shadow_nodes.storage.postgres import store as postgres_store
 from shadow_nodes.storage.postgres import tables as postgres_tables
 
@@ -45,8 +36,8 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transaction, "ROWS_ERASED_MAX", 3)
     monkeypatch.setattr(transaction, "STATEMENT_ROWS_MAX", 7)
     monkeypatch.setattr(segments, "SEGMENT_BYTES", 5 * segments.BLOCK_BYTES)
-    monkeypatch.setattr(log_places, "RUN_ENTRIES_MAX", 5)
-    monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", 20 * unfolded.CHANGE_BYTES)
+    monkeypatch.setattr(entry_locations, "RUN_ENTRIES_MAX", 5)
+    monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", 20 * write_buffer.CHANGE_BYTES)
     monkeypatch.setattr(log_store, "PART_BYTES_MIN", 4)
     monkeypatch.setattr(packs, "PACK_ROWS_MIN", 2)
     monkeypatch.setattr(packs, "PACK_ROWS_MAX", 5)

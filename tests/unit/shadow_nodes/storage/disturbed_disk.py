@@ -12,8 +12,8 @@ from random import Random
 
 import pytest
 
-from shadow_nodes.storage.segments import SegmentLog
-from shadow_nodes.storage.sqlite import SqliteStore
+from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.log.segments import SegmentLog
 from shadowq.protocol.errors import NoRoomError
 
 CRASH_FRACTION = 0.4

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, RowsInLog, ShardWrite, Store
-from shadow_nodes.storage.log_part import LogPart
+from shadow_nodes.storage.database.tables import IN_LOG, checked_value, rows_in
+from shadow_nodes.storage.log.log_part import LogPart
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.tables import IN_LOG, checked_value, rows_in
 from shadowq.protocol.node_messages import Position, Token
 
 SHARDS = [f"{number:016x}/0" for number in range(1, 9)]

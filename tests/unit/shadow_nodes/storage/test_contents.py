@@ -15,14 +15,16 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, Row, RowChanges, RowsInLog, ShardWrite
-from shadow_nodes.storage import log_store, segments, sqlite_files, tables
+from shadow_nodes.storage import log_store
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, SEGMENTS
-from shadow_nodes.storage.log_part import LogPart, as_parts
+from shadow_nodes.storage.database import sqlite_files, tables
+from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.database.tables import row_value
+from shadow_nodes.storage.log import segments
+from shadow_nodes.storage.log.log_part import LogPart, as_parts
+from shadow_nodes.storage.log.segments import BLOCK_BYTES, SegmentLog
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import open_or_replace
-from shadow_nodes.storage.segments import BLOCK_BYTES, SegmentLog
-from shadow_nodes.storage.sqlite import SqliteStore
-from shadow_nodes.storage.tables import row_value
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position

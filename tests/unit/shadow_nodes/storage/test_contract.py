@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.store_interface import (
     Checkpoint,
     LateRow,
@@ -27,10 +27,10 @@ from shadow_nodes.core.store_interface import (
     ShardWrite,
     Store,
 )
+from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.database.tables import StoredShard, seal, unseal_shard
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.memory import MemoryStore
-from shadow_nodes.storage.sqlite import SqliteStore
-from shadow_nodes.storage.tables import StoredShard, seal, unseal_shard
 from shadowq.protocol.node_messages import LOG_START, Position, Token
 from shadowq.protocol.recovery import Recovery, Standing
 from tests.unit.shadow_nodes.storage.postgres.site import Site

@@ -11,16 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from shadow_nodes.capacity.disk_and_cpu_meter import DISK_ROOM_FACTOR, disk_has_room
 from shadow_nodes.core.store_interface import Checkpoint, LateRow, LogEntry, RowChanges, RowsInLog, ShardWrite, Store
-from shadow_nodes.load_meter import DISK_ROOM_FACTOR, disk_has_room
-from shadow_nodes.storage import segments
 from shadow_nodes.storage.data_directory import DATABASE, LOCK, MARK, WAL
+from shadow_nodes.storage.database.sqlite import CHECKPOINT_FRAMES, SqliteStore
+from shadow_nodes.storage.database.tables import PAGE_BYTES
+from shadow_nodes.storage.database.transaction import Projection
+from shadow_nodes.storage.database.wal_scan import FRAME_HEADER_BYTES, HEADER_BYTES
+from shadow_nodes.storage.log import segments
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import allow_new_format, open_or_replace
-from shadow_nodes.storage.sqlite import CHECKPOINT_FRAMES, SqliteStore
-from shadow_nodes.storage.tables import PAGE_BYTES
-from shadow_nodes.storage.transaction import Projection
-from shadow_nodes.storage.wal_scan import FRAME_HEADER_BYTES, HEADER_BYTES
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, Position, Token

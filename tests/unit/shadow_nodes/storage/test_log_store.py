@@ -12,12 +12,13 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
-from shadow_nodes.storage import log_store, opening, segments
+from shadow_nodes.storage import log_store, opening
 from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, DirectoryInUseError
+from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.log import segments
+from shadow_nodes.storage.log.segments import BLOCK_BYTES, SegmentLog
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import allow_new_format, open_or_replace
-from shadow_nodes.storage.segments import BLOCK_BYTES, SegmentLog
-from shadow_nodes.storage.sqlite import SqliteStore
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.node_messages import Position, Token
 from tests.counting import lines_run

@@ -11,8 +11,8 @@ import pytest
 
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.storage.data_directory import DirectoryInUseError
+from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.sqlite import SqliteStore
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +21,7 @@ import sys
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
 from shadowq.protocol.node_messages import Position
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.sqlite import SqliteStore
+from shadow_nodes.storage.database.sqlite import SqliteStore
 
 SHARDS = ["a/0", "b/0", "c/0"]
 store = {"sqlite": SqliteStore, "log": LogStore}[sys.argv[2]](sys.argv[1])

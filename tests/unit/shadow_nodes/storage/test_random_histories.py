@@ -19,9 +19,11 @@ from typing import NamedTuple
 
 import pytest
 
-from shadow_nodes.core.machine.rows import Kind
+from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.store_interface import Row, ShardWrite
-from shadow_nodes.storage import log_store, segments, sqlite, unfolded
+from shadow_nodes.storage import log_store, write_buffer
+from shadow_nodes.storage.database import sqlite
+from shadow_nodes.storage.log import segments
 from shadow_nodes.storage.log_store import LogStore
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.node_messages import Position
@@ -243,7 +245,7 @@ def test_seeds(
 ) -> None:
     chance = Random(seed)
     monkeypatch.setattr(log_store, "DEAD_BYTES_MAX", chance.choice([0, 0, 2 * segments.SEGMENT_BYTES]))
-    monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", chance.choice([20, 200, 2_000]) * unfolded.CHANGE_BYTES)
+    monkeypatch.setattr(log_store, "UNFOLDED_BYTES_MAX", chance.choice([20, 200, 2_000]) * write_buffer.CHANGE_BYTES)
     monkeypatch.setattr(segments, "THRIFTY_BYTES", chance.choice([0, 1 << 60]))
     disk = DisturbedDisk(tmp_path, chance, full_fraction=chance.choice([0, 0, 0.1, 0.4]))
     disk.watch(monkeypatch)

@@ -11,7 +11,7 @@ import pytest
 
 from distribution_manager.console.server import STATIC
 from distribution_manager.core.cluster.records import ROLES, AccessKeyRecord, OperatorRecord
-from distribution_manager.core.cluster.shard_layout import SHARD_ATTRIBUTES
+from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES
 from shadowq.admin import routes
 from shadowq.admin.access import NewKey, NewOperator
 from shadowq.admin.queues import ShardAttributes

@@ -7,8 +7,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
-from distribution_manager.core.cluster.shard_layout import conflict
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.shard_layout import conflict
 from distribution_manager.queues.task_attribute_validation import check_combination
 from shadowq_tools.backup.new_records import renamed
 from tests.cluster.virtual_cluster import World

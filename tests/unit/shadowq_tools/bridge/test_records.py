@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from distribution_manager.admin.bridge import _content
+from distribution_manager.admin.queues.bridge import _content
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.queues.message_rules import pack_attributes
 from shadowq.protocol.commands import Content

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from distribution_manager.core.placement import queue_outlooks
+from distribution_manager.core.placement import queue_forecasts
 from distribution_manager.core.placement.forecast import default_forecast
 from distribution_manager.core.placement.learned_forecast import Backlog, Learned
 from distribution_manager.core.placement.load_signals import Thresholds
@@ -59,7 +59,7 @@ def test_a_load_that_does_not_vary_needs_no_network() -> None:
 
 
 def test_only_a_busy_queue_has_a_forecast(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(queue_outlooks, "IDLE_MS", 4_000)
+    monkeypatch.setattr(queue_forecasts, "IDLE_MS", 4_000)
     world = PromotionWorld(CONFIG)
     outlooks = world.managers["m1"].core.promoter.outlooks
     world.run(8_000)

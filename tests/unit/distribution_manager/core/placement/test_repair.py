@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ReplicaId, ShardRecord
+from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.placement.placement import Preferences, Site
 from distribution_manager.core.placement.repair_plan import Situation, next_step
 from distribution_manager.core.shard.membership_steps import (
@@ -19,7 +19,7 @@ from distribution_manager.core.shard.membership_steps import (
     PromoteLearner,
     RemoveMember,
 )
-from shadow_nodes.core.memory_room import MemoryRoom
+from shadow_nodes.core.memory_budget import MemoryRoom
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.node_messages import (
     Append,

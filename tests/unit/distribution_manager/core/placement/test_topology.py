@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import LATE_MS, FailureDetector, RoundTrip
 from distribution_manager.core.cluster.records import LatencyRecord, LinkStats, decode_record, latency_key
 from distribution_manager.core.cluster.transactions import Change, Put, Transaction
+from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.placement.latency_report import (
     PUBLISH_INTERVAL_MAX_MS,
     PUBLISH_INTERVAL_MIN_MS,

@@ -8,7 +8,6 @@ from unittest.mock import Mock
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Forward, Reply, Verdict
-from distribution_manager.core.cluster.queue_transactions import delete_queue
 from distribution_manager.core.limits import (
     COMMIT_NOTICE_MS,
     CONFIRM_RESULTS_MS,
@@ -17,6 +16,7 @@ from distribution_manager.core.limits import (
     SWEEP_INTERVAL_MS,
     WAITING_PER_SHARD_BYTES_MAX,
 )
+from distribution_manager.core.metadata.queue_transactions import delete_queue
 from distribution_manager.core.routing import waiting_bytes
 from shadowq.protocol.commands import Batch, Content, Receive, Refusal, Refused, Result, Send
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, MIB, OPERATION_HOLD_MS

@@ -9,8 +9,8 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import encode_record, meta_key, shard_record_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import FIFO_EXPIRY_PACE_MS, TAKEN_WITHOUT_MEMORY_MAX
-from shadow_nodes.core.machine import window
-from shadow_nodes.core.memory_room import MemoryRoom
+from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.memory_budget import MemoryRoom
 from shadowq.protocol.commands import (
     Batch,
     Command,

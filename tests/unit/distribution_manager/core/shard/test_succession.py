@@ -14,10 +14,10 @@ from distribution_manager.core.cluster.records import (
     node_drain_key,
     shard_record_key,
 )
-from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import SETTLE_AFTER_MS, WELL_AFTER_MS
-from shadow_nodes.core.copies import Pull
+from distribution_manager.core.queue_config.shard_layout import ACKNOWLEDGE
+from shadow_nodes.core.replica_catch_up import Pull
 from shadowq.protocol.commands import Content, Receive, Send
 from shadowq.protocol.node_messages import Appended, Claim, Fence, Fenced, LinkState, Pulse, Sightings, Unsettled
 from tests.cluster.cluster import QUEUE_ID, SHARD

@@ -7,7 +7,6 @@ from itertools import permutations
 import pytest
 
 from distribution_manager.core import ownership
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.records import (
     ManagerProcess,
     QueueMetadata,
@@ -18,6 +17,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import KeyValue
 from distribution_manager.core.limits import LOCK_OVERDUE_MS, UNREACHED_MS
+from distribution_manager.core.metadata.etcd_cache import Directory
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
 from shadowq.protocol.node_messages import Appended
 from tests.cluster.cluster import SHARD

@@ -14,10 +14,10 @@ import msgspec
 from google.protobuf.descriptor import FieldDescriptor
 from msgspec import inspect
 
-from distribution_manager.core.cluster import task_options
-from distribution_manager.core.cluster.queue_attributes import TAGS
-from distribution_manager.core.cluster.schedules import Schedule
-from distribution_manager.core.cluster.task_attributes import TASK_ATTRIBUTES
+from distribution_manager.core.queue_config import task_options
+from distribution_manager.core.queue_config.queue_attributes import TAGS
+from distribution_manager.core.queue_config.schedules import Schedule
+from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES
 from distribution_manager.queues.attribute_validation import SETTABLE
 from shadowq.protocol.tasks import Subscriber
 

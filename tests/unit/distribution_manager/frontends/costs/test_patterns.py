@@ -19,7 +19,7 @@ SERVING = (
     "distribution_manager/co[nr]*/**/*.py",
     "shadow_nodes/core/**/*.py",
     "shadowq/protocol/*.py",
-    "shadowq_dev/home.py",
+    "shadowq_dev/account_region.py",
     "shadowq_dev/endpoint.py",
 )
 SEARCHES = ("search", "sub", "subn", "split", "findall", "finditer")

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.core.cluster.queue_attributes import TAGS
 from distribution_manager.core.cluster.records import encode_record
+from distribution_manager.core.queue_config.queue_attributes import TAGS
 from distribution_manager.frontends.sqs.config import SqsConfig
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:"

@@ -6,7 +6,9 @@ from typing import Any
 
 import pytest
 
-from shadow_nodes.core.machine import Kind, Machine, kept_results, outbox, receiving, state
+from shadow_nodes.core.machine import Kind, Machine, outbox, state
+from shadow_nodes.core.machine.commands import receiving
+from shadow_nodes.core.machine.idempotency import session_results
 from shadow_nodes.core.store_interface import Row, RowChanges
 from shadowq.protocol.commands import (
     Command,
@@ -124,7 +126,7 @@ class Shard:
 
 def make_all_contents_large(monkeypatch: pytest.MonkeyPatch, *, late: bool) -> None:
     """``late``: the store makes the outbox's rows while it writes them."""
-    for module in (kept_results, receiving, state):
+    for module in (session_results, receiving, state):
         monkeypatch.setattr(module, "LARGE_BYTES", 1)
     monkeypatch.setattr(outbox, "KEPT_BYTES_MAX", 0)
     if late:

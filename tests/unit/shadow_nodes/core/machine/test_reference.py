@@ -9,7 +9,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from shadow_nodes.core.machine import Kind, Machine, machine, paged_queue, receiving, redrive, window
+from shadow_nodes.core.machine import Kind, Machine, machine
+from shadow_nodes.core.machine.backlog import paged_queue, window
+from shadow_nodes.core.machine.commands import receiving, redrive
 from shadowq.protocol.commands import (
     Batch,
     Configure,

@@ -7,7 +7,7 @@ import time
 import msgspec
 import pytest
 
-from shadow_nodes.core.machine import window
+from shadow_nodes.core.machine.backlog import window
 from shadow_nodes.core.store_interface import Checkpoint, ShardWrite
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Receive, Redrive, Submit, Upgrade
 from shadowq.protocol.ids import COUNTER_BITS, INDEX_BITS, SESSION_BITS, message_id

@@ -15,9 +15,9 @@ from shadow_nodes.config import NodeSettings
 from shadow_nodes.core.store_interface import Checkpoint, RowChanges, ShardWrite
 from shadow_nodes.storage import copying
 from shadow_nodes.storage.data_directory import has_store
+from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.opening import allow_new_format
 from shadow_nodes.storage.postgres.mark import MARK_FILE
-from shadow_nodes.storage.sqlite import SqliteStore
 from shadow_nodes.store_choice import move_store, open_store
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.node_messages import Position, Token

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes import __main__ as program
+from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.postgres.mark import MARK_FILE
 from shadow_nodes.storage.postgres.server_checks import connect
-from shadow_nodes.storage.sqlite import SqliteStore
 from tests.postgres_server import USER, options_for
 from tests.unit.shadow_nodes.storage.postgres.site import Site
 

@@ -1,0 +1,1 @@
+"""Health, metrics, and the routes that show what the cluster does."""

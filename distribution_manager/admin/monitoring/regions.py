@@ -1,0 +1,89 @@
+"""``GET /admin/regions``: the processes, how many shards each serves, drains, and the newest promotions.
+
+Model: the answer comes from this manager's copy of etcd and from its links. Nobody is asked, so no failure delays it.
+Invariant: its size does not grow with the number of queues. All who ask share one count of the shards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable
+from heapq import heappushpop
+from typing import Final
+
+from distribution_manager.admin.monitoring.availability_counts import Verdicts
+from distribution_manager.admin.server import Call, handles
+from distribution_manager.core.cluster.records import number_of
+from distribution_manager.core.manager import ManagerCore
+from shadowq.admin import routes
+from shadowq.admin.route import Empty
+from shadowq.admin.status import DrainRow, Processes, PromotionRow, Regions, ShardCounts
+from shadowq.slices import in_slices
+
+PROMOTIONS_MAX: Final = 50
+COUNTED_SHARDS_PER_SECOND: Final = 5_000
+"""A manager with many queues counts them less often."""
+COUNT_WAIT_SECONDS_MAX: Final = 1.0
+"""Then the answer has the former count. The console would take a slow manager for a frozen one."""
+
+
+class RegionsApi:
+    """``processes``: returns managers, nodes and etcd as ``/admin/status`` has them."""
+
+    def __init__(self, core: ManagerCore, processes: Callable[[], Processes], verdicts: Verdicts) -> None:
+        self._verdicts = verdicts
+        self._core = core
+        self._processes = processes
+        self._counting: asyncio.Task[None] | None = None
+        self._counts: ShardCounts = {}
+        self._next_count_s = 0.0
+
+    @handles(routes.REGIONS)
+    async def handle(self, _: Call[Empty]) -> Regions:
+        directory = self._core.directory
+        if self._counting is None or (self._counting.done() and time.monotonic() >= self._next_count_s):
+            self._counting = asyncio.create_task(self._count(), name="regions")
+        await asyncio.wait([self._counting], timeout=COUNT_WAIT_SECONDS_MAX if self._counts else None)
+        drains: list[DrainRow] = [
+            {"name": key.rpartition("/")[2], "since_ms": drain.since_ms, "evacuate": drain.evacuate}
+            for key, drain in sorted(directory.drains.items())
+        ]
+        return {
+            "answered_by": self._core.config.manager,
+            "queue_count": len(directory.queues),
+            "drains": drains,
+            **self._processes(),
+            **self._counts,
+        }
+
+    async def _count(self) -> None:
+        directory, tally = self._core.directory, await self._verdicts.tally()
+        primaries, shadows, owned = Counter[str](), Counter[str](), Counter[str]()
+        promoted = [(0, "", "", "")] * PROMOTIONS_MAX
+        async for shards in in_slices(list(directory.shards)):
+            for shard in shards:
+                if shard not in directory.shards:  # deleted meanwhile
+                    continue
+                record, _ = directory.shards[shard]
+                for replica in record.replicas:
+                    (primaries if replica.node == record.primary else shadows)[replica.node] += 1
+                if record.owner is not None:
+                    owned[record.owner.manager] += 1
+                if record.promoted_ms:
+                    heappushpop(promoted, (record.promoted_ms, shard, record.primary, record.promoted_for))
+        self._next_count_s = time.monotonic() + len(directory.shards) / COUNTED_SHARDS_PER_SECOND
+        promotions: list[PromotionRow] = []
+        for at_ms, shard, primary, cause in sorted(promoted, reverse=True):
+            if at_ms and (queue := directory.metadata(shard)):
+                row: PromotionRow = {"queue": queue.name, "at_ms": at_ms, "primary": primary, "cause": cause}
+                promotions.append({**row, "shard": number_of(shard)} if queue.shards > 1 else row)
+        self._counts = {
+            "primaries": primaries,
+            "shadows": shadows,
+            "owned": owned,
+            "without_quorum": tally.count("unavailable"),
+            "verdicts": tally.rows(),
+            "promotions": promotions,
+        }

@@ -1,0 +1,1 @@
+"""Reading and replaying a queue's operation log."""

@@ -1,0 +1,229 @@
+"""``POST /admin/replay``: reads from a queue's log which messages came into it, and puts them into another queue.
+
+Model: messages go into the target as dead letters do (``Accept``). Their numbers come from their places in the source's
+log, and the name of their outbox from the replay's id. So the target takes each message once, however often it is sent.
+A message keeps its id, body, attributes, group and deduplication id. Its time of sending is new. Neither the target's
+deduplication nor a delay holds it back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import secrets
+import time
+from collections.abc import Iterator
+
+import msgspec
+from aiohttp import web
+from msgspec.structs import replace
+
+from distribution_manager.admin.operation_log.log_api import DIGITS_MAX, Write, line_writer, locate
+from distribution_manager.admin.operation_log.log_reader import LogError, LoggedEntry, LogReader
+from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
+from distribution_manager.core.manager import ManagerCore
+from distribution_manager.queues.errors import NoSuchQueueError, OperationRefusedError, QueueUnavailableError
+from distribution_manager.queues.service import QueueService
+from distribution_manager.queues.shards import named_shard
+from shadowq.admin import routes
+from shadowq.admin.log import ReplayLine, ReplayQuery
+from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Recur, Refused, Send, Sent
+from shadowq.protocol.limits import ENTRY_BYTES_MAX
+from shadowq.protocol.log_pages import Repeated, Taken
+from shadowq.protocol.prerelease import sent_id
+
+REPLAY_ID = re.compile(r"[0-9a-f]{16}", re.ASCII)
+PLACE_BITS = 12
+"""A message's number is its entry's seq, its operation's place and its own place. Each place has this many bits."""
+REPORT_SECONDS = 0.25
+RETRY_SECONDS = 1.0
+TRIES_MAX = 20
+"""How often a batch is sent if its outcome is unknown."""
+
+ReplayedMessage = tuple[int, tuple[int, int, int], Content]
+"""(number, message id, content)"""
+
+
+class ReplayCounts(msgspec.Struct):
+    messages: int = 0
+    """Messages put into the target. In a dry run: messages that would be put there."""
+    left_out: int = 0
+    """Sent messages that the source did not keep: duplicates, refused messages, repeated operations."""
+    purges: int = 0
+
+
+def arrivals(logged: LoggedEntry, counts: ReplayCounts) -> Iterator[ReplayedMessage]:
+    """The messages that this entry brought into the queue: sent by clients, or moved from other queues."""
+    entry = logged.entry
+    for index, operation in enumerate(entry.operations):
+        command, outcome = operation.command, logged.outcomes.get(index)
+        number = (entry.seq << 2 * PLACE_BITS) + (index << PLACE_BITS)
+        counts.purges += isinstance(command, Purge)
+        session = entry.sessions[operation.session].id
+        if isinstance(command, Send | Recur):
+            for place, content in enumerate(command.messages):
+                identity = sent_id(entry, operation, place)
+                is_new = outcome is None
+                if isinstance(outcome, Sent):
+                    sent = outcome.messages[place]
+                    is_new = isinstance(sent, tuple) and sent[1] == identity
+                if is_new:
+                    yield number + place, identity, content
+                counts.left_out += not is_new
+        elif isinstance(command, Accept):
+            skipped = len(command.messages) if isinstance(outcome, Repeated | Refused) else 0
+            skipped = outcome.skipped if isinstance(outcome, Taken) else skipped
+            counts.left_out += skipped
+            for place, moved in enumerate(command.messages[skipped:], skipped):
+                yield number + place, moved.id_at_target(session, operation.counter, place), moved.content
+
+
+class ReplayApi:
+    def __init__(self, core: ManagerCore, queues: QueueService, peers: PeerHttp) -> None:
+        self._core = core
+        self._queues = queues
+        self._peers = peers
+
+    @handles(routes.REPLAY)
+    async def handle(self, call: Call[ReplayQuery]) -> web.StreamResponse:
+        query = call.query
+        source, target = (self._core.directory.queue(name) for name in (query["source"], query["into"]))
+        rate, replay_id = query.get("rate", "0"), query.get("id", "") or secrets.token_hex(8)
+        mistakes = (
+            (source is None, f"there is no queue {query['source']!r}"),
+            (target is None, f"there is no queue {query['into']!r}: create it first"),
+            (source is target, "a queue cannot be replayed into itself: create another one and name that"),
+            (
+                source is not None and target is not None and source.fifo != target.fifo,
+                "both queues must be FIFO queues, or neither",
+            ),
+            (
+                not (rate.isascii() and rate.isdigit() and len(rate) <= DIGITS_MAX),
+                f"rate: {rate[:DIGITS_MAX]!r} is not a whole number of at most {DIGITS_MAX} digits",
+            ),
+            (not REPLAY_ID.fullmatch(replay_id), f"id: {replay_id!r} is not a replay id of 16 hexadecimal digits"),
+        )
+        for wrong, text in mistakes:
+            if wrong:
+                raise RefusalError(400, text)
+        assert source is not None
+        assert target is not None
+        reader = LogReader(self._core, self._peers, named_shard(source, query.get("shard", "")))
+        try:
+            wanted = await locate(reader, query)
+        except LogError as error:
+            raise RefusalError(error.http_status, str(error)) from error
+        if wanted.incomplete:
+            raise RefusalError(409, f"the log begins at {wanted.begins}: replay from there, or from later")
+        response = web.StreamResponse()
+        response.content_type = "application/x-ndjson"
+        await response.prepare(call.request)
+        write: Write[ReplayLine] = line_writer(response)
+        first = wanted.first
+        with contextlib.suppress(ConnectionResetError):  # the client has gone
+            await write({"type": "replay", "id": replay_id, "from": first, "to": wanted.last})
+            if first == wanted.begins > 1:
+                text = f"the log begins at {first}: earlier messages are no longer kept, so they are not replayed"
+                await write({"type": "notice", "text": text})
+            shard = int(query.get("shard") or 0)
+            replay_id += f"/{shard}" if shard else ""  # the numbers of two shards' entries must not meet at the target
+            replay = _Replay(self._queues, target, replay_id, write, rate=int(rate), dry_run="dry_run" in query)
+            await replay.run(reader, first, wanted.last, wanted.until_ms)
+            await response.write_eof()
+        return response
+
+
+class _Replay:
+    def __init__(
+        self,
+        queues: QueueService,
+        target: QueueMetadata,
+        replay_id: str,
+        write: Write[ReplayLine],
+        *,
+        rate: int,
+        dry_run: bool,
+    ) -> None:
+        self._queues = queues
+        self._target = target
+        self._source = f"replay/{replay_id}"
+        self._rate = rate
+        self._dry_run = dry_run
+        self._write = write
+        self._counts = ReplayCounts()
+        self._began_s = self._reported_s = time.monotonic()
+        self._waiting: list[OutboxMessage] = []
+        self._waiting_bytes = 0
+        self._batch_max = min(MESSAGES_PER_ACCEPT_MAX, max(1, rate // 5)) if rate else MESSAGES_PER_ACCEPT_MAX
+        self._next_seq = 0
+        """Everything before this entry is in the target. Valid while messages wait."""
+
+    async def run(self, reader: LogReader, first: int, last: int, until_ms: float) -> None:
+        end = first
+        try:
+            async for logged in reader.entries(first - 1, last):
+                if logged is None or logged.entry.unix_ms > until_ms:
+                    break
+                for message in arrivals(logged, self._counts):
+                    await self._add(*message)
+                end = logged.entry.seq + 1
+                await self._report(end)
+            await self._send()
+            self._next_seq = end
+        except (LogError, NoSuchQueueError, OperationRefusedError, QueueUnavailableError) as error:
+            await self._write({"type": "failed", "text": str(error), "next": self._next_seq or end})
+        else:
+            if self._counts.purges:
+                text = f"{self._counts.purges} purges are in the range: the messages that they removed are replayed too"
+                await self._write({"type": "notice", "text": text})
+            await self._write(
+                {
+                    "type": "end",
+                    "next": self._next_seq,
+                    "messages": self._counts.messages,
+                    "left_out": self._counts.left_out,
+                    "purges": self._counts.purges,
+                }
+            )
+
+    async def _add(self, number: int, identity: tuple[int, int, int], content: Content) -> None:
+        self._counts.messages += 1
+        if self._dry_run:
+            return
+        content = replace(content, task=None)  # no second notice, and no deadline that has passed
+        size_bytes = len(content.body) + len(content.attributes)
+        if len(self._waiting) >= self._batch_max or self._waiting_bytes + size_bytes > ENTRY_BYTES_MAX // 2:
+            await self._send()
+        if not self._waiting:
+            self._next_seq = number >> 2 * PLACE_BITS
+        self._waiting.append(OutboxMessage(number, identity, content, time.time_ns() // 1_000_000, self._target.name))
+        self._waiting_bytes += size_bytes
+
+    async def _send(self) -> None:
+        """Raises NoSuchQueueError, OperationRefusedError; QueueUnavailableError after many attempts."""
+        messages, self._waiting, self._waiting_bytes = self._waiting, [], 0
+        if not messages:
+            return
+        if self._rate:
+            due_s = self._began_s + (self._counts.messages - len(messages)) / self._rate
+            await asyncio.sleep(max(0.0, due_s - time.monotonic()))
+        for number in range(1, TRIES_MAX + 1):
+            try:
+                await self._queues.accept(self._target, self._source, messages)
+            except QueueUnavailableError:
+                if number == TRIES_MAX:
+                    raise
+                await asyncio.sleep(RETRY_SECONDS)
+            else:
+                break
+
+    async def _report(self, end: int) -> None:
+        now_s = time.monotonic()
+        if now_s - self._reported_s >= REPORT_SECONDS:
+            self._reported_s = now_s
+            done = self._next_seq if self._waiting else end
+            await self._write({"type": "progress", "seq": end - 1, "next": done, "messages": self._counts.messages})

@@ -1,0 +1,1 @@
+"""The routes for single queues and their messages, also those of bridges."""

@@ -1,0 +1,173 @@
+"""``/admin/messages``: GET gives a page of messages, POST does one step of an act, POST to ``send`` sends one.
+
+docs/messages.md has the parameters. Without ``bodies=1``, which needs its own role, nothing tells what a message says:
+neither an answer, nor whether a filter matches.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from base64 import b64encode
+
+import msgspec
+
+from distribution_manager.access.access_control import AccessDeniedError
+from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.server import Call, Errors, handles
+from distribution_manager.core.queue_config.task_attributes import KEEP_ORIGINALS
+from distribution_manager.queues.browser import Job, MessageBrowser, Step
+from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
+from distribution_manager.queues.message_rules import Attribute, check_attributes, pack_attributes, unpack_attributes
+from distribution_manager.queues.service import QueueService
+from shadowq.admin import routes
+from shadowq.admin.messages import (
+    PAGE_MESSAGES_MAX,
+    ActStep,
+    AttributeValue,
+    FailureRow,
+    MessageRow,
+    MessagesPage,
+    MessagesQuery,
+    SentMessage,
+)
+from shadowq.logs import time_text
+from shadowq.protocol.browsing import Cursor, Filter, Found
+from shadowq.protocol.commands import Content
+from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.ids import derived_id, message_id
+from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, Phase
+
+PAGE_MESSAGES_DEFAULT = PAGE_MESSAGES_MAX // 10
+SENDER_ID = "shadowq-operator"
+STATES = {"waiting": Phase.READY, "delayed": Phase.DELAYED, "blocked": Phase.BLOCKED, "in-flight": Phase.IN_FLIGHT}
+_STATE_OF = {phase: state for state, phase in STATES.items()}
+_MISTAKES = (msgspec.MsgspecError, ProtocolError, AccessDeniedError, InvalidMessageError, OperationRefusedError)
+_ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), **dict.fromkeys(_MISTAKES, (400, "{}"))}
+
+
+class MessagesApi:
+    def __init__(self, queues: QueueService, browser: MessageBrowser) -> None:
+        self._queues = queues
+        self._browser = browser
+
+    @handles(routes.MESSAGES, _ERRORS)
+    async def _page(self, call: Call[MessagesQuery]) -> MessagesPage:
+        query = call.query
+        queue, bodies = await self._queues.existing_queue(query["queue"]), query.get("bodies") == "1"
+        limit = query.get("limit", PAGE_MESSAGES_DEFAULT)
+        found, step = await self._browser.page(queue, _filter(query), _start(query), limit, contents=bodies)
+        messages = [shown_message(one, bodies=bodies) for one in found]
+        return {"messages": messages, "examined": step.examined, "held": step.held, "cursor": _cursor_text(step)}
+
+    @handles(routes.ACT_ON_MESSAGES, _ERRORS)
+    async def _act(self, call: Call[MessagesQuery]) -> ActStep:
+        query = call.query
+        if "act" not in query or "job" not in query or ("to" in query) != (query["act"] in {"copy", "move"}):
+            raise InvalidMessageError("give the parameters act and job; to is for copy and move, which need it")
+        queue = await self._queues.existing_queue(query["queue"])
+        target = await self._queues.existing_queue(query["to"]) if "to" in query else None
+        if target is not None and (target.name == queue.name or target.fifo != queue.fifo):
+            raise InvalidMessageError(f"the target must be another {'FIFO' if queue.fifo else 'standard'} queue")
+        if target is not None and target.attributes.get(KEEP_ORIGINALS) == "false":
+            raise InvalidMessageError(f"{target.name} is a topic, and would not pass them on: name a subscriber")
+        job = Job(query["job"], query["act"], _filter(query), target, query.get("dry_run", False))
+        step = await self._browser.act(queue, job, _start(query))
+        return {
+            "cursor": _cursor_text(step),
+            "held": step.held,
+            "examined": step.examined,
+            "done": step.done,
+            "in_flight": step.in_flight,
+            "gone": step.gone,
+            "without_source": step.without_source,
+            "waiting": step.waiting,
+        }
+
+    @handles(routes.SEND_MESSAGE, _ERRORS)
+    async def _send(self, call: Call[MessagesQuery]) -> SentMessage:
+        query = call.query
+        new, queue = routes.SEND_MESSAGE.decode_body(call.body), await self._queues.existing_queue(query["queue"])
+        if "job" not in query:
+            raise InvalidMessageError("give the parameter job: a random string, the same if you retry the request")
+        if queue.fifo and not new.group:
+            raise InvalidMessageError("a message for a FIFO queue needs a group")
+        attributes: list[Attribute] = [(name, "String", text) for name, text in sorted(new.attributes.items())]
+        check_attributes(attributes)
+        packed = pack_attributes(attributes) if attributes else b""
+        identity = derived_id(msgspec.msgpack.encode((queue.queue_id, query["job"], new.body, packed, new.group)))
+        deduplication_id = message_id(*identity) if queue.fifo else ""  # consumers expect one
+        content = Content(new.body, packed, new.group, deduplication_id, SENDER_ID)
+        if query.get("dry_run", False):
+            await self._queues.check_message(queue, content, (INTERNAL, {}))
+            return {}
+        await self._queues.send_once(queue, content, identity)
+        return {"id": message_id(*identity)}
+
+
+def _filter(query: MessagesQuery) -> Filter:
+    body, attributes = (
+        query.get("body", ""),
+        msgspec.json.decode(query.get("attributes", "{}"), type=dict[str, list[str]]),
+    )
+    if (body or attributes) and query.get("bodies") != "1":
+        raise InvalidMessageError("a filter by body or attributes needs bodies=1")
+    phases: tuple[Phase, ...] = (STATES[query["state"]],) if "state" in query else ()
+    if query.get("act") == "release" and not phases:
+        phases = (Phase.DELAYED, Phase.BLOCKED, Phase.IN_FLIGHT)
+    names = query.get("id", ""), query.get("group", ""), query.get("source", "")
+    return Filter(*names, phases, query.get("since_ms", 0), query.get("until_ms", 0), body, attributes)
+
+
+def _start(query: MessagesQuery) -> Cursor:
+    place, _, ends = query.get("cursor", "0").partition("-")
+    return msgspec.convert([*place.split("."), ends.split(".")] if ends else place.split("."), Cursor, strict=False)
+
+
+def _cursor_text(step: Step) -> str | None:
+    if step.cursor is None:
+        return None
+    *place, ends = msgspec.structs.astuple(step.cursor)
+    return "-".join(".".join(map(str, numbers)) for numbers in (place, ends) if numbers)
+
+
+class _Story(msgspec.Struct):
+    """What FAILURE_ATTRIBUTE holds."""
+
+    reason: str = ""
+    failures: list[FailureRow] = []
+
+
+def _shown_attribute(kind: str, value: str | bytes) -> AttributeValue:
+    return {"type": kind, "value": value if isinstance(value, str) else b64encode(value).decode()}
+
+
+def shown_message(found: Found, *, bodies: bool) -> MessageRow:
+    message, content = found.message, found.message.content
+    shown: MessageRow = {
+        "id": message_id(*message.message_id),
+        "number": message.key,
+        "shard": found.shard,
+        "state": _STATE_OF[found.phase],
+        "until": time_text(found.until_unix_ms / 1000) if found.until_unix_ms else None,
+        "sent": time_text(message.sent_ms / 1000),
+        "receives": message.receive_count,
+        "group": content.group_id or None,
+        "source": message.source or None,
+    }
+    if not bodies:
+        return shown
+    attributes = {name: (kind, value) for name, kind, value in unpack_attributes(content.attributes)}
+    story = _Story()
+    if message.source and FAILURE_ATTRIBUTE in attributes:
+        with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # a sender may have written it
+            story = msgspec.json.decode(attributes[FAILURE_ATTRIBUTE][1], type=_Story)
+    failures = [
+        *story.failures,
+        *(FailureRow(attempt=one.attempt, error=one.error, traceback=one.traceback) for one in found.failures),
+    ]
+    shown |= {
+        "body": content.body,
+        "attributes": {name: _shown_attribute(*one) for name, one in attributes.items()},
+        "progress": message.progress or None,
+    }
+    return shown | {"reason": story.reason or None, "failures": failures or None}

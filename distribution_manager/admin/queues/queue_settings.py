@@ -1,0 +1,78 @@
+"""``GET /admin/queue-settings?queue=NAME``: a queue's schedules, subscribers, tags, policy and dead-letter sources.
+
+``POST /admin/policy/remove`` is the way out of a policy that denies everybody, as the root user is in AWS.
+
+Invariant: a schedule's body and attributes are those of a message. They come only with ``bodies=1``, for which
+its route asks for the role read.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.core.manager import ManagerCore
+from distribution_manager.core.queue_config.schedules import running_schedules, schedules_of
+from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
+from distribution_manager.queues.errors import NoSuchQueueError
+from distribution_manager.queues.service import QueueService
+from shadowq.admin import routes
+from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery
+from shadowq.admin.route import Empty
+from shadowq.quoting import excerpt
+
+SOURCES_MAX: Final = 10
+"""Named in an answer. Thousands of queues may share a dead-letter queue."""
+
+
+class QueueSettingsApi:
+    def __init__(self, core: ManagerCore, queues: QueueService) -> None:
+        self._core = core
+        self._queues = queues
+
+    @handles(routes.QUEUE_SETTINGS)
+    async def _show(self, call: Call[SettingsQuery]) -> QueueDetails:
+        name = call.query["queue"]
+        queue = self._core.directory.queue(name)
+        if queue is None:
+            raise RefusalError(404, f"there is no queue {excerpt(name)}")
+        subscribers, sources = subscribers_of(queue.attributes.get(COPY_TO, "")), self._queues.dead_letter_sources(name)
+        return {
+            "schedules": list(_schedules(queue.attributes, bodies=call.query.get("bodies") == "1")),
+            "subscribers": [{"name": one.queue, "filter": one.match} for one in subscribers],
+            "keeps_originals": queue.attributes.get(KEEP_ORIGINALS) != "false",
+            "tags": queue.tags,
+            "policy": queue.attributes.get("Policy"),
+            "dead_letter_sources": [source.name for source in sources[:SOURCES_MAX]],
+            "dead_letter_source_count": len(sources),
+        }
+
+    @handles(routes.REMOVE_POLICY, {NoSuchQueueError: (404, "there is no queue {.args[0]!r}")})
+    async def _remove_policy(self, call: Call[QueueQuery]) -> Empty:
+        queue = await self._queues.find_queue(call.query["queue"])
+        if queue is None:
+            raise NoSuchQueueError(excerpt(call.query["queue"]))
+        await self._queues.change_queue(queue, INTERNAL, {"Policy": ""})
+        return {}
+
+
+def _schedules(attributes: Mapping[str, str], *, bodies: bool) -> Iterator[ScheduleRow]:
+    running = dict(running_schedules(attributes).values())
+    for name, schedule in schedules_of(attributes).items():
+        next_ms = None
+        if name in running:
+            with contextlib.suppress(ValueError):  # this manager lacks the time zone
+                next_ms = next(schedule.times_after(int(time.time() * 1000)), None)
+        row: ScheduleRow = {
+            "name": name,
+            "cron": schedule.cron,
+            "time_zone": schedule.time_zone,
+            "group": schedule.group_id or None,
+            "paused": name not in running,
+            "next_ms": next_ms,
+        }
+        yield {**row, "body": schedule.body, "attributes": schedule.attributes} if bodies else row

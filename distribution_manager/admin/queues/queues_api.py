@@ -1,0 +1,110 @@
+"""``/admin/queues``: GET gives a page of queues, with where they are and what they hold. POST creates one.
+
+GET takes ``search`` (a part of the name) and ``page`` (from 0), or ``queues=A,B``. POST takes ``name``, and may be
+repeated.
+Invariant: looking wakes no queue. If no owner says what a queue holds, its replicas tell the depth; the rest is null.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityApi, named_queues
+from distribution_manager.admin.monitoring.availability_counts import shown_verdict
+from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.core.manager import ManagerCore
+from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, redrive_policy
+from distribution_manager.queues.errors import TRY_AGAIN, AttributesDifferError, InvalidQueueNameError
+from distribution_manager.queues.service import QueueService
+from shadowq.admin import routes
+from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
+from shadowq.admin.route import Named
+from shadowq.admin.traffic import Contents
+from shadowq.protocol.errors import ProtocolError, RejectedError
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
+
+
+class QueuesApi:
+    def __init__(self, core: ManagerCore, queues: QueueService, activity: ActivityApi, inspector: Inspector) -> None:
+        self._core = core
+        self._queues = queues
+        self._activity = activity
+        self._inspector = inspector
+
+    @handles(routes.QUEUES)
+    async def _page(self, call: Call[QueuesQuery]) -> QueuesPage:
+        query = call.query
+        directory = self._core.directory
+        part, start = query.get("search", "").lower(), query.get("page", 0) * NAMED_MAX
+        names = named_queues(query["queues"]) if "queues" in query else directory.names
+        if part:
+            names = [name for name in names if part in name.lower()]
+        ids = (directory.queue_ids.get(name, "") for name in names[start : start + NAMED_MAX])
+        rows = await self._rows(list(filter(None, map(directory.queues.get, ids))))
+        return {"queues": rows, "matches": len(names)}
+
+    async def _rows(self, queues: list[QueueMetadata]) -> list[QueueSummary]:
+        in_reach = [self._core.config.manager, *self._core.env.links.managers]
+        held = await self._activity.held([queue.name for queue in queues], in_reach)
+        for queue in queues:  # a sum of some shards would look like lost messages
+            if queue.name in held and held[queue.name].pop("shards_counted", 1) != len(queue.live_shards):
+                del held[queue.name]
+        unowned = [shard for queue in queues if queue.name not in held for shard in queue.shard_keys]
+        answers = await self._inspector.inspect(unowned) if unowned else {}
+        stored = {one.shard for answer in answers.values() for one in answer.shards}
+        replicas = (one for answer in answers.values() for one in answer.shards if not one.quarantined)
+        depths = {one.shard: one.messages for one in sorted(replicas, key=lambda one: one.applied_seq)}
+        for shard in unowned:  # a queue that was never used has no replicas yet
+            record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
+            if record.epoch == 1 and shard not in stored and record.followers <= answers.keys():
+                depths[shard] = 0
+        return [self._row(queue, depths, held.get(queue.name)) for queue in queues]
+
+    def _row(self, queue: QueueMetadata, depths: dict[str, int], held: Contents | None) -> QueueSummary:
+        """The role look may see this. So it lacks most attributes: those of schedules have bodies."""
+        record, _ = self._core.directory.shards.get(queue.shard(0), (ShardRecord(), 0))
+        redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
+        counts = [depths[shard] for shard in queue.shard_keys if shard in depths]
+        row: QueueSummary = {
+            "name": queue.name,
+            "verdict": shown_verdict(self._core.judge().queue(queue)),
+            "shards": queue.shards,
+            "primary": record.primary,
+            "shadows": record.shadows,
+            "owner": record.owner.manager if record.owner else None,
+            "depth": sum(counts) if len(counts) == queue.shards else None,
+            "in_flight": None,
+            "oldest_s": None,
+            "dead_letter_queue": redrive and redrive[0],
+            "attributes": {name: queue.attributes.get(name, default) for name, default in DEFAULTS.items()},
+        }
+        if held is not None:
+            row["owner"], row["depth"] = held["owner"], held["depth"]
+            row["in_flight"], row["oldest_s"] = held["in_flight"], held["oldest_s"]
+        return row
+
+    @handles(routes.CREATE_QUEUE)
+    async def _create(self, call: Call[Named]) -> Named:
+        name = call.query["name"]
+        try:
+            new = routes.CREATE_QUEUE.decode_body(call.body)
+            attributes = new.attributes | ({"FifoQueue": "true"} if name.endswith(".fifo") else {})
+            if new.dead_letter_queue:
+                target = self._queues.access.queue_arn(new.dead_letter_queue)
+                policy = {"deadLetterTargetArn": target, "maxReceiveCount": new.receives_max}
+                attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()
+            await self._queues.create_queue(name, attributes, {})
+        except TRY_AGAIN:
+            raise  # see Operators.serve
+        except InvalidQueueNameError:
+            raise RefusalError(
+                400,
+                f"a queue's name has 1 to {QUEUE_NAME_CHARACTERS_MAX} letters, digits, - and _, and may end with .fifo",
+            ) from None
+        except AttributesDifferError as error:
+            raise RefusalError(409, f"there is a queue {name} already, with another {error.args[0]}") from error
+        except (ProtocolError, RejectedError) as error:
+            raise RefusalError(400, str(error)) from error
+        return {"name": name}

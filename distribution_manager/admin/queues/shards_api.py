@@ -1,0 +1,65 @@
+"""``/admin/shards?queue=NAME``: GET shows a queue's shards. POST first sets the attributes for them that it names."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.outages import HopelessError, unless
+from distribution_manager.admin.server import Call, Errors, handles
+from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.core.limits import SHARD_SILENT_MS
+from distribution_manager.core.manager import ManagerCore
+from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, SHARDS
+from distribution_manager.queues.errors import TRY_AGAIN, InvalidAttributeError, NoSuchQueueError
+from distribution_manager.queues.service import QueueService
+from shadowq.admin import routes
+from shadowq.admin.queues import QueueQuery, QueueShards, SetShardsQuery, ShardRow
+
+_ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), InvalidAttributeError: (400, "{}")}
+
+
+class ShardsApi:
+    def __init__(self, core: ManagerCore, queues: QueueService) -> None:
+        self._core = core
+        self._directory = core.directory
+        self._queues = queues
+
+    @handles(routes.SHARDS, _ERRORS)
+    async def _show(self, call: Call[QueueQuery]) -> QueueShards:
+        return await self._shards(call.query["queue"])
+
+    @handles(routes.SET_SHARDS, _ERRORS)
+    async def _set(self, call: Call[SetShardsQuery]) -> QueueShards:
+        changes = {name: str(call.query.get(name)) for name in SHARD_ATTRIBUTES if name in call.query}
+        await self._queues.change_queue(await self._queues.existing_queue(call.query["queue"]), INTERNAL, changes)
+        return await self._shards(call.query["queue"])
+
+    async def _shards(self, name: str) -> QueueShards:
+        queue = await self._queues.existing_queue(name)
+        rows = await asyncio.gather(*(self._row(queue, number) for number in range(queue.shards)))
+        attributes = {SHARDS: "1"} | {one: text for one, text in queue.attributes.items() if one in SHARD_ATTRIBUTES}
+        return {"queue": name, "attributes": attributes, "shards": rows}
+
+    def _stopped(self, shard: str) -> str:
+        verdict = self._core.judge().shard(shard)
+        return verdict.reason if verdict.state == "unavailable" else ""
+
+    async def _row(self, queue: QueueMetadata, number: int) -> ShardRow:
+        """The counts of a shard that does not answer are null."""
+        shard, summary = queue.shard(number), None
+        with suppress(TimeoutError, HopelessError, *TRY_AGAIN):
+            async with asyncio.timeout(SHARD_SILENT_MS / 1000):
+                summary = await unless(lambda: self._stopped(shard), self._queues.summarize(queue, shard))
+        record, _ = self._directory.shards.get(shard, (ShardRecord(), 0))
+        return {
+            "shard": number,
+            "state": queue.layout[number].state if queue.layout else "open",
+            "region": self._directory.region_of(record.primary) or None,
+            "owner": record.owner.manager if record.owner else None,
+            "primary": record.primary or None,
+            "messages": summary.held + summary.outbox if summary else None,
+            "bytes": summary.held_bytes if summary else None,
+            "in_flight": summary.in_flight if summary else None,
+        }

@@ -1,0 +1,115 @@
+"""The ShadowFactor of queues whose creators named none: what the cluster can hold, at most SHADOW_FACTOR_DEFAULT.
+
+Model: such a queue begins with a replica in each region, up to the default. When a node of another region can take one
+more, the owner of the queue's shard raises the factor by one. Repair then adds the replica (repair.py).
+Invariant: the factor never falls here. A region may be out of reach, or missing in a restored etcd, and come back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import msgspec
+
+from distribution_manager.core.cluster.records import (
+    QueueMetadata,
+    ShardRecord,
+    UnreadableValueError,
+    encode_record,
+    meta_key,
+    queue_id_of,
+)
+from distribution_manager.core.cluster.transactions import Compare, KeyValue, Outcome, Put, Transaction
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.placement.queue_preferences import preferences_of
+from distribution_manager.core.placement.repair_plan import free_sites
+from distribution_manager.core.placement.topology import Topology
+from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTOR_DEFAULT, decode_queue
+from distribution_manager.core.shard_scan import ShardScan
+from shadowq.protocol import versions
+from shadowq.protocol.commands import ShardKey
+
+RAISED_PER_TICK_MAX = 4
+"""How many factors a manager raises at once. Each raise makes a node copy a queue."""
+
+
+class Growth:
+    def __init__(self, env: Environment, ownership: Ownership, topology: Topology) -> None:
+        self._env = env
+        self._ownership = ownership
+        self._topology = topology
+        self._scan = ShardScan()
+        self._raising = False
+
+    def first_factor(self, allowed_regions: Collection[str]) -> int:
+        """For a new queue. ``allowed_regions``: empty allows all.
+
+        A region that is out of reach counts: its node gets the queue when it is back.
+        """
+        if self._env.version < versions.GROWING_SHADOW_FACTOR:
+            return SHADOW_FACTOR_DEFAULT
+        directory = self._env.directory
+        regions = {node.region for name, node in directory.nodes.items() if not directory.is_evacuated(name)}
+        usable = regions.intersection(allowed_regions) if allowed_regions else regions
+        return max(0, min(SHADOW_FACTOR_DEFAULT, len(usable) - 1))
+
+    def is_due(self, shard: ShardKey, record: ShardRecord) -> bool:
+        """Whether the queue should have another shadow, and there is a node for it.
+
+        Not while a replica has to leave: the node may be needed in its place.
+        """
+        queue = self._env.directory.metadata(shard)
+        if queue is None or not _may_grow(queue) or len(record.replicas) != 1 + queue.shadow_factor or record.learner:
+            return False
+        if shard != queue.home:
+            return False
+        directory, members = self._env.directory, {replica.node for replica in record.replicas}
+        if any(directory.is_evacuated(node) for node in members):
+            return False
+        taken = {directory.region_of(node) for node in members}
+        return bool(free_sites(self._topology.sites(), members, taken, preferences_of(queue)))
+
+    def tick(self) -> None:
+        """Looks at a few shards of this manager, and raises the factor of those that may grow."""
+        if self._raising:
+            return
+        shards = self._scan.take(self._ownership.owners, self._env.idleness.shards_per_tick)
+        leaders = filter(None, map(self._ownership.leader, shards))
+        due = [
+            queue_id_of(leader.shard)
+            for leader in leaders
+            if not leader.queue_record_is_outdated and self.is_due(leader.shard, leader.record)
+        ]
+        if due:
+            self._raising = True
+            keys = [meta_key(queue_id) for queue_id in due[:RAISED_PER_TICK_MAX]]
+            self._env.transact(Transaction([], [], keys), self._read)
+
+    def _read(self, outcome: Outcome | None) -> None:
+        """The queues' records as they are now. Each is changed by itself, unless somebody else changes it first."""
+        self._raising = False
+        for item in outcome.found.values() if outcome is not None else ():
+            raised = _raised(item, self._env.directory.queues)
+            if raised is not None:
+                put = Put(item.key, encode_record(raised))
+                self._env.transact(Transaction([Compare(item.key, item.mod_revision)], [put], [item.key]))
+
+
+def _may_grow(queue: QueueMetadata) -> bool:
+    return queue.shadow_factor_grows and queue.shadow_factor < SHADOW_FACTOR_DEFAULT
+
+
+def _raised(item: KeyValue, known: Mapping[str, QueueMetadata]) -> QueueMetadata | None:
+    """None if the queue should not grow now.
+
+    ``known``: this manager's copy. If its record is newer, etcd was restored, and the record is being put back
+    (stale_queue_records.py).
+    """
+    try:
+        queue = decode_queue(item.key, item.value)
+    except UnreadableValueError:
+        return None  # the directory reports it
+    if not _may_grow(queue) or queue.version < known.get(queue.queue_id, queue).version:
+        return None
+    return msgspec.structs.replace(queue, shadow_factor=queue.shadow_factor + 1, version=queue.version + 1)

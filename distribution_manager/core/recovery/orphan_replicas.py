@@ -1,0 +1,62 @@
+"""Has data deleted that a node holds of a shard although the shard's record does not name the node.
+
+The node's disk may have been set back to when it was a member, or etcd to when it was none. Only the shard's owner may
+ask the node to retire, so such nodes are remembered here until the shard has an owner that serves.
+If all replicas have moved since etcd's backup, the record names only tombstones. Then these nodes tell the takeover
+of the newer set.
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.shard.takeover import Takeover
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.node_messages import Inspect, Inspected, Shards
+
+STRAYS_REQUEST = -1
+"""The number of our Inspects. See also INSPECT_REQUEST in stale_queue_records.py."""
+
+
+class Strays:
+    def __init__(self, env: Environment, ownership: Ownership) -> None:
+        self._env = env
+        self._ownership = ownership
+        self._found: dict[ShardKey, set[str]] = {}
+
+    def hear(self, node: str, message: Shards) -> None:
+        """The node holds these shards. The keeper may be about to write a missing record, with an old set."""
+        directory = self._env.directory
+        for shard in message.shards:
+            known = directory.shards.get(shard)
+            if directory.metadata(shard) is not None and (known is None or node not in known[0].followers):
+                self._found.setdefault(shard, set()).add(node)
+                self.retire(shard)
+
+    def ask(self, shard: ShardKey) -> None:
+        """The shard's takeover has met a tombstone."""
+        for node in sorted(self._found.get(shard, ())):
+            self._env.send(node, Inspect(STRAYS_REQUEST, [shard], queue=True))
+
+    def inspected(self, message: Inspected) -> None:
+        for item in message.shards:
+            takeover = self._misled_takeover(item.shard)
+            if takeover is not None and item.queue is not None and not item.quarantined:
+                takeover.hear_of_set(item.queue.replica_set)
+
+    def _misled_takeover(self, shard: ShardKey) -> Takeover | None:
+        owner = self._ownership.owners.get(shard)
+        state = None if owner is None else owner.state
+        return state if isinstance(state, Takeover) and state.has_met_tombstone else None
+
+    def retire(self, shard: ShardKey) -> None:
+        """To be called when an owner begins to serve the shard."""
+        leader = self._ownership.leader(shard)
+        if leader is not None:
+            for node in self._found.pop(shard, ()):
+                leader.membership.retirement.found(node)
+                self._env.wake(shard, self._env.now.monotonic_ms)
+
+    def forget(self, shard: ShardKey) -> None:
+        """The queue is deleted."""
+        self._found.pop(shard, None)

@@ -1,0 +1,81 @@
+"""Puts a queue's record back if etcd has an older one than the queue's log, as after a restore from a backup.
+
+Model: an owner does not configure its queue by a record that is older than the one in its log (shard/leader.py). Here
+such queues are found, a few at a time. A replica tells what its log has. That goes into etcd, with a greater version.
+Invariant: a queue never gets attributes back that somebody has changed. With a former, shorter retention period, its
+messages would expire at once. Versions decide, not clocks, which may have been wrong. So an older record must not be
+changed until then (metadata/queue_transactions.py): the change would be lost.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from distribution_manager.core.cluster.records import (
+    QueueMetadata,
+    UnreadableValueError,
+    encode_record,
+    meta_key,
+    queue_id_of,
+)
+from distribution_manager.core.cluster.transactions import Compare, KeyValue, Outcome, Put, Transaction
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.events import QueueRecordRestored
+from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.queue_config.queue_attributes import decode_queue
+from distribution_manager.core.shard_scan import ShardScan
+from shadowq.protocol.commands import QueueRecord, ShardKey
+from shadowq.protocol.node_messages import Inspect, Inspected
+
+INSPECT_REQUEST = 0
+"""The number of our Inspects. Those for operators begin at 1 (admin/inspector.py)."""
+
+
+class QueueRecords:
+    def __init__(self, env: Environment, ownership: Ownership) -> None:
+        self._env = env
+        self._ownership = ownership
+        self._scan = ShardScan()
+
+    def tick(self) -> None:
+        for shard in self._scan.take(self._ownership.owners, self._env.idleness.shards_per_tick):
+            leader = self._ownership.leader(shard)
+            if leader is not None and leader.queue_record_is_outdated:
+                self._env.send(leader.replication.acting, Inspect(INSPECT_REQUEST, [shard], queue=True))
+
+    def hear(self, message: Inspected) -> None:
+        """A replica's answer."""
+        for item in message.shards:
+            if item.queue is not None:
+                self._compare(item.shard, item.queue.record)
+
+    def _compare(self, shard: ShardKey, logged: QueueRecord) -> None:
+        """Reads etcd first: this manager may only not have heard yet of the newest record."""
+        queue_id = queue_id_of(shard)
+        key = meta_key(queue_id)
+
+        def read(outcome: Outcome | None) -> None:
+            found = None if outcome is None else outcome.found.get(key)
+            newest = None if found is None else _newest(found, logged, shard)
+            if found is not None and newest is not None:
+                put = Put(key, encode_record(newest))
+                self._env.transact(Transaction([Compare(key, found.mod_revision)], [put], [key]), written)
+
+        def written(outcome: Outcome | None) -> None:
+            """If it failed, a later tick tries again."""
+            if outcome is not None and outcome.succeeded:
+                self._env.log(QueueRecordRestored(queue_id))
+
+        self._env.transact(Transaction([], [], [key]), read)
+
+
+def _newest(found: KeyValue, logged: QueueRecord, shard: ShardKey) -> QueueMetadata | None:
+    """What etcd should have instead; None if it is not older than the log, or if either cannot be read."""
+    try:
+        stored, known = decode_queue(found.key, found.value), decode_queue(found.key, logged.value)
+    except UnreadableValueError:
+        return None  # the directory reports it
+    if stored.version >= logged.version:
+        return None
+    # the home shard's log may have the next version, which another shard's record must not hide
+    return msgspec.structs.replace(known, name=stored.name, version=logged.version + (shard == known.home))

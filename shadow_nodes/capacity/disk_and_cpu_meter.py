@@ -1,0 +1,85 @@
+"""Measures the resources that a node reports: its processor time, its memory, and the disk with its data.
+Whether there is memory for more messages is decided in memory_meter.py.
+
+A disk is nearly full while less than DISK_LOW_BYTES is free, or less than DISK_LOW_FRACTION of a small disk. It has
+room again once 1.5 times as much is free, so that the report does not flap (hysteresis).
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from shadow_nodes.capacity.memory_limits import resident_bytes
+from shadowq.protocol.limits import MIB
+from shadowq.protocol.node_messages import Load
+
+LOAD_INTERVAL_SECONDS = 1.0
+DISK_LOW_BYTES = 256 * MIB
+"""More than a node can write in LOAD_INTERVAL_SECONDS, so it reports a nearly full disk before the disk is full."""
+DISK_LOW_FRACTION = 0.2
+DISK_ROOM_FACTOR = 1.5
+DATABASE_BYTES_MAX = 32 * MIB * MIB
+"""The largest table that PostgreSQL can have."""
+
+
+class DiskSpace(NamedTuple):
+    """In bytes."""
+
+    free: int
+    total: int
+
+
+def space_of_directory(path_dir: Path) -> DiskSpace:
+    usage = shutil.disk_usage(path_dir)
+    return DiskSpace(usage.free, usage.total)
+
+
+def space_of_database(size_bytes: int, bytes_max: int | None) -> DiskSpace:
+    """PostgreSQL does not tell how much of its disk is free, so the operator's bound stands for the disk."""
+    total = bytes_max or DATABASE_BYTES_MAX
+    return DiskSpace(max(0, total - size_bytes), total)
+
+
+class LoadMeter:
+    """``Load.cpu`` is the share of one core since the last measurement, 1 at most, since the event loop uses one
+    core.
+    """
+
+    def __init__(self, disk_space: Callable[[], DiskSpace]) -> None:
+        self._disk_space = disk_space
+        self._wall = time.monotonic()
+        self._cpu = time.process_time()
+        self._disk_has_room = True
+
+    def measure(self, shards: int, reusable_bytes: int) -> Load:
+        """``reusable_bytes``: how much the store can write without using free space of the disk. Raises OSError."""
+        wall, cpu = time.monotonic(), time.process_time()
+        share = (cpu - self._cpu) / max(wall - self._wall, 1e-6)
+        self._wall, self._cpu = wall, cpu
+        disk = self._disk_space()
+        self._disk_has_room = disk_has_room(disk.free + reusable_bytes, disk.total, self._disk_has_room)
+        short_of = "" if self._disk_has_room else "disk"
+        free = disk.free / disk.total
+        return Load(min(share, 1.0), resident_bytes(), disk.free, free, shards, self._disk_has_room, short_of)
+
+
+def disk_has_room(free_bytes: int, total_bytes: int, had_room: bool) -> bool:
+    """Whether queues on this disk may grow."""
+    return free_bytes >= low_bytes(total_bytes) * (1 if had_room else DISK_ROOM_FACTOR)
+
+
+def low_bytes(total_bytes: int) -> int:
+    """A disk of this size is nearly full if less is free."""
+    return min(DISK_LOW_BYTES, int(total_bytes * DISK_LOW_FRACTION))
+
+
+def short_of_memory(load: Load) -> Load:
+    """The same load of a node whose memory is nearly full."""
+    short_of = "memory" if load.has_room else "disk and memory"
+    return msgspec.structs.replace(load, has_room=False, short_of=short_of)

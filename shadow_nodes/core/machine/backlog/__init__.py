@@ -1,0 +1,1 @@
+"""Where a queue's messages wait: in memory or in the store. Begin with ``window.py``."""

@@ -1,0 +1,1 @@
+"""What operators can ask about a queue's messages and consumers."""

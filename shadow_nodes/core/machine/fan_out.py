@@ -1,0 +1,57 @@
+"""New messages that a queue makes for other queues: copies for its subscribers, and notices about its tasks.
+
+Model: they go through the outbox, as dead letters do, so each arrives exactly once. Only what clients and schedules
+send is copied. So queues may copy to each other without making a loop.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from shadow_nodes.core.machine.backlog.message import Message
+from shadow_nodes.core.machine.state import State
+from shadowq.protocol.commands import Content, OutboxMessage
+from shadowq.protocol.ids import NOTICE_COUNTER, message_id
+from shadowq.protocol.tasks import Status
+
+_decode_attributes = msgspec.msgpack.Decoder(list[tuple[str, str, Any]]).decode
+
+
+def publish(state: State, message: Message, content: Content) -> None:
+    """A copy keeps id, priority, delay and deadline. What refers to others stays with the original."""
+    if content.task is not None:
+        content = replace(content, task=replace(content.task, unique_key="", after=(), reply_to=""))
+    for subscriber in state.settings.subscribers:
+        if has_attributes(content, subscriber.match):
+            _pass_on(state, (message.session, message.counter, message.index), content, subscriber.queue)
+
+
+def has_attributes(content: Content, match: dict[str, list[str]]) -> bool:
+    """``match``: see Subscriber."""
+    if not (match and content.attributes):
+        return not match
+    texts = {name: value for name, _, value in _decode_attributes(content.attributes) if isinstance(value, str)}
+    return all(
+        name in texts and any(_fits(texts[name], pattern) for pattern in patterns) for name, patterns in match.items()
+    )
+
+
+def _fits(text: str, pattern: str) -> bool:
+    return text.startswith(pattern[:-1]) if pattern.endswith("*") else text == pattern
+
+
+def notify(state: State, task: Message, status: Status, target: str) -> None:
+    identity = (task.session, task.counter | NOTICE_COUNTER, task.index)
+    body = msgspec.json.encode(status.for_clients()).decode()
+    notice = Content(body, sender_id=state.table.content(task).sender_id)
+    if target.endswith(".fifo"):
+        notice = replace(notice, group_id=task.group_id or status.message_id, deduplication_id=message_id(*identity))
+    _pass_on(state, identity, notice, target)
+
+
+def _pass_on(state: State, identity: tuple[int, int, int], content: Content, target: str) -> None:
+    copy = OutboxMessage(state.outbox.next, identity, content, state.now_ms, target, redriven=True, copy=True)
+    state.outbox.put(copy, state.settings.fifo)

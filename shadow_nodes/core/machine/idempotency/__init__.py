@@ -1,0 +1,1 @@
+"""Nothing happens twice: clients' retries (``retries.py``), managers' (``sessions.py``), and FIFO deduplication."""

@@ -1,0 +1,1 @@
+"""Which message a receive gets next. Begin with ``order.py``."""

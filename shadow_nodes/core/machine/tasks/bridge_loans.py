@@ -1,0 +1,43 @@
+"""Tasks that a bridge or a migration receives, to take them elsewhere. Since version 4.
+
+Model: such a delivery is a *loan*. It is no attempt, however it ends. If it ends with a delete, the task has *left*.
+Invariant: a task that has left is neither done nor failed. So its dependents wait until an operator releases them.
+"""
+
+from __future__ import annotations
+
+from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
+from shadowq.protocol.tasks import BORROWER, Loan, Phase, Status
+
+REASON = "a bridge or a migration"
+KEY_OF_LEFT_TASK = 0
+"""No task has it, so nothing ends the wait for it."""
+
+
+def lends_to(state: State, consumer: str) -> bool:
+    return consumer == BORROWER and state.version >= versions.LOANS
+
+
+def lend(task: Task, delivery_number: int) -> None:
+    """The caller delivers the task, which saves it."""
+    task.reported = delivery_number
+    task.unstarted += 1
+    task.accounted += 1
+
+
+def loan_of(state: State, task: Task) -> Loan:
+    if not lends_to(state, task.consumer):
+        return Loan.NONE
+    edge = state.index.dependents.after((task.key, 0))
+    return Loan.AWAITED if edge is not None and edge[0] == task.key else Loan.LENT
+
+
+def was_loan(state: State, task: Task, delivery_number: int) -> bool:
+    """An earlier delivery may have been that of a consumer, which has finished late."""
+    return lends_to(state, task.consumer) and (delivery_number == task.delivery.number or not task.attempts)
+
+
+def has_left(status: Status) -> bool:
+    return status.phase is Phase.MOVED and status.reason == REASON

@@ -1,0 +1,173 @@
+"""How a queue enters task mode, and how messages become tasks.
+
+Model: a queue is in task mode from the first message or rule that needs it, until its index is empty again. Messages
+from before stay in window and tail until they are *adopted*. A standard queue adopts them as receives need them. A
+queue whose groups can be closed adopts all of them, some in each entry. A FIFO queue's new messages wait behind them.
+Invariant: in a FIFO queue, each group's tasks are older than its other messages.
+"""
+
+from __future__ import annotations
+
+from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog.message import FRESH, Message
+from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks import dependencies, priority_lanes
+from shadow_nodes.core.machine.tasks.task_index import Task
+from shadowq.protocol import versions
+from shadowq.protocol.commands import Content
+from shadowq.protocol.ids import message_id
+from shadowq.protocol.tasks import NO_LIMITS, NO_OPTIONS, PRIORITY_NORMAL, Phase, TaskOptions
+
+
+def need_task_mode(state: State, content: Content) -> None:
+    """Call it before a message is made of the content."""
+    if content.task is not None or (content.group_id and state.settings.rules.fair and not state.settings.fifo):
+        state.enter_task_mode()
+
+
+def holder_of_unique_key(state: State, content: Content) -> tuple[int, tuple[int, int, int]] | None:
+    """(key, id) of the message of which this one would be a duplicate."""
+    if content.task is None or not content.task.unique_key:
+        return None
+    found = state.index.unique.get((content.group_id, content.task.unique_key))
+    if found is None:
+        return None
+    key, holder_id, until_ms = found
+    if not until_ms:  # timers.py may be late to end a task that can no longer run
+        holder = state.index.tasks[key]
+        until_ms = holder.since_ms + state.settings.retention_ms
+        if holder.expires_ms:
+            until_ms = min(until_ms, max(holder.expires_ms, holder.delivery.until_ms))
+    return (key, holder_id) if until_ms > state.now_ms else None
+
+
+def add(state: State, message: Message, batch: dependencies.Batch) -> None:
+    """Adds a new message to the queue, in either mode. The caller ends with ``dependencies.link(state, batch)``."""
+    if not state.task_mode or (state.settings.fifo and state.plain_count):
+        window.add(state, message)
+    else:
+        _make_task(state, message, batch)
+
+
+def adopt(state: State, message: Message) -> None:
+    """Makes a task of a message of the window. In a FIFO queue, also of those before it in its group."""
+    for one in state.order.up_to(message):
+        batch: dependencies.Batch = []
+        _make_task(state, one, batch)
+        state.table.leave(one)
+        state.order.remove(one, state.now_ms)
+        dependencies.link(state, batch)
+
+
+def as_task(state: State, message: Message) -> Task:
+    """Adopts the message if it is no task yet."""
+    if not isinstance(message, Task):
+        state.enter_task_mode()
+        adopt(state, message)
+    return state.index.tasks[message.key]
+
+
+def adopt_oldest(state: State, count: int) -> None:
+    for _ in range(min(count, state.plain_count)):
+        window.refill(state)
+        oldest = state.table.first()
+        assert oldest is not None, "a queue with a tail has a window"
+        adopt(state, oldest)
+
+
+def adopt_within_budget(state: State) -> None:
+    """Leaves half of the entry's budget to the command that needs the tasks."""
+    count = min(state.budget // 2, state.plain_count)
+    state.budget -= count
+    adopt_oldest(state, count)
+
+
+def index_all_names(state: State) -> bool:
+    """False: a FIFO queue has new messages that still wait to be adopted, so it does not know their ids and names."""
+    if not (state.task_mode and state.settings.fifo):
+        return True
+    adopt_within_budget(state)
+    return not state.plain_count
+
+
+def adopts_all(state: State) -> bool:
+    """Whether the older messages of a closed group could hide those of an open one."""
+    return state.plain_count > 0 and (state.settings.fifo or state.settings.rules.group_limits != NO_LIMITS)
+
+
+def hides_flights(state: State) -> bool:
+    """Whether groups have a limit, and do not know all their messages in flight yet. Then nothing may be received."""
+    return state.order.in_flight > 0 and state.settings.rules.group_limits.in_flight > 0
+
+
+def adopt_visible(state: State, count: int) -> None:
+    """A standard queue adopts the messages that a receive would get if there were no tasks."""
+    for _ in range(count):
+        message = state.order.pop(state.now_ms) or window.pop_from_tail(state)
+        if message is None:
+            return
+        _make_task(state, message, [])
+        state.table.leave(message)
+
+
+def _options_of(state: State, message: Message) -> TaskOptions:
+    """A dead letter asks nothing of its dead-letter queue. Nor does a message from before task mode."""
+    if message.source or message.key < state.index.first_key:
+        return NO_OPTIONS
+    return state.table.content(message).task or NO_OPTIONS
+
+
+def _make_task(state: State, message: Message, batch: dependencies.Batch) -> None:
+    index, rules, delivery = state.index, state.settings.rules, message.delivery
+    options = _options_of(state, message)
+    identity = (message.session, message.counter, message.index)
+    task = Task(message.key, None, *identity, message.sent_ms, message.group_id, message.source, delivery, message.past)
+    task.size_bytes = message.size_bytes
+    task.since_ms = message.sent_ms
+    task.tracked = int(state.version >= versions.TASK_FAILURES)
+    if options is not NO_OPTIONS or rules.status_ms:
+        task.id = message_id(*identity)
+        index.keys.put(task.id, task.key)
+        _apply_options(state, task, options)
+    if not delivery.number:
+        task.due_ms, task.delivery = max(task.due_ms, delivery.until_ms), FRESH
+    if not state.settings.fifo:
+        task.rank = task.since_ms - (options.priority - PRIORITY_NORMAL) * rules.advantage_ms
+    if options.after:
+        batch.append((task, options.after))
+    elif task.delivery.until_ms > state.now_ms:
+        task.phase = Phase.IN_FLIGHT
+    else:
+        task.phase = priority_lanes.phase_when_free(state, task)
+    index.ages.put((task.since_ms, task.key), True)
+    if task.source:
+        index.dead_letters.put((task.group_id, task.key), True)
+    priority_lanes.add(state, task)
+
+
+def _apply_options(state: State, task: Task, options: TaskOptions) -> None:
+    index = state.index
+    task.name, task.reply_to = options.name, options.reply_to
+    if options.delay_ms or options.delay_until_unix_ms:
+        due_ms = max(task.sent_ms + options.delay_ms, options.delay_until_unix_ms - state.unix_offset_ms)
+        task.due_ms = task.since_ms = due_ms  # or a long delay would leave no time to receive it
+    if options.expires_unix_ms:
+        task.expires_ms = max(options.expires_unix_ms - state.unix_offset_ms, 1)
+    if options.name:
+        index.names.put((task.group_id, options.name), task.id)
+    if options.first_progress:
+        index.progress.put(task.key, options.first_progress)
+    if options.unique_key:
+        _take_unique_key(state, task, options.unique_key)
+
+
+def _take_unique_key(state: State, task: Task, unique_key: str) -> None:
+    index, unique_ms, scoped = state.index, state.settings.rules.unique_ms, (task.group_id, unique_key)
+    if (former := index.unique.get(scoped)) is not None:
+        index.unique_timers.pop((former[2], former[0]))
+    until_ms = state.now_ms + unique_ms if unique_ms else 0
+    index.unique.put(scoped, (task.key, (task.session, task.counter, task.index), until_ms))
+    if until_ms:
+        index.unique_timers.put((until_ms, task.key), scoped)
+    else:
+        task.unique_key = unique_key

@@ -1,0 +1,71 @@
+"""An operator deletes, releases or moves chosen messages.
+
+Model: only a task can be taken out of the middle of a queue. So all messages are adopted first, in steps.
+Invariant: an act names one delivery of a message. So it never takes a message from a consumer that got it later, and
+repeating it does nothing more. A manager that repeats a release has looked again, and names the next delivery. The job
+tells that from a new release.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks import completion, enqueue, priority_lanes
+from shadow_nodes.core.machine.tasks.task_index import Task
+from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
+from shadowq.protocol import versions
+from shadowq.protocol.commands import Act, Items, Refusal, Refused, Repair
+from shadowq.protocol.tasks import Phase
+
+REASON = "an operator"
+
+
+def repair(state: State, command: Repair) -> Items | Refused:
+    if state.version < versions.TASKS:
+        return Refused(Refusal.NOT_UPGRADED)
+    state.enter_task_mode()
+    adopted = min(state.budget, state.plain_count)
+    state.budget -= adopted
+    enqueue.adopt_oldest(state, adopted)
+    if state.plain_count:
+        return Refused(Refusal.ADOPTING)
+    if command.act is Act.MOVE and len(state.outbox.messages) >= OUTBOX_FULL_MESSAGES:
+        return Refused(Refusal.OUTBOX_FULL)
+    source = f"repair/{command.job}"
+    done = state.accepted.last.get(source, -1)
+    if command.job and command.handles:
+        state.accepted.take(source, max(done, *(key for key, _ in command.handles)), state.now_ms)
+    return Items([None if key <= done else _repair_one(state, command, key, number) for key, number in command.handles])
+
+
+def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal | None:
+    task = state.index.tasks.get(key)
+    if task is None:
+        return Refusal.UNKNOWN_MESSAGE
+    if command.act is Act.RELEASE:
+        if task.delivery.number != number:
+            return Refusal.HANDLE_EXPIRED
+        _release(state, task)
+    elif task.phase is Phase.IN_FLIGHT:
+        return Refusal.NOT_WAITING
+    elif command.act is Act.DELETE:
+        completion.end(state, task, Phase.CANCELLED, REASON)
+    else:
+        state.outbox.put(state.outbox_message(task, command.target, redriven=True), state.settings.fifo)
+        completion.end(state, task, Phase.MOVED, REASON)
+    return None
+
+
+def _release(state: State, task: Task) -> None:
+    """Ends its flight, delay or backoff, or its wait for others."""
+    if task.phase is Phase.READY:
+        return
+    for other in task.waits_for:
+        state.index.dependents.pop((other, task.key))
+    if not (state.settings.fifo or task.delivery.number):
+        task.rank -= max(0, task.since_ms - state.now_ms)  # it was ranked by the end of its delay
+    task.waits_for = ()
+    priority_lanes.move(
+        state, task, Phase.READY, replace(task.delivery, until_ms=min(task.delivery.until_ms, state.now_ms))
+    )

@@ -1,0 +1,183 @@
+"""Where each task waits, and which one is received next.
+
+Model: each group has a *lane*, sorted by rank. In a standard queue it has the group's READY tasks. In a FIFO queue it
+has all of them, so that a task which is not ready holds up those behind it. A group is *open* if the first task of its
+lane is ready and the group's limits have room. A task is also in ``flights`` or ``delays`` while its phase says so.
+Invariant: only this file changes a task's phase or a group. Each change ends with ``arrange``.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from shadow_nodes.core.machine.backlog.message import Delivery
+from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import NOISY_PARTS, ConsumerLoad
+from shadow_nodes.core.machine.tasks.task_index import Group, Task
+from shadowq.protocol.tasks import Phase
+
+BEFORE_ALL_RANKS = -(1 << 62)
+NOISY_GROUPS_MAX = 2 * (NOISY_PARTS - 1)
+"""No more groups can have over a tenth of one of the two measures."""
+
+
+def add(state: State, task: Task) -> None:
+    index = state.index
+    group = group_of(state, task.group_id)
+    if state.settings.fifo:
+        index.lanes.put((group.id, task.rank, task.key), True)
+    _enter(state, task, group)
+    arrange(state, group)
+
+
+def move(state: State, task: Task, phase: Phase, delivery: Delivery | None = None) -> None:
+    """Gives the task another phase, and perhaps another delivery."""
+    group = group_of(state, task.group_id)
+    _leave(state, task, group)
+    task.phase, task.delivery = phase, delivery or task.delivery
+    _enter(state, task, group)
+    arrange(state, group)
+
+
+def set_times(state: State, task: Task, due_ms: int, expires_ms: int) -> None:
+    group = group_of(state, task.group_id)
+    _leave(state, task, group)
+    task.due_ms, task.expires_ms = due_ms, expires_ms
+    _enter(state, task, group)
+    arrange(state, group)
+
+
+def remove(state: State, task: Task) -> None:
+    group = group_of(state, task.group_id)
+    _leave(state, task, group)
+    state.index.tasks.pop(task.key)
+    if state.settings.fifo:
+        state.index.lanes.pop((group.id, task.rank, task.key))
+    arrange(state, group)
+
+
+def deliver(state: State, task: Task, group: Group, delivery: Delivery) -> None:
+    """A receive takes the task, which counts against the rates."""
+    rules = state.settings.rules
+    state.index.load.count_receive(rules.queue_limits, state.now_ms)
+    if group.id:
+        group.load.count_receive(rules.group_limits, state.now_ms)
+    move(state, task, Phase.IN_FLIGHT, delivery)
+
+
+def phase_when_free(state: State, task: Task) -> Phase:
+    """The phase of a task that is not in flight, and waits for no other."""
+    return Phase.DELAYED if task.due_ms > state.now_ms else Phase.READY
+
+
+def _enter(state: State, task: Task, group: Group) -> None:
+    index, phase = state.index, task.phase
+    index.tasks.put(task.key, task)
+    if phase is Phase.READY:
+        group.ready += 1
+        if not state.settings.fifo:
+            index.lanes.put((group.id, task.rank, task.key), True)
+    elif phase is Phase.IN_FLIGHT:
+        index.flights.put((task.delivery.until_ms, task.key), True)
+        index.load.add_in_flight(1, state.now_ms)
+        group.load.add_in_flight(1, state.now_ms)
+    elif phase is Phase.DELAYED:
+        index.delays.put((task.due_ms, task.key), True)
+    else:
+        index.blocked += 1
+    if task.expires_ms and phase is not Phase.IN_FLIGHT:  # a consumer may finish what it has begun
+        index.deadlines.put((task.expires_ms, task.key), True)
+
+
+def _leave(state: State, task: Task, group: Group) -> None:
+    index, phase = state.index, task.phase
+    if phase is Phase.READY:
+        group.ready -= 1
+        if not state.settings.fifo:
+            index.lanes.pop((group.id, task.rank, task.key))
+    elif phase is Phase.IN_FLIGHT:
+        index.flights.pop((task.delivery.until_ms, task.key))
+        index.load.add_in_flight(-1, state.now_ms)
+        group.load.add_in_flight(-1, state.now_ms)
+    elif phase is Phase.DELAYED:
+        index.delays.pop((task.due_ms, task.key))
+    else:
+        index.blocked -= 1
+    if task.expires_ms:
+        index.deadlines.pop((task.expires_ms, task.key))
+
+
+# --- groups --------------------------------------------------------------------------------------------------------
+
+
+def group_of(state: State, group_id: str) -> Group:
+    return state.index.groups.get(group_id) or Group(group_id, ConsumerLoad())
+
+
+def room_of(state: State, group: Group) -> int:
+    """How many of its ready tasks its limits allow now."""
+    if not group.id:
+        return group.ready
+    return min(group.ready, group.load.room(state.settings.rules.group_limits, state.now_ms))
+
+
+def arrange(state: State, group: Group) -> None:
+    """Opens or closes the group, sets its timer, and saves it. A group that has nothing left is forgotten."""
+    index = state.index
+    first = index.lanes.after((group.id, BEFORE_ALL_RANKS, 0))
+    _, rank, group.head = first if first is not None and first[0] == group.id else ("", 0, 0)
+    offer = room_of(state, group)
+    if offer and state.settings.fifo and _is_held_up(state, group):
+        offer = 0
+    index.offer += offer - group.offer
+    group.offer = offer
+    place = (rank, group.turn or group.head) if offer else None
+    if place != group.place:
+        if place is not None:
+            index.open_groups.put(place, group.id)
+        if group.place is not None:
+            index.open_groups.pop(group.place)
+        group.place = place
+    timer_ms = group.load.more_room_ms(state.now_ms)
+    if timer_ms != group.timer_ms:
+        index.group_timers.pop((group.timer_ms, group.id))
+        if timer_ms:
+            index.group_timers.put((timer_ms, group.id), True)
+        group.timer_ms = timer_ms
+    if group.head or group.load.in_flight or timer_ms:
+        index.groups.put(group.id, group)
+    else:
+        index.groups.pop(group.id)
+
+
+def _is_held_up(state: State, group: Group) -> bool:
+    return group.id in state.outbox.blocked or state.index.tasks[group.head].phase is not Phase.READY
+
+
+def end_turn(state: State, group_id: str) -> None:
+    """FIFO: a receive has got messages of the group. It comes after all that wait now."""
+    group = group_of(state, group_id)
+    group.turn = state.table.take_key()
+    arrange(state, group)
+
+
+def next_group(state: State) -> Group | None:
+    """The open group whose first task has the smallest rank. In a fair queue, noisy groups come after all others.
+
+    Of those, the one with the fewest messages in flight comes first; then the one with the least processing time.
+    """
+    index, now_ms = state.index, state.now_ms
+    fair = state.settings.rules.fair and not state.settings.fifo and index.open_groups.count > 1
+    noisy = []
+    for _, group_id in islice(index.open_groups.items(), NOISY_GROUPS_MAX + 1):
+        group = index.groups[group_id]
+        if not (fair and group_id and group.load.is_noisy(index.load, now_ms)):
+            return group
+        noisy.append(group)
+    return min(noisy, key=lambda one: (one.load.in_flight, one.load.processing_ms(now_ms)), default=None)
+
+
+def behind(state: State, task: Task) -> Task | None:
+    """The next task of its lane."""
+    found = state.index.lanes.after((task.group_id, task.rank, task.key))
+    return state.index.tasks[found[2]] if found is not None and found[0] == task.group_id else None

@@ -1,0 +1,78 @@
+"""A worker says how its messages stand: it keeps them, gives them back for a while, or gives them up.
+
+Invariant: only the handle of a message's latest receive counts. So a worker that has lost a message is told so, and
+cannot take it from the next one. A repeated report does nothing more.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from shadow_nodes.core.machine.commands import delete_and_visibility
+from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue, failures, priority_lanes
+from shadow_nodes.core.machine.tasks.task_index import Task
+from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
+from shadowq.protocol import versions
+from shadowq.protocol.commands import Items, Refusal, Refused, Report
+from shadowq.protocol.tasks import Action, Course, Phase, WorkReport
+
+
+def report(state: State, command: Report) -> Items | Refused:
+    if state.version < versions.TASKS:
+        return Refused(Refusal.NOT_UPGRADED)
+    return Items([_report_one(state, *one) for one in command.reports])
+
+
+def _report_one(state: State, key: int, number: int, report: WorkReport) -> Refusal | None:
+    message = state.find(key)
+    if message is None or not 0 < number == message.delivery.number:
+        return Refusal.HANDLE_EXPIRED
+    if message.delivery.until_ms <= state.now_ms and (
+        state.settings.fifo or (isinstance(message, Task) and _is_given_back(state, message, report))
+    ):
+        return Refusal.NOT_IN_FLIGHT  # or a heartbeat that comes late would end the wait for a retry
+    if report.course is Course.FAIL:
+        if len(state.outbox.messages) >= OUTBOX_FULL_MESSAGES:
+            return Refusal.OUTBOX_FULL
+        task = enqueue.as_task(state, message)
+        if state.version >= versions.TASK_FAILURES and task.reported < number:
+            task.reported = number
+            failures.note(state, task, report)
+        completion.fail(state, task, Action.DEAD_LETTER, Phase.DROPPED, report.text)
+        return None
+    if report.course is Course.RETRY and state.version >= versions.TASK_FAILURES:
+        message = enqueue.as_task(state, message)
+        _account_for(state, message, report)
+    flying = message.delivery.until_ms > state.now_ms
+    if report.course is Course.KEEP or (flying and not report.ms):
+        if refusal := delete_and_visibility.change_one(state, key, number, report.ms):
+            return refusal
+    elif flying:
+        delivery = replace(message.delivery, until_ms=state.now_ms)
+        dequeue.give_back(state, enqueue.as_task(state, message), delivery, report.ms)
+    if report.text:
+        delete_and_visibility.save_progress(state, key, number, report.text)
+    return None
+
+
+def _is_given_back(state: State, task: Task, report: WorkReport) -> bool:
+    is_late_heartbeat = report.course is Course.KEEP and task.reported == task.delivery.number
+    return task.phase is Phase.DELAYED or (is_late_heartbeat and state.version >= versions.CALLS_RUN_ONCE)
+
+
+def _account_for(state: State, task: Task, report: WorkReport) -> None:
+    """Once for each delivery. A task that was not begun waits only for its report's delay, without a backoff."""
+    delivery = task.delivery
+    if task.reported == delivery.number:
+        return
+    task.reported = delivery.number
+    if report.unstarted:
+        task.unstarted += 1
+        task.accounted += 1
+        priority_lanes.move(state, task, Phase.READY, replace(delivery, until_ms=min(delivery.until_ms, state.now_ms)))
+        if report.ms and delivery.until_ms > state.now_ms:
+            task.due_ms = state.now_ms + report.ms
+            priority_lanes.move(state, task, Phase.DELAYED)
+    else:
+        failures.note(state, task, report)

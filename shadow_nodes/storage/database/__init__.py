@@ -1,0 +1,1 @@
+"""The SQLite database of a node's store. Begin with ``sqlite.py``."""

@@ -1,0 +1,692 @@
+"""SQLite in WAL mode: the database of a LogStore, or a whole store in the format of release 0.1.
+
+Every write is one transaction, and durable when it returns.
+Model: one connection writes, protected by a lock. One connection reads log entries and single rows. Reading all rows of
+a checkpoint takes a connection of its own. The index of the log is kept in memory (``shard_state``) and replaced after
+each commit, so reads never wait for a write.
+Invariants:
+- Opening a store changes nothing. Its files are first changed by ``start_writing``, or by the first write.
+- A read returns what was written, or raises an error. After an error the store refuses all calls. After a CorruptError
+it is condemned, and never opened again. After any other error, opening it again finds everything that was durable.
+- A full disk is no such error. The transaction is rolled back, its frames after the log's end are cleared, and the
+store can still be used.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import struct
+import threading
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
+from errno import ENOSPC
+from heapq import merge
+from itertools import islice, repeat
+from math import inf
+from operator import itemgetter
+from pathlib import Path
+
+import msgspec
+
+from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
+from shadow_nodes.storage.chunks import first_values, in_chunks
+from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn, make_data_directory
+from shadow_nodes.storage.database import sqlite_files
+from shadow_nodes.storage.database.loading import load
+from shadow_nodes.storage.database.packs import PACK_ROWS_MAX, OpenPack, Pack
+from shadow_nodes.storage.database.pieces import InPieces
+from shadow_nodes.storage.database.tables import (
+    ANY_KIND,
+    PAGE_BYTES,
+    SEPARATE_LOG_VERSION,
+    Layout,
+    StoredShard,
+    checked_value,
+    intact,
+    is_full,
+    log_crc,
+    outcome_crc,
+    packs_with,
+    row_value,
+    rows_in,
+    sqlite_errors,
+)
+from shadow_nodes.storage.database.transaction import Projection, StoreTransaction
+from shadow_nodes.storage.database.wal_mark import LogState, MarkValue
+from shadow_nodes.storage.disk_reserve import Reserve
+from shadow_nodes.storage.log.log_part import LogPart
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
+from shadowq.protocol.node_messages import Position
+
+CHECKPOINT_FRAMES = 1_000
+"""The log is folded into the database whenever it has grown by this many frames (4 MiB)."""
+RECLAIM_SECONDS = 0.01
+"""A transaction that only reclaims space begins no further step after this time, since writes wait for it."""
+RECLAIM_SHARE = 0.5
+"""A transaction that changes rows reclaims space for longer, by this part of its time. So erasing keeps up with it."""
+RECLAIM_FRAMES_MAX = 16 * CHECKPOINT_FRAMES
+"""While a snapshot is read, the log cannot be folded. Once it has this many frames, reclaiming space waits."""
+READ_ENTRIES = 32
+"""Log entries that one query reads."""
+_LOG_ROWS = "SELECT id, previous_id, space, epoch, seq, crc, data FROM log"
+_ALL_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? ORDER BY kind, key"
+_LATER_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? AND kind > ? ORDER BY kind, key"
+_NEXT_ROW = "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ? AND key BETWEEN ? AND ? ORDER BY key LIMIT 1"
+_ROW_WITH_PIECES = (
+    "SELECT crc, value, piece FROM rows LEFT JOIN pieces USING (space, kind, key)"
+    " WHERE space = ? AND kind = ? AND key = ? ORDER BY number"
+)
+_INDEX_HEADER_BYTES = 48
+_INDEX_END = struct.Struct("=16xI4xII8s")
+"""In the header of SQLite's wal-index: the log's number of frames, the last one's checksum, and the salts."""
+
+
+class SqliteStore:
+    """store_interface.Store on SQLite, in a directory of its own.
+
+    Opening raises DirectoryInUseError. Opening and all methods raise CorruptError, UnreadableError or OSError.
+    ``write`` raises ValueError if a write does not fit its shard; that is a bug in the caller, and the store cannot be
+    used any more.
+    """
+
+    layout = Layout()
+
+    can_be_taken_over = False
+    next_write_is_long = False
+    reclaims_by_itself = False
+
+    def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None, *, separate_log: bool = False) -> None:
+        """Opens the store, or creates it if the directory has none.
+
+        ``lock``: the directory's lock, if the caller already holds it. The store releases it if the opening succeeds.
+        ``separate_log``: it is a part of a LogStore, and changed only by ``project``, ``stage`` and ``unstage``.
+        """
+        self._separate_log = separate_log
+        self.path_dir = Path(path_dir)
+        make_data_directory(self.path_dir)
+        self.directory_lock = DirectoryLock(self.path_dir) if lock is None else lock
+        self._spills = False
+        self._write_lock = threading.RLock()
+        self._read_lock = threading.Lock()
+        """Only one query at a time: while a cursor is open, later queries would see an older state."""
+        self._failure: Exception | None = None
+        self._row_scans: set[sqlite3.Connection] = set()
+        self._checkpoint_at_frames = CHECKPOINT_FRAMES
+        self._frames = 0
+        self._spare_pages = 0
+        self._mark_value = MarkValue(LogState.EMPTY)
+        self._index_descriptor = -1
+        self._writing = False
+        """Whether the writing connection and the mark are open. Then all that was read is durable."""
+        self.reserve = Reserve(self.path_dir)
+        try:
+            self._open_with_reserve()
+        except BaseException:
+            if lock is None:
+                self.directory_lock.release()
+            raise
+
+    def _open_with_reserve(self) -> None:
+        """Opening needs room for the wal-index. If the disk is full, it gives up the reserve and tries again."""
+        try:
+            with sqlite_errors("opening"):
+                self._open()
+        except OSError as error:
+            if error.errno != ENOSPC or not self.reserve.give_up():
+                raise
+            with sqlite_errors("opening"):
+                self._open()
+
+    def _open(self) -> None:
+        version = SEPARATE_LOG_VERSION if self._separate_log else self.layout.version
+        sqlite_files.prepare(self.path_dir, version)
+        self._examined = sqlite_files.examine(self.path_dir, version)
+        self._had_log = (self.path_dir / WAL).exists()
+        self._reader = sqlite_files.connect(self.path_dir / DATABASE, writing=False)
+        try:
+            sqlite_files.refuse_other_tables(self._reader)
+            self._index_descriptor = os.open(self.path_dir / WAL_INDEX, os.O_RDONLY)
+            with self._checking_structure("opening"):
+                self._contents = load(self._reader, self.layout, separate_log=self._separate_log)
+        except BaseException:
+            self._close_files()
+            raise
+
+    def start_writing(self) -> None:
+        with self._write_lock:
+            self.check_usable()
+            if self._writing:
+                return
+            with self.guarding("opening"):
+                opened = sqlite_files.open_writer(self.path_dir, *self._examined, self.reserve.give_up)
+            self._writer, self._mark, self._mark_value = opened
+            self._writing = True
+
+    @property
+    def identity(self) -> StoreIdentity:
+        return self._contents.meta.identity
+
+    def read_records(self) -> list[ReplicaRecord]:
+        self.check_usable()
+        return [state.record for state in self._contents.shards.values()]
+
+    # --- writing
+
+    def write(self, writes: list[ShardWrite], identity: StoreIdentity | None = None) -> None:
+        if writes or identity is not None:
+            self._write_with_reserve(lambda: self._write(writes, identity))
+
+    def _write(self, writes: list[ShardWrite], identity: StoreIdentity | None) -> None:
+        spills = any(write.has_late_rows for write in writes)
+        with self._transaction(spills=spills) as transaction:
+            if identity is not None:
+                transaction.identify(identity)
+            for write in writes:
+                transaction.add(write)
+            transaction.finish(1)
+
+    def project(self, changes: list[Projection], identity: StoreIdentity, commit: int, log_segments: list[int]) -> None:
+        """Takes over the state after a commit of the separate log. ``log_segments``: see Meta."""
+        self._write_with_reserve(lambda: self._project(changes, identity, commit, log_segments))
+
+    def _project(
+        self, changes: list[Projection], identity: StoreIdentity, commit: int, log_segments: list[int]
+    ) -> None:
+        with self._transaction(spills=any(change.late for change in changes)) as transaction:
+            transaction.identify(identity)
+            transaction.meta = msgspec.structs.replace(transaction.meta, commit=commit, log_segments=log_segments)
+            began = time.monotonic()
+            for change in changes:
+                transaction.project(change)
+            self._reclaim(transaction, (time.monotonic() - began) * RECLAIM_SHARE)
+
+    def take_in(self, segment: int, read: Callable[[LogPart], bytes]) -> None:
+        """Copies values that are in this segment of the separate log into the database, so that it can go."""
+        self._write_with_reserve(lambda: self._take_in(segment, read))
+
+    def _take_in(self, segment: int, read: Callable[[LogPart], bytes]) -> None:
+        with self._transaction() as transaction:
+            for shard in self._contents.referred.shards_in(segment):
+                transaction.take_in(shard, segment, read)
+            transaction.finish(0)
+
+    def referred_bytes(self) -> dict[int, int]:
+        """By segment of the separate log: the bytes of values that rows have there."""
+        return dict(self._contents.referred.size_bytes)
+
+    @property
+    def log_segments(self) -> list[int]:
+        """See Meta."""
+        return self._contents.meta.log_segments
+
+    @property
+    def commit(self) -> int:
+        """The database is the state after this commit of the separate log."""
+        return self._contents.meta.commit
+
+    def has_shard(self, shard: ShardKey) -> bool:
+        return shard in self._contents.shards
+
+    def staged_position(self, shard: ShardKey, number: int | None) -> Position | None:
+        """The checkpoint of the staged snapshot with this number."""
+        copy = self._contents.staged.get(shard)
+        return copy.state.record.checkpoint if copy is not None and copy.number == number else None
+
+    @property
+    def has_space_to_reclaim(self) -> bool:
+        return bool(self._contents.leftovers or self._contents.abandoned or self._spare_pages)
+
+    @property
+    def reclaiming_waits(self) -> bool:
+        """Whether a snapshot has to be read first."""
+        return bool(self._row_scans) and self._frames >= RECLAIM_FRAMES_MAX
+
+    def reclaim_space(self) -> bool:
+        if self.reclaiming_waits:
+            return False
+        self._write_with_reserve(self._reclaim_space)
+        return True
+
+    def _reclaim_space(self) -> None:
+        with self._transaction() as transaction:
+            self._reclaim(transaction)
+
+    def _reclaim(self, transaction: StoreTransaction, more_seconds: float = 0.0) -> None:
+        until = time.monotonic() + RECLAIM_SECONDS + more_seconds
+        while self._contents.leftovers and time.monotonic() < until:
+            transaction.reclaim_space()
+        transaction.finish(1)
+        self._spare_pages = sqlite_files.spare_pages(self._writer)
+        while self._spare_pages and time.monotonic() < until:
+            self._writer.execute("PRAGMA incremental_vacuum(1)").close()
+            self._spare_pages -= 1
+            if not self._spare_pages:
+                self._checkpoint_at_frames = self._frames = 0  # the file shrinks when the log is folded into it
+
+    def _write_with_reserve(self, write: Callable[[], None]) -> None:
+        """Runs a write; if the disk is full, gives up the reserve and tries again."""
+        try:
+            write()
+        except NoRoomError:
+            if not self.reserve.give_up():
+                raise
+            write()
+
+    def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
+        with self._write_lock, self.reserve.spared(), self._transaction() as transaction:
+            transaction.stage(shard, number, checkpoint, rows)
+            transaction.finish(1)
+
+    def unstage(self, shard: ShardKey, number: int) -> None:
+        """It writes nothing, so it needs no room."""
+        with self._write_lock:
+            self.check_usable()
+            self._contents.abandon(shard, number)
+
+    @contextmanager
+    def _transaction(self, *, spills: bool = False) -> Iterator[StoreTransaction]:
+        """Commits the transaction, then makes its result visible to readers.
+
+        ``spills``: its pages need not wait in memory for the commit.
+        After any exception except NoRoomError, the store cannot be used any more.
+        """
+        with self._write_lock:
+            self.start_writing()
+            writer = self._writer
+            with self.guarding("writing"):
+                if spills != self._spills:
+                    writer.execute(f"PRAGMA cache_spill = {'ON' if spills else 'OFF'}")
+                    self._spills = spills
+                writer.execute("BEGIN IMMEDIATE")
+                try:
+                    transaction = StoreTransaction(writer, self._contents)
+                    yield transaction
+                    writer.execute("COMMIT")
+                except BaseException as error:
+                    if is_full(error):
+                        self._roll_back()
+                        raise NoRoomError("the disk is full") from error
+                    with suppress(sqlite3.Error):
+                        writer.execute("ROLLBACK")
+                    self._failure = self._failure or OSError("a write failed, so the store cannot be used any more")
+                    raise
+                self._committed(transaction)
+                self._checkpoint()
+
+    def _roll_back(self) -> None:
+        """Undoes a write that found no room. Raises sqlite3.Error, OSError."""
+        if self._writer.in_transaction:
+            self._writer.execute("ROLLBACK")
+        self._contents.leftovers.roll_back()
+        frames, _, _, salts = self._index_end()
+        sqlite_files.strike_out_after(self.path_dir, frames, salts)
+
+    def _index_end(self) -> tuple[int, int, int, bytes]:
+        """The log's number of frames, the checksum of the last one (two numbers), and the salts."""
+        end: tuple[int, int, int, bytes] = _INDEX_END.unpack_from(
+            os.pread(self._index_descriptor, _INDEX_HEADER_BYTES, 0)
+        )
+        return end
+
+    def _committed(self, transaction: StoreTransaction) -> None:
+        frames, first, second, salts = self._index_end()
+        self._mark_value = MarkValue(LogState.WRITTEN, frames, salts, (first, second))
+        self._mark.write(self._mark_value)
+        if frames < self._frames:
+            self._checkpoint_at_frames = CHECKPOINT_FRAMES
+        self._frames = frames
+        self._contents.adopt(transaction)
+
+    def _checkpoint(self) -> None:
+        """Folds the log into the database once it is long enough. The next write then starts the log again.
+
+        Frames that a reader still needs stay, and the next try comes when the log has grown as much again. The same
+        happens if the database has no room to grow: committed transactions are safe in the log.
+        """
+        if self._frames >= self._checkpoint_at_frames:
+            self._checkpoint_at_frames = self._frames + CHECKPOINT_FRAMES
+            try:
+                sqlite_files.fold_frames(self.path_dir, self._writer, self.reserve.give_up)
+            except sqlite3.OperationalError as error:
+                if not is_full(error):
+                    raise
+
+    # --- reading
+
+    def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
+        self.check_usable()
+        with self.guarding("reading the log"):
+            try:
+                return self._read_log(shard, after_seq, up_to_seq, limit_bytes)
+            except (CorruptError, UnreadableError):
+                # a write may have cut or trimmed these entries meanwhile: read again while no write is in progress
+                with self._write_lock:
+                    return self._read_log(shard, after_seq, up_to_seq, limit_bytes)
+
+    def _read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
+        state = self._contents.shards.get(shard)
+        entries: list[LogEntry] = []
+        size_bytes = 0
+        places = state.entries(after_seq, up_to_seq) if state else iter(())
+        while part := list(islice(places, READ_ENTRIES)):
+            placeholders = ",".join("?" * len(part))
+            statement = f"{_LOG_ROWS} WHERE id IN ({placeholders}) ORDER BY id"
+            with self._read_lock, closing(self._reader.execute(statement, [id_ for id_, _ in part])) as cursor:
+                for (place, at), (id_, previous_id, space, epoch, seq, crc, data) in zip(part, cursor, strict=False):
+                    if not intact(crc, log_crc, (id_, previous_id, space, epoch, seq), data):
+                        raise CorruptError(f"shard {shard}: log entry {at.seq} is damaged")
+                    if (id_, epoch, seq) != (place, at.epoch, at.seq):
+                        raise UnreadableError(f"shard {shard}: log entry {at.seq} is missing")
+                    entries.append(LogEntry(epoch, seq, data, at.attempt))
+                    size_bytes += len(data)
+                    if size_bytes >= limit_bytes:
+                        return entries
+            if entries[-1:] == [] or entries[-1].seq != part[-1][1].seq:
+                raise UnreadableError(f"shard {shard}: a log entry up to {part[-1][1].seq} is missing")
+        return entries
+
+    def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
+        return [value for _, value in self.outcome_chunks(shard, after_seq, up_to_seq)]
+
+    def outcome_chunks(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[tuple[int, bytes]]:
+        """As ``read_outcomes``, with the seq of each chunk."""
+        self.check_usable()
+        state = self._contents.shards.get(shard)
+        chunks: list[tuple[int, bytes]] = []
+        if state is None:
+            return chunks
+        with self.guarding("reading outcomes"):
+            statement = "SELECT seq, crc, value FROM outcomes WHERE space = ? AND seq > ? ORDER BY seq"
+            with self._read_lock, closing(self._reader.execute(statement, (state.space, after_seq))) as cursor:
+                for seq, crc, value in cursor:
+                    if not intact(crc, outcome_crc, state.space, seq, value):
+                        raise CorruptError(f"shard {shard}: the outcomes up to entry {seq} are damaged")
+                    chunks.append((seq, value))
+                    if seq >= up_to_seq:
+                        break
+        return chunks
+
+    def log_epochs(self, shard: ShardKey) -> list[Position]:
+        self.check_usable()
+        state = self._contents.shards.get(shard)
+        return state.epochs() if state else []
+
+    def read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
+        self.check_usable()
+        with self.guarding("reading a row"):
+            value = self._read_row(shard, kind, key)
+            if value is not None:
+                return value
+            # a write may have moved the row meanwhile: read again while no write is in progress
+            with self._write_lock:
+                value = self._read_row(shard, kind, key)
+                if value is None:
+                    self._refuse_hidden_row(shard, kind, key)
+                return value
+
+    def _read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
+        state = self._contents.shards.get(shard)
+        if state is None or key < state.drops.get(kind, key):
+            return None
+        with self._read_lock:
+            last = key + PACK_ROWS_MAX - 1 if key <= state.packed_to.get(kind, -inf) else key
+            found = self._reader.execute(_NEXT_ROW, (state.space, kind, key, last)).fetchone()
+            if found is None:
+                return None
+            value = self._value(state.space, kind, *found)
+        if type(value) is Pack:
+            pack = OpenPack(value, found[0])
+            return pack.value(key) if key in pack.keys else None
+        return value if found[0] == key else None
+
+    def _value(self, space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
+        """The value of a row that was just read, under the lock for reading. None: it was deleted meanwhile."""
+        value = checked_value(space, kind, key, crc, stored)
+        return _joined(self._reader, space, kind, key) if type(value) is InPieces else value
+
+    def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
+        self.check_usable()
+        state = self._contents.shards.get(shard)
+        if state is None:
+            return {}
+        keys = sorted(key for key in keys if key >= state.drops.get(kind, key))
+        with self.guarding("reading rows"), self._read_lock:
+            # first the packs: a write may take a row out of its pack meanwhile, but it packs no single row
+            packs = packs_with(self._reader, state.space, kind, keys) if kind in state.packed_to else ()
+            in_packs = {key: pack.value(key) for pack, found in packs for key in found}
+            others = [key for key in keys if key not in in_packs]
+            statement = (
+                "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ?"
+                f" AND key IN ({','.join('?' * len(others))}) ORDER BY key"
+            )
+            with closing(self._reader.execute(statement, [state.space, kind, *others])) as cursor:
+                single = ((key, self._value(state.space, kind, key, crc, stored)) for key, crc, stored in cursor)
+                plain = ((key, value) for key, value in single if type(value) is not Pack)
+                return first_values(merge(plain, in_packs.items(), key=itemgetter(0)), limit_bytes)
+
+    def _refuse_hidden_row(self, shard: ShardKey, kind: int, key: int) -> None:
+        """Raises CorruptError if the row exists, though the search did not find it.
+
+        A damaged inner page can mislead a search. Reading all keys of the space still finds the row.
+        """
+        state = self._contents.shards.get(shard)
+        if state is None or key < state.drops.get(kind, key):
+            return
+        near = "SELECT key, crc, value FROM rows WHERE space = ? AND +kind = ? AND +key BETWEEN ? AND ?"
+        with self._read_lock:
+            found = self._reader.execute(near, (state.space, kind, key, key + PACK_ROWS_MAX - 1)).fetchall()
+        if any(key in rows_in(row[0], checked_value(state.space, kind, *row)) for row in found):
+            raise CorruptError(f"shard {shard}: row ({kind}, {key}) is out of place")
+
+    def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
+        """Uses a connection of its own. Errors may also be raised while the rows are read."""
+        self.check_usable()
+        try:
+            _, rows = self.scan_rows(shard, without)
+        except KeyError:
+            return
+        yield from rows
+
+    def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
+        """Raises KeyError if the store does not have the shard. Close the iterator if you do not read it to its end."""
+        self.check_usable()
+        record, rows = self.scan_rows(shard)
+        return record, in_chunks(rows, chunk_bytes)
+
+    def snapshot_bytes_min(self, shard: ShardKey) -> int:
+        """It knows only the size of values that are in the separate log."""
+        state = self._contents.shards.get(shard)
+        return 0 if state is None else sum(found.size_bytes for found in state.references.values())
+
+    def scan_rows(self, shard: ShardKey, without: Collection[int] = ()) -> tuple[ReplicaRecord, Iterator[Row]]:
+        """The shard's record and its rows, from the same state of the database. Raises KeyError."""
+        with self.guarding("reading rows"):
+            connection = sqlite_files.connect(self.path_dir / DATABASE, writing=False)
+            self._row_scans.add(connection)
+            try:
+                found = self._begin_row_scan(connection, shard)
+                if found is None:
+                    # a write may have given the shard another space meanwhile: try again while no write is in progress
+                    with self._write_lock:
+                        found = self._begin_row_scan(connection, shard)
+                if found is None:
+                    raise UnreadableError(f"shard {shard}: its record is missing")
+            except BaseException:
+                self._end_row_scan(connection)
+                raise
+        rows = self._rows(connection, *found, without)
+        next(rows)  # from here on, the generator closes the connection
+        return found[1].record(), rows
+
+    def _begin_row_scan(self, connection: sqlite3.Connection, shard: ShardKey) -> tuple[int, StoredShard] | None:
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
+        connection.execute("BEGIN")
+        space = self._contents.shards[shard].space
+        found = connection.execute("SELECT body FROM shards WHERE space = ?", (space,)).fetchone()
+        return None if found is None else (space, self.layout.unseal_shard(space, found[0]))
+
+    def _rows(
+        self, connection: sqlite3.Connection, space: int, stored: StoredShard, without: Collection[int]
+    ) -> Iterator[Row]:
+        """Yields an empty row first; see ``scan_rows``."""
+        drops = dict(stored.drops)
+        count = 0
+        last: tuple[int, int] | None = None
+        try:
+            yield 0, 0, b""
+            with self.guarding("reading rows"):
+                rows = connection.execute(_ALL_ROWS, (space,))
+                while (row := next(rows, None)) is not None:
+                    kind, key, crc, stored_value = row
+                    value = row_value(space, kind, key, crc, stored_value)
+                    if type(value) is InPieces:
+                        value = _joined(connection, space, kind, key)
+                    values = {} if value is None else rows_in(key, value)
+                    if not values or (last is not None and (kind, next(iter(values))) <= last):
+                        raise CorruptError(f"shard {stored.shard}: row ({kind}, {key}) is damaged or out of place")
+                    last = (kind, key)
+                    if kind in without:
+                        count += _rows_of_kind(connection, space, stored, kind)
+                        rows = connection.execute(_LATER_ROWS, (space, kind))
+                        continue
+                    count += 1
+                    if key >= drops.get(kind, key):
+                        yield from zip(repeat(kind), values, values.values())
+                if count != stored.rows:
+                    raise UnreadableError(f"shard {stored.shard}: {count} of {stored.rows} rows are there")
+        except sqlite3.ProgrammingError:
+            self.check_usable()  # perhaps the store was closed meanwhile
+            raise
+        finally:
+            self._end_row_scan(connection)
+
+    def _end_row_scan(self, connection: sqlite3.Connection) -> None:
+        self._row_scans.discard(connection)
+        connection.close()
+        self._checkpoint_at_frames = CHECKPOINT_FRAMES  # the next write folds the frames that this reader had needed
+
+    def size_bytes(self) -> int:
+        """The bytes of the database and its log."""
+        return sqlite_files.file_sizes(self.path_dir)
+
+    def reusable_bytes(self) -> int:
+        self.check_usable()
+        with self.guarding("looking for free pages"):
+            pages: int = self._reader.execute("PRAGMA freelist_count").fetchone()[0]
+        return pages * PAGE_BYTES - (0 if self.reserve.held else self.reserve.size_bytes)
+
+    def make_reserve(self) -> None:
+        self.check_usable()
+        self.reserve.take_back()
+
+    # --- failing and closing
+
+    def check_usable(self) -> None:
+        if self._failure is not None:
+            raise type(self._failure)(*self._failure.args)
+
+    @property
+    def usable(self) -> bool:
+        return self._failure is None
+
+    def fail(self, error: Exception) -> None:
+        """From now on, the store refuses all calls."""
+        self._failure = self._failure or error
+
+    @contextmanager
+    def guarding(self, action: str) -> Iterator[None]:
+        """After an error, the store refuses all later calls. If damage is proven, it is condemned."""
+        try:
+            with self._checking_structure(action):
+                yield
+        except CorruptError as error:
+            self._failure = error
+            condemn(self.path_dir, str(error))
+            raise
+        except (UnreadableError, OSError, MemoryError) as error:
+            self._failure = error
+            raise
+
+    @contextmanager
+    def _checking_structure(self, action: str) -> Iterator[None]:
+        """After an UnreadableError, lets SQLite check the file's structure.
+
+        Missing data may be due to a damaged page.
+        """
+        try:
+            with sqlite_errors(action):
+                yield
+        except UnreadableError as doubt:
+            with sqlite_errors(action):
+                sqlite_files.refuse_broken_structure(self.path_dir, doubt)
+            raise
+
+    def close(self, *, keeps_lock: bool = False) -> None:
+        """Folds the log into the database. May be called twice, but not while another thread uses the store.
+
+        ``keeps_lock``: the caller goes on to use the directory, with the lock that it has given to the store.
+        """
+        with self._write_lock:
+            if self._index_descriptor < 0:
+                return
+            try:
+                if self._failure is None and self._writing:
+                    self._fold()
+            finally:
+                self._failure = self._failure or OSError("the store is closed")
+                self._close_files()
+                if self._writing:
+                    self.reserve.keep_room_for_opening()
+                if not keeps_lock:
+                    self.directory_lock.release()
+
+    def _fold(self) -> None:
+        for connection in list(self._row_scans):
+            self._end_row_scan(connection)
+        value = self._mark_value
+        with self.guarding("closing"):
+            if sqlite_files.fold(self.path_dir, self._writer, self._mark, value, value, make_room=self.reserve.give_up):
+                self._reader.close()
+
+    def _close_files(self) -> None:
+        """Closes the connections in an order that keeps the log unless it was folded.
+
+        SQLite removes the log when the last connection closes and that one may write. So the writing connection is
+        closed before the readers. The wal-index is closed last, since closing any descriptor of it releases SQLite's
+        locks on it.
+        """
+        if self._writing:
+            self._writer.close()
+            self._mark.close()
+        for connection in [*self._row_scans, self._reader]:
+            connection.close()
+        if not (self._writing or self._had_log):
+            (self.path_dir / WAL).unlink(missing_ok=True)  # SQLite created it, only to read
+        if self._index_descriptor >= 0:
+            os.close(self._index_descriptor)
+            self._index_descriptor = -1
+
+
+def _joined(connection: sqlite3.Connection, space: int, kind: int, key: int) -> bytes | None:
+    """Reads a row again, in one statement with its pieces, since another thread may have changed it meanwhile.
+
+    None: it was deleted. Raises CorruptError, UnreadableError.
+    """
+    found = connection.execute(_ROW_WITH_PIECES, (space, kind, key)).fetchall()
+    if not found:
+        return None
+    value = checked_value(space, kind, key, *found[0][:2])
+    return value.joined([piece for _, _, piece in found if piece is not None]) if type(value) is InPieces else value
+
+
+def _rows_of_kind(connection: sqlite3.Connection, space: int, stored: StoredShard, kind: int) -> int:
+    counts = stored.row_counts()
+    if ANY_KIND not in counts:
+        return counts.get(kind, 0)
+    return int(
+        connection.execute("SELECT count(*) FROM rows WHERE space = ? AND kind = ?", (space, kind)).fetchone()[0]
+    )

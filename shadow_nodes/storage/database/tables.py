@@ -1,0 +1,344 @@
+"""The SQLite store's tables, and how their rows are packed and checked.
+
+Model: all rows of a shard refer to a *space*, a number. A copied snapshot gets a space of its own; installing it means
+that the shard gets this space. The log entries of all shards are in one table, in the order in which they were written.
+So a transaction over many shards fills only a page or two. *Spans* say which log rows belong to a shard: each lists up
+to SPAN_ENTRIES_MAX consecutive entries of one shard and token. The newest entries are in no span yet. They are found
+from the shard's ``last_id`` along ``previous_id``.
+Invariants: every row has a crc32 over its key and content. Rows whose loss would go unnoticed are counted in another
+row.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import struct
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from errno import EACCES, EBUSY, EIO, ENOMEM, ENOSPC
+from typing import Any, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from shadow_nodes.core.store_interface import ReplicaRecord, RowKey, StoreIdentity
+from shadow_nodes.storage.database.packs import OpenPack, Pack, pack_ranges
+from shadow_nodes.storage.database.pieces import InPieces
+from shadow_nodes.storage.log.log_part import LogPart
+from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.protocol.node_messages import FormerStore, Position, StoreAge, Token
+from shadowq.protocol.recovery import FIRST_STANDING, Standing
+
+PAGE_BYTES = 4096
+APPLICATION_ID = 0x53514E44
+FIRST_FORMAT_VERSION = 1
+"""It is migrated when it is opened: see ``first_format``."""
+FORMAT_VERSION = 2
+SEPARATE_LOG_VERSION = 3
+"""The format of a database without log entries: see ``log_store``. Its rows may have LogParts, InPieces, Packs."""
+IN_LOG = 1 << 32
+"""Added to the crc32 of a row whose value is a LogPart."""
+IN_PIECES = -1 << 32
+"""The same for InPieces."""
+IN_PACK = 2 << 32
+"""The same for a Pack."""
+ANY_KIND = -1
+"""Rows that release 0.1 has written are counted under this kind: it knew only their sum."""
+SPAN_ENTRIES_MAX = 100
+"""So many row ids fit into a span's cell without an overflow page."""
+SPAN_BYTES_MAX = 1024 * 1024
+"""A span of this many bytes gets no further entries. Log space is reclaimed one span at a time."""
+
+TABLES = {
+    "meta": "CREATE TABLE meta(id INTEGER PRIMARY KEY, body BLOB NOT NULL)",
+    "shards": "CREATE TABLE shards(space INTEGER PRIMARY KEY, body BLOB NOT NULL)",
+    "log": (
+        "CREATE TABLE log(id INTEGER PRIMARY KEY, previous_id INTEGER NOT NULL, space INTEGER NOT NULL,"
+        " epoch INTEGER NOT NULL, seq INTEGER NOT NULL, crc INTEGER NOT NULL, data BLOB NOT NULL)"
+    ),
+    "spans": (
+        "CREATE TABLE spans(space INTEGER NOT NULL, first_seq INTEGER NOT NULL, body BLOB NOT NULL,"
+        " PRIMARY KEY(space, first_seq)) WITHOUT ROWID"
+    ),
+    "rows": (
+        "CREATE TABLE rows(space INTEGER NOT NULL, kind INTEGER NOT NULL, key INTEGER NOT NULL,"
+        " crc INTEGER NOT NULL, value BLOB NOT NULL, PRIMARY KEY(space, kind, key)) WITHOUT ROWID"
+    ),
+    "outcomes": (
+        "CREATE TABLE outcomes(space INTEGER NOT NULL, seq INTEGER NOT NULL, crc INTEGER NOT NULL,"
+        " value BLOB NOT NULL, PRIMARY KEY(space, seq)) WITHOUT ROWID"
+    ),
+    "garbage": "CREATE TABLE garbage(space INTEGER PRIMARY KEY, body BLOB NOT NULL)",
+    "staged": "CREATE TABLE staged(space INTEGER PRIMARY KEY, body BLOB NOT NULL)",
+}
+"""``garbage``: spaces whose log and rows are being erased in steps. ``staged``: spaces of snapshots being copied.
+``outcomes``: the outcomes of the log's operations, in chunks. They are only for people, so their rows are not
+counted."""
+PIECES_TABLE = (
+    "CREATE TABLE pieces(space INTEGER NOT NULL, kind INTEGER NOT NULL, key INTEGER NOT NULL,"
+    " number INTEGER NOT NULL, piece BLOB NOT NULL, PRIMARY KEY(space, kind, key, number)) WITHOUT ROWID"
+)
+"""A database without log entries gets it with its first piece. Release 0.1 would refuse it."""
+PACKS_MARK = "has_packs(unused INTEGER)"
+"""An empty table that a database gets with its first pack.
+
+Code that knows no packs then refuses the database. Otherwise it would take a pack for damage, and condemn the store.
+"""
+_PACKS = f"SELECT key, crc, value FROM rows WHERE space = ? AND kind = ? AND key BETWEEN ? AND ? AND crc >= {IN_PACK}"
+
+
+class Meta(msgspec.Struct, array_like=True, frozen=True):
+    """The only row of ``meta``, with key 1. ``shards``: the number of rows of the table ``shards``.
+
+    ``commit``: the database is the state after this commit of a separate log. ``log_segments``: which of the log's
+    segments had entries of shards then, in order; the last one was the newest. The other fields are a StoreIdentity's.
+    """
+
+    incarnation: str
+    shards: int
+    next_space: int
+    age: int = 0
+    written_ms: int = 0
+    former: tuple[FormerStore, ...] = ()
+    seen: dict[str, StoreAge] = {}
+    commit: int = 0
+    log_segments: list[int] = []
+    standing: Standing = FIRST_STANDING
+
+    @property
+    def identity(self) -> StoreIdentity:
+        return StoreIdentity(self.incarnation, self.age, self.written_ms, self.former, self.seen, self.standing)
+
+
+class References(msgspec.Struct, array_like=True, frozen=True):
+    """The rows of a shard that refer to a segment: the first, the last, and the bytes of their values there."""
+
+    first: RowKey
+    last: RowKey
+    size_bytes: int
+
+
+class StoredShard(msgspec.Struct, array_like=True, frozen=True):
+    """A row of ``shards`` without its space: a ReplicaRecord, and where the log and the rows are."""
+
+    shard: str
+    promised: Token
+    commit_seq: int
+    checkpoint: Position
+    log_start: Position
+    last: Position
+    last_id: int
+    """The log row of the entry at ``last``; 0 if the log is empty."""
+    rows: int
+    """How many rows the space has, including deleted ones that are still in the table."""
+    drops: list[tuple[int, int]]
+    """(kind, key): rows of that kind with a smaller key are deleted, though they may still be in the table."""
+    retired: bool = False
+    references: dict[int, References] = {}
+    """By segment. Deleted rows that are still in the table do not count."""
+    rows_by_kind: dict[int, int] | None = None
+    """What ``rows`` is the sum of. A pack counts as one row."""
+    packed_to: dict[int, int] = {}
+    """By kind: no pack has a greater key. Other kinds have no packs."""
+
+    def row_counts(self) -> dict[int, int]:
+        return {ANY_KIND: self.rows} if self.rows_by_kind is None else self.rows_by_kind
+
+    def record(self) -> ReplicaRecord:
+        return ReplicaRecord(
+            self.shard, self.promised, self.commit_seq, self.checkpoint, self.log_start, self.last, self.retired
+        )
+
+
+class Staged(msgspec.Struct, array_like=True, frozen=True):
+    """A row of ``staged`` without its space."""
+
+    shard: str
+    number: int
+    checkpoint: Position
+
+
+class StoredSpan(NamedTuple):
+    epoch: int
+    attempt: int
+    size_bytes: int
+    ids: array[int]
+
+
+_pack = msgspec.msgpack.Encoder().encode
+_decode_meta = msgspec.msgpack.Decoder(Meta).decode
+_decode_shard = msgspec.msgpack.Decoder(StoredShard).decode
+pack_log_key = struct.Struct("<qqqqq").pack
+_pack_row_key = struct.Struct("<qqq").pack
+_pack_outcome_key = struct.Struct("<qq").pack
+_SPAN = struct.Struct("<qqq")
+
+
+def seal(table: str, key: int, body: bytes) -> bytes:
+    """Appends a crc32 over the body, its table and its key."""
+    return body + crc32(body, crc32(f"{table} {key}".encode())).to_bytes(4, "little")
+
+
+def unseal(table: str, key: int, sealed: bytes) -> bytes:
+    """Checks and removes the crc32. Raises CorruptError."""
+    if not isinstance(sealed, bytes) or seal(table, key, sealed[:-4]) != sealed:
+        raise CorruptError(f"row {key} of table {table} is damaged")
+    return sealed[:-4]
+
+
+def seal_meta(meta: Meta) -> bytes:
+    return seal("meta", 1, _pack(meta))
+
+
+def unseal_meta(sealed: bytes) -> Meta:
+    return _decode_meta(unseal("meta", 1, sealed))
+
+
+def seal_shard(space: int, shard: StoredShard) -> bytes:
+    return seal("shards", space, _pack(shard))
+
+
+def unseal_shard(space: int, sealed: bytes) -> StoredShard:
+    return _decode_shard(unseal("shards", space, sealed))
+
+
+def seal_staged(space: int, staged: Staged) -> bytes:
+    return seal("staged", space, _pack(staged))
+
+
+def seal_span(space: int, first_seq: int, span: StoredSpan) -> bytes:
+    return seal(f"spans {space}", first_seq, _SPAN.pack(*span[:3]) + span.ids.tobytes())
+
+
+def unseal_span(space: int, first_seq: int, sealed: bytes) -> StoredSpan:
+    body = unseal(f"spans {space}", first_seq, sealed)
+    epoch, attempt, size_bytes = _SPAN.unpack_from(body)
+    return StoredSpan(epoch, attempt, size_bytes, array("q", body[_SPAN.size :]))
+
+
+class Layout(NamedTuple):
+    """How a format of the database is read."""
+
+    version: int = FORMAT_VERSION
+    unseal_shard: Callable[[int, bytes], StoredShard] = unseal_shard
+    unseal_span: Callable[[int, int, bytes], StoredSpan] = unseal_span
+
+
+def log_crc(key: tuple[int, int, int, int, int], data: bytes) -> int:
+    """``key``: id, previous_id, space, epoch, seq."""
+    return crc32(data, crc32(pack_log_key(*key)))
+
+
+def outcome_crc(space: int, seq: int, value: bytes) -> int:
+    return crc32(value, crc32(_pack_outcome_key(space, seq)))
+
+
+def row_crc(space: int, kind: int, key: int, value: bytes) -> int:
+    if type(value) is LogPart:
+        return IN_LOG + crc32(_pack_row_key(space, kind, key) + value, 1)
+    if type(value) is InPieces:
+        return IN_PIECES + crc32(_pack_row_key(space, kind, key) + value, 2)
+    if type(value) is Pack:
+        return IN_PACK + crc32(_pack_row_key(space, kind, key) + value, 3)
+    return crc32(value, crc32(_pack_row_key(space, kind, key)))
+
+
+def row_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
+    """The value of a row, perhaps a LogPart, InPieces or a Pack. None: the row is damaged."""
+    try:
+        if crc >= IN_PACK:
+            intact = crc == IN_PACK + crc32(stored, crc32(_pack_row_key(space, kind, key), 3))
+            return Pack(stored) if intact else None
+        if crc >= IN_LOG:
+            intact = crc == IN_LOG + crc32(stored, crc32(_pack_row_key(space, kind, key), 1))
+            return LogPart(stored) if intact else None
+        if crc < 0:
+            intact = crc == IN_PIECES + crc32(stored, crc32(_pack_row_key(space, kind, key), 2))
+            return InPieces(stored) if intact else None
+        return stored if crc == crc32(stored, crc32(_pack_row_key(space, kind, key))) else None
+    except (TypeError, struct.error):
+        return None  # a column has a wrong type
+
+
+def checked_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes:
+    """As ``row_value``. Raises CorruptError."""
+    value = row_value(space, kind, key, crc, stored)
+    if value is None:
+        raise CorruptError(f"row ({kind}, {key}) of space {space} is damaged")
+    return value
+
+
+def rows_in(key: int, value: bytes) -> dict[int, bytes]:
+    """The rows for which a row of the table stands, by key: itself, or those of its pack."""
+    return OpenPack(value, key).rows() if type(value) is Pack else {key: value}
+
+
+def packs_with(
+    connection: sqlite3.Connection, space: int, kind: int, keys: list[int]
+) -> Iterator[tuple[OpenPack, list[int]]]:
+    """Each pack that has some of these sorted keys, and which it has. Raises CorruptError."""
+    for first, last in pack_ranges(keys) if keys else ():
+        for key, crc, stored in connection.execute(_PACKS, (space, kind, first, last)).fetchall():
+            pack = OpenPack(Pack(checked_value(space, kind, key, crc, stored)), key)
+            if found := keys[bisect_left(keys, pack.keys.start) : bisect_left(keys, pack.keys.stop)]:
+                yield pack, found
+
+
+def intact(crc: object, compute: Callable[..., int], *stored: Any) -> bool:
+    """Whether stored values match their checksum. A column with a wrong type does not."""
+    try:
+        return crc == compute(*stored)
+    except (TypeError, struct.error):
+        return False
+
+
+@contextmanager
+def sqlite_errors(action: str) -> Iterator[None]:
+    """Turns SQLite's errors into OSError, CorruptError or UnreadableError.
+
+    Decoding errors become UnreadableError: the checksum was right, so another release wrote this data.
+    """
+    try:
+        yield
+    except (sqlite3.ProgrammingError, sqlite3.InterfaceError):
+        raise  # SQLite is used wrongly: a bug in this program
+    except sqlite3.Error as error:
+        raise translated(error, action) from error
+    except (msgspec.MsgspecError, UnicodeDecodeError, struct.error) as error:
+        raise UnreadableError(f"{action}: stored data cannot be decoded: {error}") from error
+
+
+_ERRNO = {
+    sqlite3.SQLITE_IOERR: EIO,
+    sqlite3.SQLITE_IOERR_NOMEM: ENOMEM,
+    sqlite3.SQLITE_IOERR_SHMSIZE: ENOSPC,
+    sqlite3.SQLITE_FULL: ENOSPC,
+    sqlite3.SQLITE_NOMEM: ENOMEM,
+    sqlite3.SQLITE_BUSY: EBUSY,
+    sqlite3.SQLITE_LOCKED: EBUSY,
+    sqlite3.SQLITE_PROTOCOL: EBUSY,
+    sqlite3.SQLITE_CANTOPEN: EACCES,
+    sqlite3.SQLITE_READONLY: EACCES,
+    sqlite3.SQLITE_PERM: EACCES,
+}
+"""Errors of the operating system, which say nothing about the stored data. SHMSIZE: no room for the wal-index."""
+_DAMAGED = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB})
+"""SQLite has found that the file's structure is damaged."""
+
+
+def is_full(error: BaseException) -> bool:
+    """Whether the error means that the disk is full."""
+    if isinstance(error, OSError):
+        return error.errno == ENOSPC
+    return isinstance(error, sqlite3.Error) and getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_FULL
+
+
+def translated(error: sqlite3.Error, action: str) -> Exception:
+    """Errors that are neither the system's nor proven damage become UnreadableError, for example a missing table."""
+    code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR)
+    errno = _ERRNO.get(code, _ERRNO.get(code & 0xFF))
+    if errno is not None:
+        return OSError(errno, f"{action}: {error}")
+    return (CorruptError if code & 0xFF in _DAMAGED else UnreadableError)(f"{action}: {error}")

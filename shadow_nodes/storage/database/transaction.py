@@ -1,0 +1,731 @@
+"""One transaction of the SQLite store: it turns ShardWrites into database rows and new states of the shards.
+
+Model: writes change drafts of the shards' states. Inserts are collected and sent to the database in few, large
+statements, because every step of a statement releases Python's interpreter lock. Data that a write makes superfluous is
+only noted in ``Leftovers``; each transaction erases a bounded number of its rows.
+Invariant: before the commit, nothing outside changes except the leftovers, and those can be rolled back.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from array import array
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from functools import cache
+from itertools import starmap
+from math import inf
+from typing import Any, NamedTuple, TypeVar
+from zlib import crc32
+
+import msgspec
+from msgspec.structs import replace
+
+from shadow_nodes.core.store_interface import (
+    LateRow,
+    LogEntry,
+    ReplicaRecord,
+    Row,
+    RowKey,
+    ShardWrite,
+    StoreIdentity,
+)
+from shadow_nodes.storage.chunks import KeysByKind, RowsByKind, by_kind, keys_by_kind, made_in_chunks
+from shadow_nodes.storage.database.packs import OpenPack, Pack, packed
+from shadow_nodes.storage.database.pieces import WASTEFUL_BYTES, cut
+from shadow_nodes.storage.database.shard_state import ShardState, Span
+from shadow_nodes.storage.database.tables import (
+    IN_LOG,
+    PACKS_MARK,
+    PAGE_BYTES,
+    PIECES_TABLE,
+    SPAN_BYTES_MAX,
+    SPAN_ENTRIES_MAX,
+    Meta,
+    References,
+    Staged,
+    checked_value,
+    outcome_crc,
+    pack_log_key,
+    packs_with,
+    row_crc,
+    rows_in,
+    seal,
+    seal_meta,
+    seal_shard,
+    seal_span,
+    seal_staged,
+    unseal_span,
+)
+from shadow_nodes.storage.log.log_part import LogPart, runs_of
+from shadow_nodes.storage.log.segment_use import SegmentUse
+from shadow_nodes.storage.transitions import after_write, check_erase
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import MIB
+from shadowq.protocol.node_messages import Position
+
+T = TypeVar("T")
+
+STATEMENT_ROWS_MAX = 32
+"""Rows per statement. There is a prepared statement for each number up to this. Larger statements were slower."""
+ROWS_ERASED_MAX = 64
+"""Checkpoint rows that one step of ``reclaim_space`` erases."""
+ROW_BYTES_ERASED_MAX = 2 * MIB
+"""A step ends after erasing this many bytes. SQLite reads all their pages, which takes about 5 ms."""
+_IN_LOG_OR_PACK = f"crc >= {IN_LOG}"
+_SMALL = f"length(value) <= {PAGE_BYTES}"
+"""Finds all LogParts and packs, even if their checksums are so damaged that they look like plain rows."""
+
+
+class Leftovers:
+    """Data to be erased, some with every transaction. Its spans and spaces no longer belong to any shard."""
+
+    def __init__(self) -> None:
+        self.spans: deque[tuple[int, Span]] = deque()
+        self.spaces: deque[int] = deque()
+        self.dropping: deque[ShardKey] = deque()
+        self._undo: list[Callable[[], None]] = []
+        """Undoes the present transaction's changes of this object. They are in the order in which they were made."""
+
+    def __bool__(self) -> bool:
+        return bool(self.spans or self.spaces or self.dropping)
+
+    def add(self, queue: deque[T], item: T) -> None:
+        queue.append(item)
+        self._undo.append(lambda: _drop_last(queue))
+
+    def take(self, queue: deque[T]) -> T:
+        item = queue.popleft()
+        self._undo.append(lambda: queue.appendleft(item))
+        return item
+
+    def settle(self) -> None:
+        """The transaction is committed."""
+        self._undo.clear()
+
+    def roll_back(self) -> None:
+        """The transaction was rolled back: restores the state before it."""
+        while self._undo:
+            self._undo.pop()()
+
+
+def _drop_last(queue: deque[T]) -> None:
+    queue.pop()
+
+
+class Copy(NamedTuple):
+    """A snapshot that is being staged. The record of its state has the shard and the checkpoint."""
+
+    number: int
+    state: ShardState
+
+
+@dataclass
+class Contents:
+    """The part of the database's content that is kept in memory."""
+
+    meta: Meta
+    next_id: int
+    """The row id of the next log entry."""
+    shards: dict[ShardKey, ShardState]
+    staged: dict[ShardKey, Copy]
+    leftovers: Leftovers
+    abandoned: list[int]
+    """The spaces of copies that were given up, or interrupted by a restart. The next transaction discards them."""
+    has_pieces: bool
+    """Whether the table ``pieces`` exists."""
+    may_pack: bool
+    """Release 0.1 knows no packs."""
+
+    def __post_init__(self) -> None:
+        self.referred = SegmentUse()
+        """The values that rows have in the separate log. Those of a shard's copy count as the shard's."""
+        for shard in self.shards:
+            self._count_references(shard)
+
+    def _count_references(self, shard: ShardKey) -> None:
+        copy = self.staged.get(shard)
+        states = [state for state in (self.shards.get(shard), copy and copy.state) if state]
+        self.referred.count(
+            shard, [(segment, found.size_bytes) for state in states for segment, found in state.references.items()]
+        )
+
+    def abandon(self, shard: ShardKey, number: int) -> None:
+        copy = self.staged.get(shard)
+        if copy is not None and copy.number == number:
+            del self.staged[shard]
+            self.abandoned.append(copy.state.space)
+            self._count_references(shard)
+
+    def adopt(self, transaction: StoreTransaction) -> None:
+        """The transaction is committed."""
+        self.leftovers.settle()
+        self.meta, self.next_id, self.has_pieces = transaction.meta, transaction.next_id, transaction.has_pieces
+        self.abandoned = []
+        _update(self.shards, transaction.shards)
+        _update(self.staged, transaction.staged)
+        for shard in (*transaction.shards, *transaction.staged):
+            self._count_references(shard)
+
+
+def _update(present: dict[ShardKey, T], changes: Mapping[ShardKey, T | None]) -> None:
+    for shard, changed in changes.items():
+        if changed is None:
+            present.pop(shard, None)
+        else:
+            present[shard] = changed
+
+
+class Projection(msgspec.Struct):
+    """How one shard has changed, for a database whose log is elsewhere.
+
+    ``record``: None if the shard is gone. ``erased``: everything is new since then. ``install``: as in ShardWrite.
+    """
+
+    shard: ShardKey
+    record: ReplicaRecord | None
+    erased: bool = False
+    install: int | None = None
+    puts: RowsByKind = {}
+    deletes: KeysByKind = {}
+    drop: list[RowKey] = []
+    outcomes: list[tuple[int, bytes]] = []
+    late: list[LateRow] = []
+
+
+class StoreTransaction:
+    """Use it between BEGIN and COMMIT. After the commit, ``Contents.adopt`` takes its result over."""
+
+    def __init__(self, connection: sqlite3.Connection, contents: Contents) -> None:
+        self._connection = connection
+        self._contents = contents
+        self._leftovers = contents.leftovers
+        self._log: list[Any] = []
+        self._spans: list[Any] = []
+        self._spans_closed = 0
+        """How many spans were closed. Erasing each of them will take a step of ``reclaim_space``."""
+        self.shards: dict[ShardKey, ShardState | None] = {}
+        self.staged: dict[ShardKey, Copy | None] = {}
+        self.meta = contents.meta
+        self.next_id = contents.next_id
+        self.has_pieces = contents.has_pieces
+        for space in contents.abandoned:
+            self._discard_staged(space)
+
+    # --- steps of a write
+
+    def add(self, write: ShardWrite) -> None:
+        """Raises ValueError if the write does not fit its shard."""
+        if write.erase:
+            check_erase(write)
+            self._erase(write.shard)
+            return
+        state = self._state(write.shard) or self._create(write.shard)
+        copy = self._copy(write.shard)
+        position = copy.state.record.checkpoint if copy is not None and copy.number == write.install else None
+        record = after_write(state.record, write, state.position_at, position)
+        if write.install is not None and copy is not None:
+            state = self._install(state, copy)
+        if write.cut_after is not None and write.cut_after < state.record.last.seq:
+            state = self._cut(state, write.cut_after)
+        spans, tail = state.spans, state.tail
+        if write.entries:
+            spans, tail = self._append(state, write.entries)
+        if write.checkpoint is not None:
+            changes = write.checkpoint.changes
+            state = self._change_rows(state, by_kind(changes.ready_puts), keys_by_kind(changes.deletes), changes.drop)
+            state = self._put_late(state, changes.late)
+            self._insert_outcomes(state.space, write.checkpoint.outcomes)
+        if write.trim is not None:
+            spans, tail = self._trim(state.space, record.log_start.seq, spans, tail)
+            self._connection.execute(
+                "DELETE FROM outcomes WHERE space = ? AND seq <= ?", (state.space, record.log_start.seq)
+            )
+        self.shards[write.shard] = ShardState(state.space, record, spans, tail, state.rows, state.drops)
+
+    def project(self, change: Projection) -> None:
+        if change.erased:
+            self._erase(change.shard)
+        if change.record is None:
+            return
+        state = self._state(change.shard) or self._create(change.shard)
+        copy = self._copy(change.shard)
+        if change.install is not None and copy is not None:
+            state = self._install(state, copy)
+        state = self._change_rows(state, change.puts, change.deletes, change.drop)
+        state = self._put_late(state, change.late)
+        self._insert_outcomes(state.space, change.outcomes)
+        log_start = change.record.log_start.seq
+        if log_start > state.record.log_start.seq:
+            self._connection.execute("DELETE FROM outcomes WHERE space = ? AND seq <= ?", (state.space, log_start))
+        self.shards[change.shard] = replace(state, record=change.record)
+
+    def identify(self, identity: StoreIdentity) -> None:
+        self.meta = replace(self.meta, **msgspec.structs.asdict(identity))
+
+    def _state(self, shard: ShardKey) -> ShardState | None:
+        return self.shards[shard] if shard in self.shards else self._contents.shards.get(shard)
+
+    def _copy(self, shard: ShardKey) -> Copy | None:
+        return self.staged[shard] if shard in self.staged else self._contents.staged.get(shard)
+
+    def _new_space(self, shards: int) -> int:
+        space = self.meta.next_space
+        self.meta = replace(self.meta, shards=self.meta.shards + shards, next_space=space + 1)
+        return space
+
+    def _create(self, shard: ShardKey) -> ShardState:
+        return ShardState(self._new_space(1), ReplicaRecord(shard), [], None, {}, {})
+
+    def _erase(self, shard: ShardKey) -> None:
+        self._unstage(shard)
+        state = self._state(shard)
+        if state is None:
+            return
+        self._retire(state)
+        self.shards[shard] = None
+        self.meta = replace(self.meta, shards=self.meta.shards - 1)
+
+    def _retire(self, state: ShardState) -> None:
+        """Turns the shard's space into garbage.
+
+        Its tail is saved as a span, so that all its log entries can be found.
+        """
+        if state.tail is not None:
+            self._close(state.space, state.tail)
+        self._connection.execute("DELETE FROM shards WHERE space = ?", (state.space,))
+        self._discard(state.space)
+
+    def _discard(self, space: int) -> None:
+        self._connection.execute("INSERT INTO garbage VALUES (?, ?)", (space, seal("garbage", space, b"")))
+        self._leftovers.add(self._leftovers.spaces, space)
+
+    def _install(self, state: ShardState, copy: Copy) -> ShardState:
+        self._retire(state)
+        self._connection.execute("DELETE FROM staged WHERE space = ?", (copy.state.space,))
+        self.staged[state.record.shard] = None
+        return replace(copy.state, record=state.record)
+
+    def _cut(self, state: ShardState, after_seq: int) -> ShardState:
+        self._flush()
+        cut_ids: list[int] = []
+        spans, tail = list(state.spans), state.tail
+        while tail is not None or spans:
+            if tail is None:  # reopen a closed span
+                tail = spans.pop()
+                self._connection.execute(
+                    "DELETE FROM spans WHERE space = ? AND first_seq = ?", (state.space, tail.first_seq)
+                )
+            if tail.end_seq <= after_seq:
+                break
+            kept = tail.cut(after_seq) if tail.first_seq <= after_seq else None
+            cut_ids += tail.ids[len(kept.ids) if kept else 0 :]
+            tail = kept
+        self._connection.executemany("DELETE FROM log WHERE id = ?", [(id_,) for id_ in cut_ids])
+        return ShardState(state.space, state.record, spans, tail, state.rows, state.drops)
+
+    def _append(self, state: ShardState, entries: list[LogEntry]) -> tuple[list[Span], Span | None]:
+        """This is the hot path. It fills one span at a time, so the work per entry is small."""
+        space, spans, tail = state.space, state.spans, state.tail
+        previous_id = state.last_id
+        done = 0
+        while done < len(entries):
+            epoch, attempt = entries[done].epoch, entries[done].attempt
+            if tail is None or tail.full or tail.epoch != epoch or tail.attempt != attempt:
+                if tail is not None:
+                    self._close(space, tail)
+                    spans = [*spans, tail]
+                tail = Span(entries[done].seq, epoch, attempt, 0, array("q"))
+            ids, size_bytes, next_id, log = tail.ids[:], tail.size_bytes, self.next_id, self._log
+            part = entries[done : done + SPAN_ENTRIES_MAX - len(ids)]
+            for entry in part:
+                if size_bytes >= SPAN_BYTES_MAX or entry.epoch != epoch or entry.attempt != attempt:
+                    break
+                data = entry.data
+                key = (next_id, previous_id, space, epoch, entry.seq)
+                log += (*key, crc32(data, crc32(pack_log_key(*key))), data)
+                ids.append(next_id)
+                size_bytes += len(data)
+                previous_id = next_id
+                next_id += 1
+            done += next_id - self.next_id
+            self.next_id = next_id
+            tail = Span(tail.first_seq, epoch, attempt, size_bytes, ids)
+        return spans, tail
+
+    def _close(self, space: int, tail: Span) -> None:
+        self._spans_closed += 1
+        self._spans += (space, tail.first_seq, seal_span(space, tail.first_seq, tail.stored()))
+
+    def _trim(self, space: int, start_seq: int, spans: list[Span], tail: Span | None) -> tuple[list[Span], Span | None]:
+        trimmed = 0
+        while trimmed < len(spans) and spans[trimmed].end_seq <= start_seq:
+            self._leftovers.add(self._leftovers.spans, (space, spans[trimmed]))
+            trimmed += 1
+        if tail is not None and tail.end_seq <= start_seq:
+            self._close(space, tail)
+            self._leftovers.add(self._leftovers.spans, (space, tail))
+            tail = None
+        return spans[trimmed:], tail
+
+    # --- rows
+
+    def _change_rows(self, state: ShardState, puts: RowsByKind, deletes: KeysByKind, drop: list[RowKey]) -> ShardState:
+        """``drop``: see RowChanges."""
+        for kind, below in drop:
+            state = self._drop_rows(state, kind, below)
+        for kind in sorted(puts.keys() | deletes.keys()):
+            state = self._change_kind(state, kind, puts.get(kind, {}), deletes.get(kind, []))
+        return state
+
+    def _put_late(self, state: ShardState, rows: list[LateRow]) -> ShardState:
+        for chunk in made_in_chunks(rows):
+            state = self._change_rows(state, by_kind(chunk), {}, [])
+        return state
+
+    def _drop_rows(self, state: ShardState, kind: int, below: int) -> ShardState:
+        for pack, _ in self._packs_with(state, kind, [below]):  # no pack may have rows on both sides of the mark
+            state = self._remove_rows(state, kind, list(range(pack.keys.start, below)))
+        references = dict(state.references)
+        if references:
+            self._release_below(state.space, kind, state.drops.get(kind, 0), below, references)
+        if state.record.shard not in self._leftovers.dropping:
+            self._leftovers.add(self._leftovers.dropping, state.record.shard)
+        drops = state.drops | {kind: max(below, state.drops.get(kind, below))}
+        return replace(state, drops=drops, references=references)
+
+    def _change_kind(self, state: ShardState, kind: int, puts: dict[int, bytes], deletes: list[int]) -> ShardState:
+        if kind in state.drops and puts and min(puts) < state.drops[kind]:
+            state = self._erase_dropped(state, kind)  # a new row below the mark must not be erased with the old ones
+        keys = sorted([*puts, *deletes])
+        last = self._last_key(state.space, kind) if len(keys) > STATEMENT_ROWS_MAX else inf
+        state = self._remove_rows(state, kind, sorted(set(keys[: bisect_right(keys, last)])))
+        if deletes and (gone := puts.keys() & deletes):
+            puts = {key: value for key, value in puts.items() if key not in gone}
+        return self._add_rows(state, kind, puts, last) if puts else state
+
+    def _remove_rows(self, state: ShardState, kind: int, keys: list[int]) -> ShardState:
+        """Removes those of these rows that exist. The keys are sorted, and differ."""
+        single, pack_keys = set(keys), []
+        parts: list[bytes] = []
+        remaining: dict[int, bytes] = {}
+        for pack, found in self._packs_with(state, kind, keys):
+            single.difference_update(found)
+            pack_keys.append(pack.keys[-1])
+            parts.append(pack.joined_parts(found))
+            remaining |= pack.without(found)
+        references = state.references
+        parts += self._single_parts(state, kind, single)
+        if any(parts):
+            references = dict(references)
+            release(references, parts)
+        count = state.rows.get(kind, 0) - self._delete_rows(state.space, kind, [*single, *pack_keys]) + len(remaining)
+        if remaining:
+            self._insert_rows(state.space, kind, remaining)
+        return replace(state, rows=state.rows | {kind: count}, references=references)
+
+    def _add_rows(self, state: ShardState, kind: int, rows: dict[int, bytes], last_key: float) -> ShardState:
+        """None of these rows exists. Those after ``last_key`` may be packed."""
+        references, packed_to = referring(state.references, kind, rows), state.packed_to
+        if self._contents.may_pack and last_key < inf:
+            rows = packed(rows, last_key)
+            if pack_keys := [key for key, value in rows.items() if type(value) is Pack]:
+                if not packed_to:
+                    self._connection.execute(f"CREATE TABLE IF NOT EXISTS {PACKS_MARK}")
+                packed_to = packed_to | {kind: max(*pack_keys, packed_to.get(kind, pack_keys[0]))}
+        self._insert_rows(state.space, kind, rows)
+        counts = state.rows | {kind: state.rows.get(kind, 0) + len(rows)}
+        return replace(state, rows=counts, references=references, packed_to=packed_to)
+
+    def _erase_dropped(self, state: ShardState, kind: int, below: int | None = None) -> ShardState:
+        """Erases the dropped rows of a kind below this key. None: all of them, and the mark."""
+        drops = dict(state.drops)
+        if below is None:
+            below = drops.pop(kind)
+        erased = self._delete("space = ? AND kind = ? AND key < ?", (state.space, kind, below))
+        return replace(state, rows=state.rows | {kind: state.rows.get(kind, 0) - erased}, drops=drops)
+
+    def _last_key(self, space: int, kind: int) -> float:
+        """A greater key is new, and needs no search. If the answer is damaged, none is."""
+        statement = "SELECT max(key) FROM rows WHERE space = ? AND kind = ?"
+        (last,) = self._connection.execute(statement, (space, kind)).fetchone()
+        return -inf if last is None else last if type(last) is int else inf
+
+    def _packs_with(self, state: ShardState, kind: int, keys: list[int]) -> Iterable[tuple[OpenPack, list[int]]]:
+        """As ``packs_with``, without those that are dropped."""
+        if kind not in state.packed_to:
+            return ()
+        first, last = state.drops.get(kind, -inf), state.packed_to[kind]
+        return packs_with(self._connection, state.space, kind, [key for key in keys if first <= key <= last])
+
+    def take_in(self, shard: ShardKey, segment: int, read: Callable[[LogPart], bytes]) -> None:
+        """Copies the values that the shard and its copy have in this segment of the log into the database."""
+        state, copy = self._state(shard), self._copy(shard)
+        if state is not None and segment in state.references:
+            self.shards[shard] = self._taken_in(state, segment, read)
+        if copy is not None and segment in copy.state.references:
+            self.staged[shard] = Copy(copy.number, self._taken_in(copy.state, segment, read))
+
+    def _taken_in(self, state: ShardState, segment: int, read: Callable[[LogPart], bytes]) -> ShardState:
+        references = dict(state.references)
+        found = references.pop(segment)
+        condition = f"space = ? AND (kind, key) >= (?, ?) AND (kind, key) <= (?, ?) AND {_IN_LOG_OR_PACK}"
+        parts = self._parts(condition, (state.space, *found.first, *found.last), state.drops)
+        rows = dict(state.rows)
+        for kind, values in by_kind(
+            (kind, key, read(part)) for kind, key, part in parts if part.segment == segment
+        ).items():
+            rows[kind] = rows.get(kind, 0) + len(values) - self._delete_rows(state.space, kind, values)
+            self._insert_rows(state.space, kind, values | self._insert_pieces(state.space, kind, values))
+        return replace(state, rows=rows, references=references)
+
+    def _insert_pieces(self, space: int, kind: int, values: dict[int, bytes]) -> dict[int, bytes]:
+        """Cuts the values that would waste room in their rows. Returns what these rows get instead."""
+        rows: dict[int, bytes] = {}
+        parameters: list[Any] = []
+        for key, value in values.items():
+            if len(value) in WASTEFUL_BYTES:
+                rows[key], pieces = cut(value)
+                for number, piece in enumerate(pieces):
+                    parameters += (key, number, piece)
+        if rows and not self.has_pieces:
+            self._connection.execute(PIECES_TABLE)
+            self.has_pieces = True
+        insert(self._connection, "INSERT OR FAIL INTO pieces VALUES ", 3, parameters, shared=(space, kind))
+        return rows
+
+    def _parts(
+        self, condition: str, parameters: Sequence[int], drops: dict[int, int]
+    ) -> list[tuple[int, int, LogPart]]:
+        """The rows of a space that refer to the log, except dropped ones. Raises CorruptError.
+
+        The condition is one of the table's rows: a pack is found by its last key.
+        """
+        found: list[tuple[int, int, LogPart]] = []
+        statement = f"SELECT space, kind, key, crc, value FROM rows WHERE {condition}"
+        for space, kind, last_key, crc, stored in self._connection.execute(statement, parameters):
+            rows = rows_in(last_key, checked_value(space, kind, last_key, crc, stored))
+            if last_key >= drops.get(kind, last_key):
+                found += [(kind, key, value) for key, value in rows.items() if type(value) is LogPart]
+        return found
+
+    def _release_below(self, space: int, kind: int, first: int, below: int, references: dict[int, References]) -> None:
+        """The rows from ``first`` to ``below`` are dropped. They keep no segment, though they stay in the table."""
+        for segment, found in list(references.items()):
+            if (kind, 0) <= found.first and found.last < (kind, below):
+                del references[segment]
+        partly = [found for found in references.values() if found.first < (kind, below) and found.last >= (kind, first)]
+        if partly:  # mostly one segment: no other rows are read, since there may be millions
+            _, first = max((kind, first), min(found.first for found in partly))
+            condition = f"space = ? AND kind = ? AND key >= ? AND key < ? AND {_IN_LOG_OR_PACK}"
+            parts = self._parts(condition, (space, kind, first, below), {})
+            release(references, [part for _, _, part in parts if part.segment in references])
+
+    def _single_parts(self, state: ShardState, kind: int, keys: Iterable[int]) -> list[LogPart]:
+        """The LogParts of these single rows.
+
+        Raises CorruptError. A damaged row must not be deleted unseen: it may be a pack, whose other rows are needed.
+        """
+        last = state.packed_to.get(kind, -inf)
+        for found in state.references.values():
+            if found.first[0] <= kind <= found.last[0]:
+                last = max(last, found.last[1] if found.last[0] == kind else inf)
+        parts: list[LogPart] = []
+        keys = [key for key in keys if key <= last]
+        for condition, parameters in _naming(state.space, kind, keys) if keys else ():
+            parts += [part for _, _, part in self._parts(f"{condition} AND {_SMALL}", parameters, state.drops)]
+        return parts
+
+    def _delete_rows(self, space: int, kind: int, keys: Iterable[int]) -> int:
+        """Returns how many rows of the table had these keys."""
+        return sum(starmap(self._delete, _naming(space, kind, keys)))
+
+    def _delete(self, condition: str, parameters: Sequence[int]) -> int:
+        """Deletes rows, with their pieces. Returns how many rows there were."""
+        if self.has_pieces:
+            self._connection.execute(f"DELETE FROM pieces WHERE {condition}", parameters)
+        return self._connection.execute(f"DELETE FROM rows WHERE {condition}", parameters).rowcount
+
+    def _insert_rows(self, space: int, kind: int, rows: dict[int, bytes]) -> None:
+        """Binding a parameter costs as much as SQLite's work for a row. So space and kind are bound only once."""
+        parameters: list[Any] = []
+        for key, value in rows.items():
+            parameters += key, row_crc(space, kind, key, value), bytearray(value)
+        # OR FAIL spares SQLite a journal for each statement: any error ends the whole transaction anyway
+        insert(self._connection, "INSERT OR FAIL INTO rows VALUES ", 3, parameters, shared=(space, kind))
+
+    def _insert_outcomes(self, space: int, chunks: list[tuple[int, bytes]]) -> None:
+        parameters: list[Any] = []
+        for seq, value in chunks:
+            parameters += (space, seq, outcome_crc(space, seq, value), value)
+        insert(self._connection, "INSERT OR REPLACE INTO outcomes VALUES ", 4, parameters)
+
+    def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
+        copy = self._copy(shard)
+        if copy is None or copy.number != number:
+            self._unstage(shard)
+            space = self._new_space(0)
+            sealed = seal_staged(space, Staged(shard, number, checkpoint))
+            self._connection.execute("INSERT INTO staged VALUES (?, ?)", (space, sealed))
+            copy = Copy(number, ShardState(space, ReplicaRecord(shard, checkpoint=checkpoint), [], None, {}, {}))
+        self.staged[shard] = Copy(number, self._change_rows(copy.state, by_kind(rows), {}, []))
+
+    def _unstage(self, shard: ShardKey) -> None:
+        copy = self._copy(shard)
+        if copy is not None:
+            self.staged[shard] = None
+            self._discard_staged(copy.state.space)
+
+    def _discard_staged(self, space: int) -> None:
+        self._connection.execute("DELETE FROM staged WHERE space = ?", (space,))
+        self._discard(space)
+
+    # --- writing to the database
+
+    def finish(self, reclaim_steps: int) -> None:
+        """Writes everything to the database, without the commit.
+
+        It also erases leftovers: ``reclaim_steps``, and a further step for every span that was closed. So erasing keeps
+        up with writing.
+        """
+        self._flush()
+        for _ in range(self._spans_closed + reclaim_steps):
+            if not self._leftovers:
+                break
+            self.reclaim_space()
+        parameters: list[Any] = []
+        for state in self.shards.values():
+            if state is not None:
+                parameters += (state.space, seal_shard(state.space, state.stored()))
+        insert(self._connection, "INSERT OR REPLACE INTO shards VALUES ", 2, parameters)
+        if self.meta is not self._contents.meta:
+            self._connection.execute("INSERT OR REPLACE INTO meta VALUES (1, ?)", (seal_meta(self.meta),))
+
+    def _flush(self) -> None:
+        insert(self._connection, "INSERT INTO log VALUES ", 7, self._log)
+        insert(self._connection, "INSERT INTO spans VALUES ", 3, self._spans)
+        self._log, self._spans = [], []
+
+    def reclaim_space(self) -> None:
+        """Erases some of the leftovers. There must be some."""
+        if self._leftovers.spans:
+            space, span = self._leftovers.take(self._leftovers.spans)
+            self._erase_span(space, span.first_seq, span.ids)
+        elif self._leftovers.dropping:
+            self._drop_some(self._leftovers.dropping[0])
+        elif self._erase_some(self._leftovers.spaces[0]):
+            space = self._leftovers.take(self._leftovers.spaces)
+            self._connection.execute("DELETE FROM garbage WHERE space = ?", (space,))
+
+    def _erase_span(self, space: int, first_seq: int, ids: Iterable[int]) -> None:
+        ids = list(ids)
+        if ids[-1] - ids[0] + 1 == len(ids):
+            self._connection.execute("DELETE FROM log WHERE id BETWEEN ? AND ?", (ids[0], ids[-1]))
+        else:
+            placeholders = ",".join("?" * len(ids))
+            self._connection.execute(f"DELETE FROM log WHERE id IN ({placeholders})", ids)
+        self._connection.execute("DELETE FROM spans WHERE space = ? AND first_seq = ?", (space, first_seq))
+
+    def _erase_some(self, space: int) -> bool:
+        """Erases some rows of a garbage space. Returns whether it is empty now."""
+        connection = self._connection
+        found = connection.execute("SELECT first_seq, body FROM spans WHERE space = ? LIMIT 1", (space,)).fetchone()
+        if found is not None:
+            first_seq, body = found
+            self._erase_span(space, first_seq, unseal_span(space, first_seq, body).ids)
+            connection.execute("DELETE FROM outcomes WHERE space = ? AND seq <= ?", (space, first_seq))
+            return False
+        end = _end_of_step(
+            connection.execute("SELECT length(value), kind, key FROM rows WHERE space = ? ORDER BY kind, key", (space,))
+        )
+        if end is None:
+            self._delete("space = ?", (space,))
+            connection.execute("DELETE FROM outcomes WHERE space = ?", (space,))
+            return True
+        self._delete("space = ? AND (kind, key) < (?, ?)", (space, *end))
+        return False
+
+    def _drop_some(self, shard: ShardKey) -> None:
+        state = self._state(shard)
+        if state is None or not state.drops:
+            self._leftovers.take(self._leftovers.dropping)
+            return
+        kind, below = next(iter(state.drops.items()))
+        end = _end_of_step(
+            self._connection.execute(
+                "SELECT length(value), key FROM rows WHERE space = ? AND kind = ? AND key < ? ORDER BY key",
+                (state.space, kind, below),
+            )
+        )
+        self.shards[shard] = self._erase_dropped(state, kind, None if end is None else end[0])
+
+
+def _naming(space: int, kind: int, keys: Iterable[int]) -> Iterator[tuple[str, list[int]]]:
+    """Conditions that name these rows, STATEMENT_ROWS_MAX at a time, with their parameters."""
+    keys = sorted(keys)
+    for start in range(0, len(keys), STATEMENT_ROWS_MAX):
+        some = keys[start : start + STATEMENT_ROWS_MAX]
+        yield f"space = ? AND kind = ? AND key IN ({','.join('?' * len(some))})", [space, kind, *some]
+
+
+def referring(references: dict[int, References], kind: int, rows: dict[int, bytes]) -> dict[int, References]:
+    """The references when these rows are inserted."""
+    types = set(map(type, rows.values()))
+    if LogPart not in types:
+        return references
+    if len(types) > 1:
+        rows = {key: value for key, value in rows.items() if type(value) is LogPart}
+    references = dict(references)
+    all_keys, start = list(rows), 0
+    for segment, sizes in runs_of(rows.values()):
+        keys = all_keys[start : start + len(sizes)]
+        start += len(sizes)
+        first, last, size_bytes = (kind, min(keys)), (kind, max(keys)), sum(sizes)
+        if (before := references.get(segment)) is not None:
+            first, last, size_bytes = min(first, before.first), max(last, before.last), size_bytes + before.size_bytes
+        references[segment] = References(first, last, size_bytes)
+    return references
+
+
+def release(references: dict[int, References], parts: Iterable[bytes]) -> None:
+    """Removes rows that were deleted. ``parts``: their LogParts, of which several may be joined."""
+    released: dict[int, int] = {}
+    for segment, sizes in runs_of(parts):
+        released[segment] = released.get(segment, 0) + sum(sizes)
+    for segment, size_bytes in released.items():
+        found = references.pop(segment)
+        if found.size_bytes > size_bytes:
+            references[segment] = References(found.first, found.last, found.size_bytes - size_bytes)
+
+
+def _end_of_step(rows: sqlite3.Cursor) -> tuple[int, ...] | None:
+    """``rows`` are (length of the value, key...).
+
+    Returns the key of the first row of the next step, if there is one.
+    """
+    size_bytes = 0
+    with closing(rows):
+        for number, (value_bytes, *key) in enumerate(rows):
+            if number >= ROWS_ERASED_MAX or size_bytes >= ROW_BYTES_ERASED_MAX:
+                return tuple(key)
+            size_bytes += value_bytes
+    return None
+
+
+def insert(
+    connection: sqlite3.Connection, head: str, columns: int, parameters: list[Any], shared: tuple[int, ...] = ()
+) -> None:
+    """Inserts len(parameters) / columns rows. Each begins with the ``shared`` values."""
+    size = STATEMENT_ROWS_MAX * columns
+    for start in range(0, len(parameters), size):
+        part = parameters[start : start + size]
+        connection.execute(_insertion(head, len(shared), columns, len(part) // columns), [*shared, *part])
+
+
+@cache
+def _insertion(head: str, shared: int, columns: int, rows: int) -> str:
+    row = ",".join([*(f"?{number + 1}" for number in range(shared)), *"?" * columns])
+    return head + ",".join([f"({row})"] * rows)

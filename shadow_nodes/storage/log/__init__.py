@@ -1,0 +1,1 @@
+"""The segment files in which log_store.py keeps the log."""

@@ -1,0 +1,143 @@
+"""Where the entries of one shard's log are, in a node's segments.
+
+Model: the log is a sequence of *runs*. A run has consecutive entries of one token, in one segment. Entries that were
+moved to another segment are runs of their own.
+Invariant: one thread changes it. Another one may read meanwhile. It then finds what was there before or after the
+change, or a place whose entry has gone.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_right
+from collections.abc import Iterator
+
+from shadow_nodes.core.store_interface import ReplicaRecord
+from shadow_nodes.storage.log.log_part import Place, segment_of
+from shadowq.protocol.errors import UnreadableError
+from shadowq.protocol.node_messages import Position
+
+RUN_ENTRIES_MAX = 1_000
+"""Entries leave the memory one run at a time."""
+RUN_HEAD_BYTES, ENTRY_HEAD_BYTES = 100, 45
+"""What a run and an entry take in a commit, at most, besides the data."""
+
+
+class Run:
+    """``size_bytes``: what it takes in a commit, at most."""
+
+    __slots__ = ("attempt", "epoch", "first_seq", "places", "size_bytes")
+
+    def __init__(self, first: Position) -> None:
+        self.first_seq, self.epoch, self.attempt = first.seq, first.epoch, first.attempt
+        self.places: array[Place] = array("q")
+        self.size_bytes = RUN_HEAD_BYTES
+
+    @property
+    def end_seq(self) -> int:
+        return self.first_seq + len(self.places) - 1
+
+    @property
+    def segment(self) -> int:
+        return segment_of(self.places[0])
+
+    def position(self, seq: int) -> Position:
+        return Position(self.epoch, seq, self.attempt)
+
+    def takes(self, position: Position, place: Place) -> bool:
+        """Whether this entry can be its next one."""
+        places = self.places
+        return (
+            position.seq == self.first_seq + len(places)
+            and position.epoch == self.epoch
+            and position.attempt == self.attempt
+            and segment_of(place) == segment_of(places[0])
+            and len(places) < RUN_ENTRIES_MAX
+        )
+
+    def add(self, place: Place, data_bytes: int) -> None:
+        self.places.append(place)
+        self.size_bytes += ENTRY_HEAD_BYTES + data_bytes
+
+    def part(self, first_seq: int, end_seq: int) -> Run | None:
+        """The entries from ``first_seq`` to ``end_seq``; None if it has none of them."""
+        first_seq = max(first_seq, self.first_seq)
+        places = self.places[first_seq - self.first_seq : max(end_seq + 1 - self.first_seq, 0)]
+        if not places:
+            return None
+        part = Run(self.position(first_seq))
+        part.places, part.size_bytes = places, self.size_bytes
+        return part
+
+
+class LogPlaces:
+    __slots__ = ("runs",)
+
+    def __init__(self) -> None:
+        self.runs: list[Run] = []
+        """In order. While a log is replayed, there may be gaps."""
+
+    def add(self, position: Position, place: Place, data_bytes: int) -> None:
+        """Adds an entry after the one before it. Those that the log has from there on are dropped."""
+        if self.runs and self.runs[-1].takes(position, place):
+            self.runs[-1].add(place, data_bytes)
+        elif self.runs and self.runs[-1].end_seq >= position.seq:
+            self.cut(position.seq - 1)
+            self.add(position, place, data_bytes)
+        else:
+            run = Run(position)
+            run.add(place, data_bytes)
+            self.runs = [*self.runs, run]
+
+    def put(self, moved: Run) -> None:
+        """Adds moved entries. They replace those that are there."""
+        runs = [moved]
+        for run in self.runs:
+            before, after = run.part(run.first_seq, moved.first_seq - 1), run.part(moved.end_seq + 1, run.end_seq)
+            runs += [part for part in (before, after) if part is not None]
+        self.runs = sorted(runs, key=lambda run: run.first_seq)
+
+    def cut(self, after_seq: int) -> None:
+        """Drops the entries after this one."""
+        if self.runs and self.runs[-1].end_seq > after_seq:
+            parts = (run.part(run.first_seq, after_seq) for run in self.runs)
+            self.runs = [part for part in parts if part is not None]
+
+    def trim(self, start_seq: int) -> None:
+        """Drops the runs that end at this entry or before."""
+        if self.runs and self.runs[0].end_seq <= start_seq:
+            self.runs = [run for run in self.runs if run.end_seq > start_seq]
+
+    def _runs_from(self, seq: int) -> list[Run]:
+        runs = self.runs
+        return runs[max(bisect_right(runs, seq, key=lambda run: run.first_seq) - 1, 0) :]
+
+    def position_at(self, seq: int) -> Position:
+        """The position of an existing entry."""
+        return self._runs_from(seq)[0].position(seq)
+
+    def entries(self, after_seq: int, up_to_seq: int) -> Iterator[tuple[Position, Place]]:
+        """The entries with after_seq < seq <= up_to_seq."""
+        for run in self._runs_from(after_seq + 1):
+            for seq in range(max(after_seq + 1, run.first_seq), min(up_to_seq, run.end_seq) + 1):
+                yield run.position(seq), run.places[seq - run.first_seq]
+
+    def epochs(self, log_start_seq: int) -> list[Position]:
+        """The first position of each token after the log's start."""
+        firsts: list[Position] = []
+        for run in self._runs_from(log_start_seq + 1):
+            if run.end_seq <= log_start_seq:
+                continue
+            if not firsts or (firsts[-1].epoch, firsts[-1].attempt) != (run.epoch, run.attempt):
+                firsts.append(run.position(max(run.first_seq, log_start_seq + 1)))
+        return firsts
+
+    def refuse_holes(self, record: ReplicaRecord) -> None:
+        """Raises UnreadableError if these are not all entries of the log that the record describes."""
+        last = record.log_start
+        for run in self.runs:
+            if run.first_seq > last.seq + 1:
+                break
+            last = run.position(run.end_seq)
+        if last != record.last:
+            raise UnreadableError(f"shard {record.shard}: the log ends at {last} instead of {record.last}")

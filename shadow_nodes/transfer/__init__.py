@@ -1,0 +1,1 @@
+"""Logs and snapshots over HTTP: between nodes, and for backups, restores and recoveries."""

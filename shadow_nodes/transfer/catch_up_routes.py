@@ -1,0 +1,211 @@
+"""HTTP routes from which other nodes copy committed log entries and snapshots, and managers read log and messages.
+
+Model: log entries are read on the event loop, a few at a time. A snapshot is read in chunks, by a thread and a database
+connection of its own. The next part is read only when the peer has taken the last one.
+Invariant: a slow peer delays nothing but its own copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+from aiohttp import web
+
+from shadow_nodes.core.machine.checkpoints.rows import rows_version
+from shadow_nodes.core.store_interface import LogEntry, Store
+from shadow_nodes.driver import NodeDriver
+from shadowq.net.copy_stream import SnapshotEnd, SnapshotHead, SnapshotRows, pack, pack_log
+from shadowq.protocol.browsing import Browsed, decode_browse
+from shadowq.protocol.commands import ShardKey, encode
+from shadowq.protocol.limits import APPEND_BYTES_MAX, SNAPSHOT_CHUNK_BYTES
+from shadowq.protocol.log_pages import LogPage, encode_page
+
+SNAPSHOTS_MAX = 4
+"""Snapshots that may be read at the same time. Further requests get a 503; the shard's owner will start them again."""
+REST_PER_READ = 1.0
+"""After each chunk, a snapshot pauses for this many times the chunk's duration. While its thread reads, it keeps
+Python's interpreter lock from the event loop."""
+CHUNK_TAKEN_SECONDS_MAX = 30.0
+"""A copy ends if the peer takes no chunk for this long, since an open snapshot keeps SQLite's log growing."""
+DIGITS_MAX = 18
+"""Digits of a number in a request. Stored numbers have 63 bits."""
+
+
+class ReplicaRoutes:
+    def __init__(self, driver: NodeDriver) -> None:
+        self._driver = driver
+        self.snapshots = 0
+
+    def add_to(self, app: web.Application) -> None:
+        app.router.add_get("/replica/{queue}/{shard}/log", self._log)
+        app.router.add_get("/replica/{queue}/{shard}/snapshot", self._snapshot)
+        app.router.add_get("/replica/{queue}/{shard}/operations", self._operations)
+        app.router.add_post("/replica/{queue}/{shard}/browse", self._browse)
+
+    def _shard(self, request: web.Request) -> ShardKey:
+        shard = f"{request.match_info['queue']}/{request.match_info['shard']}"
+        if shard not in self._driver.core.replicas:
+            raise web.HTTPNotFound(text=f"this node has no replica of shard {shard}\n")
+        return shard
+
+    async def _log(self, request: web.Request) -> web.StreamResponse:
+        """200: entries. 204: there are no more. 410: the log begins later."""
+        shard = self._shard(request)
+        after_seq = _number(request, "after", "")
+        entries = self._read(shard, after_seq)
+        if entries is None:
+            raise web.HTTPGone(text=f"shard {shard}: the log begins later\n")
+        if not entries:
+            return web.Response(status=204)
+        response = web.StreamResponse()
+        response.content_type = "application/octet-stream"
+        await response.prepare(request)
+        left_bytes = APPEND_BYTES_MAX
+        while entries:
+            part = pack_log(entries)
+            await _write(response, part)
+            left_bytes -= len(part)
+            entries = self._read(shard, entries[-1].seq) if left_bytes > 0 else None
+        await _write(response, pack_log([]))
+        await response.write_eof()
+        return response
+
+    def _read(self, shard: ShardKey, after_seq: int) -> list[LogEntry] | None:
+        found: list[list[LogEntry] | None] = []
+        self._driver.guard(lambda: found.append(self._driver.core.log_for(shard, after_seq)))
+        if not found:
+            raise ConnectionResetError("this node is stopping")
+        return found[0]
+
+    async def _operations(self, request: web.Request) -> web.Response:
+        """A page of the operation log (shadowq/protocol/log_pages.py), for managers: after a seq, or since a time."""
+        shard = self._shard(request)
+        after_seq, since_ms = _number(request, "after", "0"), _number(request, "since_ms", "0")
+        found: list[LogPage | None] = []
+        core = self._driver.core
+        self._driver.guard(lambda: found.append(core.page_for(shard, after_seq, since_ms or None)))
+        if not found or found[0] is None:
+            raise web.HTTPServiceUnavailable(text=f"shard {shard} cannot be read now, try again\n")
+        return web.Response(body=encode_page(found[0]), content_type="application/msgpack")
+
+    async def _browse(self, request: web.Request) -> web.Response:
+        """A page of the queue's messages (shadowq/protocol/browsing.py), for managers."""
+        try:
+            asked = decode_browse(await request.read())
+        except msgspec.MsgspecError as error:
+            raise web.HTTPBadRequest(text=f"{error}\n") from None
+        replica = self._driver.core.replicas[self._shard(request)]
+        found: list[Browsed] = []
+        if not (replica.installing or replica.quarantined) and replica.committed.seq >= asked.seq:
+            self._driver.guard(lambda: found.append(replica.machine.page(asked, replica.shard_ms(self._driver.now()))))
+        if not found:
+            raise web.HTTPServiceUnavailable(text="this replica is not up to date\n")
+        return web.Response(body=encode(found[0]), content_type="application/msgpack")
+
+    async def _snapshot(self, request: web.Request) -> web.StreamResponse:
+        shard = self._shard(request)
+        if self.snapshots >= SNAPSHOTS_MAX:
+            raise web.HTTPServiceUnavailable(text=f"{SNAPSHOTS_MAX} snapshots are being copied already\n")
+        self.snapshots += 1
+        thread = ThreadPoolExecutor(1, "snapshot")
+        reader = _SnapshotReader(self._driver.core.store, shard)
+        try:
+            return await self._stream(request, thread, reader)
+        finally:
+            # the thread closes the reader once it has finished its present chunk; nobody waits for that here
+            thread.submit(reader.close)
+            thread.shutdown(wait=False)
+            self.snapshots -= 1
+            self._driver.core.room.checkpoint_soon(shard)  # if this one did not fit, the next may be smaller
+
+    async def _stream(
+        self, request: web.Request, thread: ThreadPoolExecutor, reader: _SnapshotReader
+    ) -> web.StreamResponse:
+        response = web.StreamResponse()
+        response.content_type = "application/octet-stream"
+        self._driver.snapshots_copying += 1
+        try:
+            part = await self._next_part(thread, reader)
+        finally:
+            self._driver.snapshots_copying -= 1
+        await response.prepare(request)
+        try:
+            while part is not None:
+                await _write(response, part)
+                part = await self._next_part(thread, reader)
+            await response.write_eof()
+        except ConnectionResetError:  # the other node has all it needs, or asks again: no error of this one
+            if request.transport is not None:
+                request.transport.abort()
+        return response
+
+    async def _next_part(self, thread: ThreadPoolExecutor, reader: _SnapshotReader) -> bytes | None:
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
+            part = await loop.run_in_executor(thread, reader.next_part)
+            self._driver.core.copies.keep_log(reader.shard, reader.checkpoint_seq)
+            await asyncio.sleep((loop.time() - began) * REST_PER_READ)
+            return part
+        except KeyError:
+            raise web.HTTPNotFound(text="the shard is not in the store (yet, or any more)\n") from None
+        except ConnectionResetError:  # the store's database has failed over: the other node asks again
+            raise
+        except Exception as error:
+            self._driver.fail(error)
+            raise
+
+
+def _number(request: web.Request, name: str, default: str) -> int:
+    """A seq or a time from the request. It is checked here, because every error in the core ends the node."""
+    text = request.query.get(name, default)
+    if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
+        raise web.HTTPBadRequest(text=f"{name}: must be a whole number of at most {DIGITS_MAX} digits\n")
+    return int(text)
+
+
+async def _write(response: web.StreamResponse, part: bytes) -> None:
+    """Raises ConnectionResetError."""
+    try:
+        async with asyncio.timeout(CHUNK_TAKEN_SECONDS_MAX):
+            await response.write(part)
+    except TimeoutError as error:
+        raise ConnectionResetError("the peer has stopped reading") from error
+
+
+class _SnapshotReader:
+    """Reads a snapshot. Only one thread may use it."""
+
+    def __init__(self, store: Store, shard: ShardKey) -> None:
+        self._store = store
+        self.shard = shard
+        self.checkpoint_seq = 0
+        """Known once the first part is read."""
+        self._parts: Generator[bytes] | None = None
+
+    def next_part(self) -> bytes | None:
+        """None after the end. Raises CorruptError, UnreadableError, OSError."""
+        if self._parts is None:
+            self._parts = self._read_parts()
+        return next(self._parts, None)
+
+    def _read_parts(self) -> Generator[bytes]:
+        record, chunks = self._store.snapshot(self.shard, SNAPSHOT_CHUNK_BYTES)
+        self.checkpoint_seq = record.checkpoint.seq
+        first = next(chunks, [])
+        bytes_min = self._store.snapshot_bytes_min(self.shard)
+        yield pack(SnapshotHead(self.shard, record.checkpoint, rows_version(first), bytes_min))
+        rows = 0
+        for chunk in itertools.chain([first] if first else [], chunks):
+            rows += len(chunk)
+            yield pack(SnapshotRows(chunk))
+        yield pack(SnapshotEnd(rows))
+
+    def close(self) -> None:
+        """Ends the store's snapshot, which then closes its database connection."""
+        if self._parts is not None:
+            self._parts.close()
