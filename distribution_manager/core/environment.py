@@ -13,7 +13,7 @@ from math import inf
 
 from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, PeerClock, agreed_offset
 from distribution_manager.core.cluster.failure_detector import FailureDetector
-from distribution_manager.core.cluster.link_events import News
+from distribution_manager.core.cluster.link_events import LinkEventLog
 from distribution_manager.core.cluster.manager_messages import ManagerMessage
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
@@ -23,7 +23,7 @@ from distribution_manager.core.events import Event, OwnerEvent
 from distribution_manager.core.idleness import Idleness
 from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
 from distribution_manager.core.metadata.etcd_cache import Directory
-from distribution_manager.core.resend_detector import RecentCalls
+from distribution_manager.core.resend_detector import ResendDetector
 from distribution_manager.core.timers import Timers
 from shadowq.now import Now
 from shadowq.protocol import versions
@@ -71,9 +71,9 @@ class Environment:
         self.version = versions.OLDEST
         """The version at which the cluster works, as far as this manager knows: see upgrade.py."""
         self.links = FailureDetector()
-        self.news = News()
+        self.link_events = LinkEventLog()
         self.idleness = Idleness(directory, self.links)
-        self.sequenced_calls = RecentCalls()
+        self.sequenced_calls = ResendDetector()
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
         self.away_windows_bytes = 0

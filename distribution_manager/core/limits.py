@@ -75,7 +75,7 @@ SOURCES_CHECK_MS = 3_600_000
 TIMERS_PER_TURN_MAX = 200
 """Further timers that are due wait for the next turn. Links and clients are served in between."""
 IDLE_OWNERS_TOLD_MAX = 25
-"""Idle owners that read the news at one tick (link_events.py). Each transaction under way makes it one less."""
+"""Idle owners that read the link events at one tick (link_events.py). Each transaction under way makes it one less."""
 ADOPTIONS_MAX = 10
 """Takeovers under way that no request has asked for. Each takes milliseconds of processor time from clients."""
 ADOPTION_SLOT_MS = 10_000

@@ -46,10 +46,10 @@ from distribution_manager.core.events import (
     TombstoneMet,
 )
 from distribution_manager.core.health.etcd_loss import EtcdLoss
-from distribution_manager.core.health.health_reports import Views
-from distribution_manager.core.health.heartbeats import Pulses
+from distribution_manager.core.health.health_reports import HealthReports
+from distribution_manager.core.health.heartbeats import Heartbeats
 from distribution_manager.core.health.owner_search import OwnerSearch
-from distribution_manager.core.health.partition_detector import Reach
+from distribution_manager.core.health.partition_detector import PartitionDetector
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
@@ -59,27 +59,27 @@ from distribution_manager.core.placement.default_shadow_factor import Growth
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.latency_report import LatencyReport
 from distribution_manager.core.placement.node_balance import NodeBalance
-from distribution_manager.core.placement.owner_balancer import Neighbours
+from distribution_manager.core.placement.owner_balancer import OwnerBalancer
 from distribution_manager.core.placement.promoter import Promoter, PromotionConfig
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
 from distribution_manager.core.queue_config.schedules import SCHEDULE_PREFIX
 from distribution_manager.core.recovery.deleted_queue_cleanup import DeletedQueues
-from distribution_manager.core.recovery.orphan_replicas import STRAYS_REQUEST, Strays
+from distribution_manager.core.recovery.orphan_replicas import ORPHANS_REQUEST, OrphanReplicas
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
-from distribution_manager.core.recovery.replica_inventory import ShardLists
-from distribution_manager.core.recovery.rollback_detector import StoreAges
-from distribution_manager.core.recovery.source_cleanup import GoneSources
+from distribution_manager.core.recovery.replica_inventory import ReplicaInventory
+from distribution_manager.core.recovery.rollback_detector import RollbackDetector
+from distribution_manager.core.recovery.source_cleanup import SourceCleanup
 from distribution_manager.core.recovery.stale_queue_records import INSPECT_REQUEST, QueueRecords
 from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
 from distribution_manager.core.shard.succession import has_failed
-from distribution_manager.core.sharding.autoscaler import Keeper
+from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
 from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.core.sharding.receive_dispatcher import Dispatchers
-from distribution_manager.core.sharding.send_routing import NearShards, may_refuse
+from distribution_manager.core.sharding.send_routing import SendRouter, may_refuse
 from distribution_manager.core.sharding.shard_placement import Planner
 from distribution_manager.core.upgrade import Upgrade
 from shadowq.now import Now
@@ -127,16 +127,16 @@ class ManagerCore:
         self.env = env = Environment(me, config.region, self.directory, random_bits)
         self.ownership = Ownership(env, self._retry)
         env.commit_notices.send = self._send_commit_notice
-        self.reach = Reach(env)
+        self.reach = PartitionDetector(env)
         self.router = Router(
             env, self.ownership.own, self.ownership.disowned, self.ownership.unreached, self.ownership.next_owner
         )
         self.router.refuses = self.reach.refuses
-        self._pulses = Pulses(env, self.router.go_around)
+        self._heartbeats = Heartbeats(env, self.router.go_around)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(config.manager, config.region, self.directory, env.links)
         self.handoffs = Handoffs(env, self.ownership)
-        self.views = Views(env, self.router, self.ownership)
+        self.views = HealthReports(env, self.router, self.ownership)
         self.etcd_loss = EtcdLoss(env, self.views, self.router, self.ownership, self.handoffs)
         self.promoter = Promoter(env, self.ownership, self.handoffs, self.topology, config.promotion)
         self.repair = Repair(env, self.ownership, self.topology, config.heal_after_ms)
@@ -149,23 +149,23 @@ class ManagerCore:
             after_ms=config.balance_after_ms,
             rest_ms=config.promotion.cooldown_ms,
         )
-        self._neighbours = Neighbours(
+        self._owner_balancer = OwnerBalancer(
             env, self.ownership, self.handoffs, shares_port=config.shares_port, moves=config.balance_after_ms > 0
         )
         self.planner = Planner(env, self.topology, self.handoffs)
-        self._keeper = Keeper(env, self.router, self.ownership, self.planner, config.promotion)
-        self._near_shards = NearShards(env, self.router)
+        self._autoscaler = ShardAutoscaler(env, self.router, self.ownership, self.planner, config.promotion)
+        self._near_shards = SendRouter(env, self.router)
         self._dispatchers = Dispatchers(env, self.router)
         self.upgrade = Upgrade(env)
         self.recoveries = Recoveries(env)
         self.etcd_split = self.recoveries.split
-        self.store_ages = StoreAges(env)
-        self._shard_lists = ShardLists(env)
+        self.rollback_detector = RollbackDetector(env)
+        self._inventory = ReplicaInventory(env)
         self.unlisted = UnlistedQueues(env)
         self._queue_records = QueueRecords(env, self.ownership)
         self._deleted_queues = DeletedQueues(env)
-        self._gone_sources = GoneSources(env, self.ownership, self.unlisted)
-        self._strays = Strays(env, self.ownership)
+        self._source_cleanup = SourceCleanup(env, self.ownership, self.unlisted)
+        self._orphans = OrphanReplicas(env, self.ownership)
         self.records_restored = 0
         self._changes: dict[str, Callable[[str], None]] = {
             "shards": self._shard_changed,
@@ -174,7 +174,7 @@ class ManagerCore:
             "managers": self._manager_changed,
             "cluster": self._version_changed,
             "recovery": lambda _: self.recoveries.drop_former_if_due(),
-            "ages": self.store_ages.learn_from_etcd,
+            "ages": self.rollback_detector.learn_from_etcd,
             "snapshot": self._snapshot_read,
             "unreadable": self._readability_changed,
         }
@@ -218,7 +218,7 @@ class ManagerCore:
                         self._read_index.want(shard)
         self._read_index.begin()
         if self.router.is_busy:
-            self._pulses.quicken()
+            self._heartbeats.quicken()
 
     def take_work(self) -> Work:
         """Returns what is to be done now: messages, transactions, events for the log."""
@@ -263,8 +263,8 @@ class ManagerCore:
         self.reach.tick()
         self.views.tick()
         self.etcd_loss.tick()
-        self._pulses.tick()
-        self.env.idleness.tick(has_requests=self._pulses.are_quick)
+        self._heartbeats.tick()
+        self.env.idleness.tick(has_requests=self._heartbeats.are_quick)
         self._report_latencies()
         self.ownership.record_claims()
         self.ownership.tell_a_few()
@@ -274,17 +274,17 @@ class ManagerCore:
         self.repair.tick()
         self.growth.tick()
         self.node_balance.tick()
-        self._neighbours.tick()
-        self._keeper.tick()
+        self._owner_balancer.tick()
+        self._autoscaler.tick()
         self._near_shards.forget()
         self.upgrade.tick()
         self.recoveries.tick()
-        self.store_ages.tick()
-        self._shard_lists.tick()
+        self.rollback_detector.tick()
+        self._inventory.tick()
         self.unlisted.tick()
         self._queue_records.tick()
         self._deleted_queues.tick()
-        self._gone_sources.tick()
+        self._source_cleanup.tick()
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
             self.router.sweep()
@@ -317,15 +317,15 @@ class ManagerCore:
     def node_up(self, node: str, welcome: Welcome) -> None:
         fits = self.recoveries.accepts(node, welcome)
         self._follow_recovery()
-        if not fits or not self.store_ages.accepts(node, welcome):
+        if not fits or not self.rollback_detector.accepts(node, welcome):
             return
         self.env.links.node_up(node, welcome, self.env.now.monotonic_ms)
-        self._shard_lists.node_up(node)
+        self._inventory.node_up(node)
         self.unlisted.node_up(node)
         if self.upgrade.learn(welcome.shards_version):
-            self.env.news.version_risen()
-        self.env.news.link_up(node)
-        self._spread_news()
+            self.env.link_events.version_risen()
+        self.env.link_events.link_up(node)
+        self._spread_link_events()
         self._deleted_queues.node_up(node)
 
     def _follow_recovery(self) -> None:
@@ -341,10 +341,10 @@ class ManagerCore:
     def node_down(self, node: str) -> None:
         self.recoveries.parked.pop(node, None)
         if self.env.links.node_down(node):
-            self.env.news.link_down(node)
-            self._spread_news()
+            self.env.link_events.link_down(node)
+            self._spread_link_events()
 
-    def _spread_news(self) -> None:
+    def _spread_link_events(self) -> None:
         self.env.idleness.note_change()
         self.ownership.tell_a_few()
         self.ownership.tell(self.router.busy_shards())
@@ -368,7 +368,7 @@ class ManagerCore:
                 env.hear_clock(node, message.clock_ms, message.sent_at)
                 env.links.hear_load(node, message.load)
                 link.faults, link.etcd_reports = message.faults, message.etcd_reports
-                if not self.store_ages.hear(node, link.welcome.incarnation, message):
+                if not self.rollback_detector.hear(node, link.welcome.incarnation, message):
                     self.node_down(node)
                     return
             elif isinstance(message, Confirmed):
@@ -385,19 +385,19 @@ class ManagerCore:
         """The node says what it holds."""
         if isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
             self._queue_records.hear(message)
-        elif isinstance(message, Inspected) and message.request == STRAYS_REQUEST:
-            self._strays.inspected(message)
+        elif isinstance(message, Inspected) and message.request == ORPHANS_REQUEST:
+            self._orphans.inspected(message)
         elif isinstance(message, Shards):
             self._listed(node, message)
         elif isinstance(message, Sources):
-            self._gone_sources.hear(node, message)
+            self._source_cleanup.hear(node, message)
 
     def _listed(self, node: str, page: Shards) -> None:
-        unexpected = self._shard_lists.hear(node, page)
+        unexpected = self._inventory.hear(node, page)
         if unexpected is not None:
             self.unlisted.hear(node, unexpected)
             self._deleted_queues.hear(node, unexpected)
-            self._strays.hear(node, unexpected)
+            self._orphans.hear(node, unexpected)
 
     def _greeted_again(self, node: str, messages: list[ToManager]) -> None:
         """After a second Welcome, the node's store has another incarnation: it counts as another store."""
@@ -459,7 +459,7 @@ class ManagerCore:
             elif isinstance(message, WhoOwns):
                 self._owner_search.asked(connection, message)
             elif isinstance(message, ManagerPing):
-                load = ManagerLoad(self._neighbours.load, dict(self.node_balance.rates.own))
+                load = ManagerLoad(self._owner_balancer.load, dict(self.node_balance.rates.own))
                 self.env.reply(connection, ManagerPong(message.sent_at, load, self.views.own()))
 
     def manager_hung_up(self, connection: ConnectionId) -> None:
@@ -532,8 +532,8 @@ class ManagerCore:
             case Serving():
                 self.ownership.serving(shard)
                 self.repair.serving(shard, owner.record)
-                self._strays.retire(shard)
-                self._keeper.consider(shard)
+                self._orphans.retire(shard)
+                self._autoscaler.consider(shard)
                 self.env.wake(shard, self.env.now.monotonic_ms)
             case RecordChanged():
                 self.repair.record_changed(shard, event.record)
@@ -543,10 +543,10 @@ class ManagerCore:
             case ReplicaUnusable():
                 self.repair.unusable(shard, event.node)
             case ReplicaForgot():
-                self.store_ages.forgot(event.node)
+                self.rollback_detector.forgot(event.node)
                 self.node_down(event.node)
             case TombstoneMet():
-                self._strays.ask(shard)
+                self._orphans.ask(shard)
 
     def _dismiss(self, event: ShardLost) -> None:
         """Requests that the owner has handed back are routed to the new one."""
@@ -598,7 +598,7 @@ class ManagerCore:
         self._suspect_restore()
 
     def _suspect_restore(self) -> None:
-        self._shard_lists.ask_again()
+        self._inventory.ask_again()
         self.unlisted.await_answers()
 
     def _queue_changed(self, queue_id: str) -> None:
@@ -610,13 +610,13 @@ class ManagerCore:
             if owner is not None:
                 if owner.leader is not None:
                     owner.leader.configure()
-                    self._keeper.consider(shard)
+                    self._autoscaler.consider(shard)
                 self.env.wake(owner.shard, self.env.now.monotonic_ms)
 
     def _version_changed(self, _: str) -> None:
         if self.upgrade.learn_from_etcd():
-            self.env.news.version_risen()
-            self._spread_news()
+            self.env.link_events.version_risen()
+            self._spread_link_events()
 
     def _manager_changed(self, manager: str) -> None:
         self._managers_in_question.add(manager)
@@ -631,6 +631,6 @@ class ManagerCore:
         self._deleted_queues.deleted(queue_id, tombstone)
         for shard in shards_of(queue_id, tombstone.shards):
             self.ownership.forget(shard)
-            self._strays.forget(shard)
+            self._orphans.forget(shard)
             self.handoffs.forget(shard)
             self.router.reconsider(shard)

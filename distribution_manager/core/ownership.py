@@ -64,9 +64,9 @@ class Ownership:
         self._adopting: dict[ShardKey, int] = {}
         """When each takeover of an orphan began, until its owner serves."""
         self._untold: list[ShardKey] = []
-        """The shards whose owners may not have read the news, the next one last."""
+        """The shards whose owners may not have read the link events, the next one last."""
         self._told = 0
-        """All other owners have read the news up to this number."""
+        """All other owners have read the link events up to this number."""
 
     def leader(self, shard: ShardKey) -> Leader | None:
         """None if this process does not serve the shard."""
@@ -77,19 +77,19 @@ class Ownership:
         """The leaders of all shards that this process serves."""
         return [owner.leader for owner in self.owners.values() if owner.leader is not None]
 
-    # --- news ------------------------------------------------------------------------------------------------------
+    # --- link events -----------------------------------------------------------------------------------------------
 
     def tell(self, shards: Iterable[ShardKey]) -> None:
-        """Has the owners of these shards read the news (link_events.py)."""
+        """Has the owners of these shards read the link events."""
         for shard in shards:
             owner = self.owners.get(shard)
             if owner is not None:
-                owner.read_news()
+                owner.read_link_events()
 
     def tell_a_few(self) -> None:
-        """News that come during a round through the owners begin another round after it. So each has its turn."""
-        if not self._untold and self._told != self._env.news.last:
-            self._untold, self._told = list(reversed(self.owners)), self._env.news.last
+        """Events that come during a round through the owners begin another round after it. So each has its turn."""
+        if not self._untold and self._told != self._env.link_events.last:
+            self._untold, self._told = list(reversed(self.owners)), self._env.link_events.last
         count = max(1, IDLE_OWNERS_TOLD_MAX - self._env.transactions_under_way)
         self.tell(self._untold.pop() for _ in range(min(count, len(self._untold))))
 

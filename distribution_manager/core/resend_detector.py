@@ -11,7 +11,7 @@ from shadowq.protocol.commands import NO_FINGERPRINT, fingerprints
 GENERATION_CALLS = 16_384
 
 
-class RecentCalls:
+class ResendDetector:
     def __init__(self) -> None:
         self._newer: set[bytes] = set()
         self._older: set[bytes] = set()

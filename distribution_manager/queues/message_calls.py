@@ -20,7 +20,7 @@ from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.metadata import idempotent_changes
 from distribution_manager.core.queue_config.shard_layout import live_shards_with, places_by_shard, shard_of_group
 from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
-from distribution_manager.core.resend_detector import RecentCalls
+from distribution_manager.core.resend_detector import ResendDetector
 from distribution_manager.driver import Answer, ManagerDriver
 from distribution_manager.later import Later, OrCoroutine
 from distribution_manager.queues.errors import (
@@ -91,7 +91,7 @@ class MessageCalls(QueueFinder):
         super().__init__(driver, coordination, access)
         self._core = driver.core
         self._task_checks = TaskChecks(driver, access, self.find_queue)
-        self._recent_sends = RecentCalls()
+        self._recent_sends = ResendDetector()
 
     def send(
         self,

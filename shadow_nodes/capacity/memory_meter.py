@@ -15,7 +15,7 @@ from collections.abc import Callable
 from shadow_nodes.capacity import allocators
 from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.config import MEMORY_MAX_MIN
-from shadow_nodes.core.memory_budget import NODE_CONTENTS_BYTES_MAX, PLENTY, MemoryRoom
+from shadow_nodes.core.memory_budget import NODE_CONTENTS_BYTES_MAX, PLENTY, MemoryBudget
 from shadowq.protocol.limits import FRAME_BYTES_MAX, MIB
 
 RESERVE_FRACTION = 0.25
@@ -52,7 +52,7 @@ class MemoryMeter:
     def _tightest(self) -> MemoryLimit | None:
         return min(self._limits.read(), key=lambda limit: limit.free_bytes - _reserve_bytes(limit), default=None)
 
-    def measure(self, contents_bytes: int) -> MemoryRoom:
+    def measure(self, contents_bytes: int) -> MemoryBudget:
         """``contents_bytes``: what the contents of messages take now."""
         limit = self.limit = self._tightest()
         if limit is None:
@@ -66,7 +66,7 @@ class MemoryMeter:
         reserve_bytes = _reserve_bytes(limit)
         free_bytes = limit.free_bytes + max(0, min(self._reusable_bytes, REUSABLE_FACTOR * limit.free_bytes))
         self._has_room = free_bytes >= reserve_bytes * (1 if self._has_room else ROOM_FACTOR)
-        return MemoryRoom(
+        return MemoryBudget(
             self._has_room,
             scarce,
             spare_bytes=free_bytes - reserve_bytes,

@@ -30,7 +30,7 @@ SMALL_APPEND_BYTES_MAX = 16 * KIB
 """Such an Append may use twice that room. So queues with large messages do not keep the others out."""
 
 
-class MemoryRoom(NamedTuple):
+class MemoryBudget(NamedTuple):
     """``spare_bytes``: what queues may still take before the node's reserve is touched; negative once it is.
 
     ``scarce``: what the node can do without should leave the memory.
@@ -54,7 +54,7 @@ class MemoryRoom(NamedTuple):
         return not size_bytes or unwritten_bytes < room_bytes * (2 if size_bytes <= SMALL_APPEND_BYTES_MAX else 1)
 
 
-PLENTY = MemoryRoom()
+PLENTY = MemoryBudget()
 """No limit is known."""
 
 

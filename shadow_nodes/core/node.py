@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
-from shadow_nodes.core.memory_budget import PLENTY, MemoryRoom
+from shadow_nodes.core.memory_budget import PLENTY, MemoryBudget
 from shadow_nodes.core.pending import (
     SMALL_RESULTS_BYTES_MAX,
     TURN_OUTBOX_BYTES_MAX,
@@ -28,10 +28,10 @@ from shadow_nodes.core.pending import (
 )
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.core.replica_catch_up import Copies, SnapshotLoad
-from shadow_nodes.core.replica_stats import Census
+from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.response_size import result_bytes
-from shadow_nodes.core.space_reclaimer import RoomKeeper
-from shadow_nodes.core.store_generation import StoreAging
+from shadow_nodes.core.space_reclaimer import SpaceReclaimer
+from shadow_nodes.core.store_generation import StoreGeneration
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
 from shadowq.now import Now
 from shadowq.protocol import versions
@@ -119,14 +119,14 @@ class NodeCore:
         """The disk is full, and a batch waits to be written. Until then, messages that need another write are
         refused."""
         self.store = store
-        self._aging = StoreAging(store.identity)
+        self._aging = StoreGeneration(store.identity)
         self.replicas: dict[ShardKey, Replica] = {}
         self._pending = Pending()
         self._links = ManagerLinks(self._pending)
         self.copies = Copies(self.replicas, self._pending, self._links)
-        self.census = Census(self._pending)
+        self.census = ReplicaStats(self._pending)
         self.losses = Losses(config.node)
-        self.room = RoomKeeper(self.replicas, self._pending, self.census)
+        self.room = SpaceReclaimer(self.replicas, self._pending, self.census)
         self._to_list: dict[LinkId, list[ShardKey]] = {}
         """For each ListShards that is being answered: the shards of its further pages."""
         self._outbox_reads: dict[tuple[LinkId, ShardKey], Ask] = {}
@@ -456,7 +456,7 @@ class NodeCore:
         replica = self.replicas.get(shard)
         return None if replica is None or replica.installing else replica.read_page(after_seq, since_ms)
 
-    def measured(self, load: Load, memory: MemoryRoom = PLENTY) -> None:
+    def measured(self, load: Load, memory: MemoryBudget = PLENTY) -> None:
         """Takes over the node's latest load. Call it about once a second."""
         self.room.measured(load, memory)
 

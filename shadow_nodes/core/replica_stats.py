@@ -14,7 +14,7 @@ from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.versions import OLDEST
 
 
-class Census:
+class ReplicaStats:
     def __init__(self, pending: Pending) -> None:
         self._pending = pending
         self._version = OLDEST

@@ -16,12 +16,12 @@ from shadow_nodes.core.memory_budget import (
     RELEASE_BYTES_MAX,
     RELEASE_SHARDS_MAX,
     ROW_MEMORY_BYTES,
-    MemoryRoom,
+    MemoryBudget,
     even_share,
 )
 from shadow_nodes.core.pending import Pending
 from shadow_nodes.core.replica import Replica
-from shadow_nodes.core.replica_stats import Census
+from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.store_interface import Store
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import CONTENT_BYTES_MAX
@@ -31,10 +31,10 @@ ALL_CHECKED_SHARDS_MAX = 2
 """In a batch of more shards, not each is asked whether its checkpoint is due: that costs a third of a small entry."""
 
 
-class RoomKeeper:
+class SpaceReclaimer:
     """``replicas``: all replicas of the node, which its core adds and removes."""
 
-    def __init__(self, replicas: dict[ShardKey, Replica], pending: Pending, census: Census) -> None:
+    def __init__(self, replicas: dict[ShardKey, Replica], pending: Pending, census: ReplicaStats) -> None:
         self.load = Load()
         self.memory = PLENTY
         self._replicas = replicas
@@ -55,7 +55,7 @@ class RoomKeeper:
         self._reserved: dict[ShardKey, int] = {}
         """Memory for snapshots that are not loaded yet."""
 
-    def measured(self, load: Load, memory: MemoryRoom) -> None:
+    def measured(self, load: Load, memory: MemoryBudget) -> None:
         """While the disk is nearly full, every shard that has applied entries since the last call is checkpointed.
 
         So the space of deleted messages is freed soon, even if clients send nothing more.

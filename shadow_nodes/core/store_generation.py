@@ -18,7 +18,7 @@ from shadowq.protocol.node_messages import FormerStore, RememberAges, TakeIncarn
 from shadowq.protocol.recovery import Recovery
 
 
-class StoreAging:
+class StoreGeneration:
     """``identity``: as it is on disk."""
 
     def __init__(self, identity: StoreIdentity) -> None:

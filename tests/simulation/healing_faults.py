@@ -124,7 +124,7 @@ class HealingFaults(FaultBase):
         return True
 
     def first_records(self) -> dict[str, ShardRecord]:
-        """By the layouts in etcd: what a keeper writes for each shard that has no record."""
+        """By the layouts in etcd: what an autoscaler writes for each shard that has no record."""
         return {
             shard: ShardRecord(primary=place.replicas[0].node, replicas=place.replicas)
             for queue in self.world.metadata().values()
@@ -132,7 +132,7 @@ class HealingFaults(FaultBase):
         }
 
     def _new_shards_bear_a_loss(self) -> bool:
-        """A keeper may place a shard on any nodes, also on those whose loss it has not noticed yet."""
+        """An autoscaler may place a shard on any nodes, also on those whose loss it has not noticed yet."""
         lost = sum(node.lost or node.corrupted or node.seems_set_back for node in self.world.node_list)
         return all(lost + 1 <= queue.shadow_factor // 2 for queue in self.world.metadata().values())
 

@@ -43,7 +43,7 @@ from distribution_manager.core.shard.change_reasons import BUSIER_NODE, CLAIMED,
 from distribution_manager.core.shard.membership import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication import Replication
-from distribution_manager.core.sharding.autoscaler import Keeper
+from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.replica import EntryResults, Replica
@@ -480,7 +480,7 @@ class WatchedLeader(leader_module.Leader):
             assert alarm[0] <= now_ms + STALL_MS, "an owner waits with a late alarm"
 
 
-class WatchedKeeper(Keeper):
+class WatchedAutoscaler(ShardAutoscaler):
     def _write(self, before: QueueMetadata, after: QueueMetadata, records: list[Put]) -> None:
         if Watch.current is not None and after.layout_number > before.layout_number:
             Watch.current.world.owners.changes(before.home, self._ownership.owners[before.home].record.token, "layout")
@@ -490,7 +490,7 @@ class WatchedKeeper(Keeper):
 @contextmanager
 def watching(watch: Watch) -> Iterator[None]:
     places: list[tuple[Any, str, Any]] = [
-        (manager_module, "Keeper", WatchedKeeper),
+        (manager_module, "ShardAutoscaler", WatchedAutoscaler),
         (node_module, "Replica", WatchedReplica),
         (replica_module, "Machine", WatchedMachine),
         (owner_module, "Leader", WatchedLeader),

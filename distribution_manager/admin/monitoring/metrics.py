@@ -134,7 +134,7 @@ class _CoreCollector(Collector):
         text = "Shard records found rolled back in etcd, as after a restore from a backup"
         yield CounterMetricFamily("shadowq_records_put_back", text, core.records_restored)
         text = "Node stores found rolled back, as after a restore of a disk snapshot"
-        yield CounterMetricFamily("shadowq_stores_set_back", text, core.store_ages.set_back)
+        yield CounterMetricFamily("shadowq_stores_set_back", text, core.rollback_detector.set_back)
         repair = core.repair
         yield CounterMetricFamily("shadowq_learners_begun", "Nodes that started copying a shard", repair.begun)
         yield CounterMetricFamily("shadowq_learners_admitted", "Nodes that joined a replica set", repair.finished)

@@ -113,7 +113,7 @@ class QueueMetrics:
         self._driver = driver
         self._core = driver.core
         self._requests: dict[str, QueueRequests] = {}
-        self._news_read = 0
+        self._events_read = 0
         self._looking = asyncio.Lock()
 
     def observe_requests(self, queue: str, operation: str, code: str, seconds: Sequence[float]) -> None:
@@ -156,21 +156,21 @@ class QueueMetrics:
         peaks = Family("shadowq_queue_message_rate_forecast", "gauge", "Forecast peak of a queue's send rate", _SHARD)
         models = Family("shadowq_forecast_queues", "gauge", "Busy queues, by most accurate forecast model", ["model"])
         chosen = Counter[str]()
-        async for shard, outlook in one_by_one(list(self._core.promoter.outlooks.by_shard.items())):
-            if (queue := self._labels(shard)) and outlook.leader is self._core.ownership.leader(shard):
-                chosen[outlook.model] += 1
+        async for shard, forecast in one_by_one(list(self._core.promoter.forecasts.by_shard.items())):
+            if (queue := self._labels(shard)) and forecast.leader is self._core.ownership.leader(shard):
+                chosen[forecast.model] += 1
                 if len(rates.lines) < QUEUES_SHOWN_MAX:
-                    rates.add(queue, outlook.rate)
-                    peaks.add(queue, outlook.peak)
+                    rates.add(queue, forecast.rate)
+                    peaks.add(queue, forecast.peak)
         for model, count in chosen.items():
             models.add(f'model="{model}"', count)
         return [rates, peaks, models]
 
     def _active_owners(self) -> list[ShardOwner]:
         """All owners if links have changed, or if the page has room for more."""
-        ownership, news = self._core.ownership, self._core.env.news
-        if self._news_read != news.last or len(ownership.active) < QUEUES_SHOWN_MAX:
-            self._news_read = news.last
+        ownership, events = self._core.ownership, self._core.env.link_events
+        if self._events_read != events.last or len(ownership.active) < QUEUES_SHOWN_MAX:
+            self._events_read = events.last
             ownership.active.update(ownership.owners)
         return list(ownership.active.values())
 

@@ -11,7 +11,7 @@ from distribution_manager.core.cluster.manager_messages import View
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.health.health_reports import Views
+from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.health.queue_availability import voters_in
 from distribution_manager.core.limits import ETCD_ELECTION_MS
 from distribution_manager.core.ownership import Ownership
@@ -28,7 +28,7 @@ ROUND_INTERVAL_MS = 2_000
 
 class EtcdLoss:
     def __init__(
-        self, env: Environment, views: Views, router: Router, ownership: Ownership, handoffs: Handoffs
+        self, env: Environment, views: HealthReports, router: Router, ownership: Ownership, handoffs: Handoffs
     ) -> None:
         self._env = env
         self._views = views

@@ -22,7 +22,7 @@ UNANSWERED_MS = 2 * NO_PROGRESS_MS
 """A request of our own that has waited so long speaks against its shard. A single cause is reported sooner."""
 
 
-class Views:
+class HealthReports:
     def __init__(self, env: Environment, router: Router, ownership: Ownership) -> None:
         self._env = env
         self._router = router

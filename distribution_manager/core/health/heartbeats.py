@@ -27,7 +27,7 @@ from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, PULSE_INTERVAL_MS, SI
 from shadowq.protocol.node_messages import Pulse
 
 
-class Pulses:
+class Heartbeats:
     """``lapsed`` is called when the answers of a linked manager become overdue."""
 
     def __init__(self, env: Environment, lapsed: Callable[[str], None]) -> None:

@@ -37,7 +37,7 @@ Views = set[NodeSet]
 """For this manager and each that it hears: the nodes that it has links to."""
 
 
-class Reach:
+class PartitionDetector:
     """A tick's cost grows with the number of different replica sets, not with that of the shards."""
 
     def __init__(self, env: Environment) -> None:

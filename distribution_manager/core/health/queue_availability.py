@@ -24,7 +24,7 @@ from distribution_manager.core.cluster.records import (
     UnreadableValueError,
 )
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.health.health_reports import UNANSWERED_MS, Views
+from distribution_manager.core.health.health_reports import UNANSWERED_MS, HealthReports
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
 from distribution_manager.core.recovery.rolled_back_shards import set_back_shards
 from distribution_manager.core.shard.succession import can_be_claimed, has_failed
@@ -51,7 +51,7 @@ _CORRECT = "A manager's log has the commands that correct it."
 class Judge:
     """Takes the evidence when it is made. Use it for one answer."""
 
-    def __init__(self, env: Environment, views: Views, recoveries: Recoveries) -> None:
+    def __init__(self, env: Environment, views: HealthReports, recoveries: Recoveries) -> None:
         self._env = env
         self._recoveries = recoveries
         self._is_unanswered = views.is_unanswered

@@ -78,7 +78,7 @@ class SignalTiming(msgspec.Struct, frozen=True):
         return DAY_MS // self.window_ms if DAY_MS // self.window_ms <= PERIOD_MAX else 0
 
 
-class Outlook:
+class LoadForecast:
     """The forecast of one value. ``look`` may be called at any time; the forecast learns one value per window."""
 
     def __init__(self, timing: SignalTiming, now_ms: int, network: Network | None = None) -> None:

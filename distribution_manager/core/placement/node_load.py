@@ -7,7 +7,7 @@ taken as it is. A node that is out of reach has no load here.
 from __future__ import annotations
 
 from distribution_manager.core.placement.learned_forecast import Network
-from distribution_manager.core.placement.load_signals import Outlook, Signal, SignalTiming, Thresholds
+from distribution_manager.core.placement.load_signals import LoadForecast, Signal, SignalTiming, Thresholds
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.topology import Topology
 
@@ -51,7 +51,7 @@ class NodeLoads:
 class _NodeLoad:
     def __init__(self, timing: SignalTiming, now_ms: int, network: Network | None) -> None:
         self._timing = timing
-        self._outlooks = {Signal.CPU: Outlook(timing, now_ms, network), Signal.DISK: Outlook(timing, now_ms)}
+        self._forecasts = {Signal.CPU: LoadForecast(timing, now_ms, network), Signal.DISK: LoadForecast(timing, now_ms)}
         self._values: dict[Signal, float] = {}
         self._measured_ms = now_ms
 
@@ -63,4 +63,4 @@ class _NodeLoad:
 
     def value(self, signal: Signal) -> tuple[float, float]:
         value = self._values[signal]
-        return value, self._outlooks[signal].look(value, self._measured_ms)
+        return value, self._forecasts[signal].look(value, self._measured_ms)

@@ -28,7 +28,7 @@ GAP_OPERATIONS_MIN = 20.0
 _Move = tuple[ShardKey, ManagerRecord]
 
 
-class Neighbours:
+class OwnerBalancer:
     """``load``: what this manager tells the others. ``moves`` False: it hands nothing over."""
 
     def __init__(

@@ -26,7 +26,7 @@ from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.learned_forecast import Network
 from distribution_manager.core.placement.load_signals import (
     Gauge,
-    Outlook,
+    LoadForecast,
     Signal,
     SignalReading,
     SignalTiming,
@@ -34,7 +34,7 @@ from distribution_manager.core.placement.load_signals import (
 )
 from distribution_manager.core.placement.node_load import NodeLoads
 from distribution_manager.core.placement.placement import Placement, rank_primaries
-from distribution_manager.core.placement.queue_forecasts import QueueOutlooks, message_rate
+from distribution_manager.core.placement.queue_forecasts import QueueForecasts, message_rate
 from distribution_manager.core.placement.queue_preferences import (
     for_shard,
     preferences_of,
@@ -43,7 +43,7 @@ from distribution_manager.core.placement.queue_preferences import (
 )
 from distribution_manager.core.placement.shard_moves import ShardMove, ShardMoves
 from distribution_manager.core.placement.topology import Topology
-from distribution_manager.core.placement.unreachable_regions import CutLinks
+from distribution_manager.core.placement.unreachable_regions import UnreachableRegions
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.leader import Leader
@@ -92,7 +92,7 @@ class _WatchedShard:
     def __init__(self, leader: Leader) -> None:
         self.leader = leader
         self.gauges = {signal: Gauge(signal) for signal in Signal}
-        self.latency: Outlook | None = None
+        self.latency: LoadForecast | None = None
         self.readings: list[SignalReading] = []
         self.nearer: tuple[str, int] | None = None
         """The node that is nearer to the clients, and since when."""
@@ -121,17 +121,17 @@ class Promoter:
         self._handoffs = handoffs
         self._topology = topology
         self._node_loads = NodeLoads(topology, config.timing, config.network)
-        self.outlooks = QueueOutlooks(ownership, config.timing, config.network)
+        self.forecasts = QueueForecasts(ownership, config.timing, config.network)
         self._watched: dict[ShardKey, _WatchedShard] = {}
-        self._cut_links = CutLinks(env)
+        self._unreachable = UnreachableRegions(env)
         self._scan = ShardScan()
 
     def tick(self) -> None:
         """To be called about every HEARTBEAT_INTERVAL_MS."""
         self.moves.tick()
-        self._cut_links.tick()
+        self._unreachable.tick()
         self._node_loads.measure(self._env.now.monotonic_ms)
-        self.outlooks.tick(self._env.now.monotonic_ms)
+        self.forecasts.tick(self._env.now.monotonic_ms)
         owners = self._ownership.owners
         if self._scan.at_start:
             self._watched = {shard: watched for shard, watched in self._watched.items() if shard in owners}
@@ -253,7 +253,7 @@ class Promoter:
     # --- cut links -------------------------------------------------------------------------------------------------
 
     def _leave_cut_link(self, leader: Leader, metadata: QueueMetadata) -> ShardMove | None:
-        cut = self._cut_links.regions
+        cut = self._unreachable.regions
         if not cut:
             return None
         weights = leader.traffic.weights(self._env.now.monotonic_ms)
@@ -261,7 +261,7 @@ class Promoter:
             return None
         for option in self._compare(leader, metadata)[1]:
             site = option.sites[0]
-            if site.region != self._env.region and self._cut_links.are_reached_by(site.node):
+            if site.region != self._env.region and self._unreachable.are_reached_by(site.node):
                 why = f"{self._env.region} has no link to {', '.join(cut)}"
                 return ShardMove(leader.shard, site.node, change_reasons.CUT_LINK, why)
         return None
@@ -300,7 +300,7 @@ class Promoter:
     def _read_signals(self, watched: _WatchedShard, metadata: QueueMetadata) -> None:
         """Reads every signal that has a threshold."""
         thresholds = thresholds_of(metadata, self.config.defaults)
-        self.outlooks.offer(watched.leader, self._env.now.monotonic_ms, has_threshold=thresholds.message_rate > 0)
+        self.forecasts.offer(watched.leader, self._env.now.monotonic_ms, has_threshold=thresholds.message_rate > 0)
         watched.readings = []
         for signal, gauge in watched.gauges.items():
             threshold = thresholds.of(signal)
@@ -315,12 +315,12 @@ class Promoter:
         if signal in {Signal.CPU, Signal.DISK}:
             return self._node_loads.value(watched.leader.record.primary, signal)
         if signal is Signal.MESSAGE_RATE:
-            return message_rate(watched.leader, self.config.timing, now_ms), self.outlooks.peak(watched.leader.shard)
+            return message_rate(watched.leader, self.config.timing, now_ms), self.forecasts.peak(watched.leader.shard)
         if watched.leader.ack_latencies is None:
             watched.leader.ack_latencies = AckLatencies(self.config.timing.window_ms)
         value = watched.leader.ack_latencies.p99_ms(now_ms)
         if watched.latency is None and value:
-            watched.latency = Outlook(self.config.timing, now_ms)
+            watched.latency = LoadForecast(self.config.timing, now_ms)
         return value, 0.0 if watched.latency is None else watched.latency.look(value, now_ms)
 
     def _relieve(self, watched: _WatchedShard, metadata: QueueMetadata) -> ShardMove | None:

@@ -1,8 +1,8 @@
 """Forecasts of the message rates of busy queues: for promotion, and as metrics for scaling.
 
-Model: a shard gets an outlook when its rate reaches RATE_MIN, or with its first message if it has a threshold for the
-rate. It loses the outlook with its owner, or after IDLE_MS without a message.
-Invariant: a shard without an outlook costs nothing here.
+Model: a shard gets a forecast when its rate reaches RATE_MIN, or with its first message if it has a threshold for the
+rate. It loses the forecast with its owner, or after IDLE_MS without a message.
+Invariant: a shard without a forecast costs nothing here.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from operator import sub
 
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.learned_forecast import Backlog, Network
-from distribution_manager.core.placement.load_signals import DAY_MS, Outlook, SignalTiming
+from distribution_manager.core.placement.load_signals import DAY_MS, LoadForecast, SignalTiming
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.traffic import RATE_SLOTS_MAX, SLOT_MS
 from distribution_manager.core.shard_scan import ShardScan
@@ -28,7 +28,7 @@ IDLE_MS = DAY_MS + DAY_MS // 24
 """Longer than a season, so that a nightly job is remembered."""
 
 
-class QueueOutlook(Outlook):
+class QueueForecast(LoadForecast):
     """``rate`` and ``backlog``: of the last window."""
 
     def __init__(self, leader: Leader, timing: SignalTiming, now_ms: int, network: Network | None) -> None:
@@ -63,9 +63,9 @@ class QueueOutlook(Outlook):
         return now_ms, traffic.messages_total, 0 if summary is None else summary.held, *traffic.tasks
 
 
-class QueueOutlooks:
+class QueueForecasts:
     def __init__(self, ownership: Ownership, timing: SignalTiming, network: Network | None) -> None:
-        self.by_shard: dict[ShardKey, QueueOutlook] = {}
+        self.by_shard: dict[ShardKey, QueueForecast] = {}
         self._ownership = ownership
         self._timing = timing
         self._network = network
@@ -73,29 +73,29 @@ class QueueOutlooks:
         self._window = 0
 
     def offer(self, leader: Leader, now_ms: int, *, has_threshold: bool) -> None:
-        """Gives the shard an outlook if it should have one."""
+        """Gives the shard a forecast if it should have one."""
         has_room = has_threshold or len(self.by_shard) < OUTLOOKS_MAX
         is_used = leader.traffic.messages_total >= (1 if has_threshold else MESSAGES_MIN)
         if has_room and is_used and leader.shard not in self.by_shard:
             rate = message_rate(leader, self._timing, now_ms)
             if rate >= RATE_MIN or (rate and has_threshold):
-                self.by_shard[leader.shard] = QueueOutlook(leader, self._timing, now_ms, self._network)
+                self.by_shard[leader.shard] = QueueForecast(leader, self._timing, now_ms, self._network)
 
     def peak(self, shard: ShardKey) -> float:
-        """The highest rate that is forecast within the horizon; 0 without an outlook."""
-        outlook = self.by_shard.get(shard)
-        return 0.0 if outlook is None else outlook.peak
+        """The highest rate that is forecast within the horizon; 0 without a forecast."""
+        forecast = self.by_shard.get(shard)
+        return 0.0 if forecast is None else forecast.peak
 
     def tick(self, now_ms: int) -> None:
-        """Measures each outlook once in a window, a few in each tick."""
+        """Measures each forecast once in a window, a few in each tick."""
         if self._scan.at_start:
             before, self._window = self._window, now_ms // self._timing.window_ms
             if before == self._window:
                 return
         for shard in self._scan.take(self.by_shard):
-            outlook = self.by_shard[shard]
-            if outlook.leader is self._ownership.leader(shard) and now_ms - outlook.used_ms < IDLE_MS:
-                outlook.measure(now_ms)
+            forecast = self.by_shard[shard]
+            if forecast.leader is self._ownership.leader(shard) and now_ms - forecast.used_ms < IDLE_MS:
+                forecast.measure(now_ms)
             else:
                 del self.by_shard[shard]
 

@@ -8,7 +8,7 @@ from distribution_manager.core.limits import CUT_LINK_MS
 from distribution_manager.core.placement.handoff import process_of
 
 
-class CutLinks:
+class UnreachableRegions:
     def __init__(self, env: Environment) -> None:
         self.regions: dict[str, ManagerProcess] = {}
         """Those whose links have been cut for CUT_LINK_MS, each with one of its managers."""

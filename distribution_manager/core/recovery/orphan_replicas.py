@@ -14,18 +14,18 @@ from distribution_manager.core.shard.takeover import Takeover
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Inspect, Inspected, Shards
 
-STRAYS_REQUEST = -1
+ORPHANS_REQUEST = -1
 """The number of our Inspects. See also INSPECT_REQUEST in stale_queue_records.py."""
 
 
-class Strays:
+class OrphanReplicas:
     def __init__(self, env: Environment, ownership: Ownership) -> None:
         self._env = env
         self._ownership = ownership
         self._found: dict[ShardKey, set[str]] = {}
 
     def hear(self, node: str, message: Shards) -> None:
-        """The node holds these shards. The keeper may be about to write a missing record, with an old set."""
+        """The node holds these shards. The autoscaler may be about to write a missing record, with an old set."""
         directory = self._env.directory
         for shard in message.shards:
             known = directory.shards.get(shard)
@@ -36,7 +36,7 @@ class Strays:
     def ask(self, shard: ShardKey) -> None:
         """The shard's takeover has met a tombstone."""
         for node in sorted(self._found.get(shard, ())):
-            self._env.send(node, Inspect(STRAYS_REQUEST, [shard], queue=True))
+            self._env.send(node, Inspect(ORPHANS_REQUEST, [shard], queue=True))
 
     def inspected(self, message: Inspected) -> None:
         for item in message.shards:

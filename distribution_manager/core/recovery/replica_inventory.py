@@ -15,7 +15,7 @@ from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import ListShards, Shards
 
 
-class ShardLists:
+class ReplicaInventory:
     def __init__(self, env: Environment) -> None:
         self._env = env
         self._next_ms: dict[str, int] = {}

@@ -25,7 +25,7 @@ from shadowq.protocol.recovery import origin
 AGES_PER_TRANSACTION_MAX = 50
 
 
-class StoreAges:
+class RollbackDetector:
     def __init__(self, env: Environment) -> None:
         self._env = env
         self._known: dict[str, StoreAge] = {}

@@ -22,7 +22,7 @@ JOB_PREFIXES = ("copy/", "repair/", "replay/", "send/")
 """The sources of operators' commands. Kafka's partitions are never forgotten: their rows are the bridge's positions."""
 
 
-class GoneSources:
+class SourceCleanup:
     def __init__(self, env: Environment, ownership: Ownership, unlisted: UnlistedQueues) -> None:
         self._env = env
         self._ownership = ownership

@@ -17,14 +17,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import AHEAD_MESSAGES_MAX, AHEAD_MS_MAX, QUORUM_HEARD_MS_MAX
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.replication import Replication
-from shadowq.protocol.commands import (
-    PLAIN_SENDS,
-    Configure,
-    Operation,
-    Seal,
-    Summary,
-    plain_messages,
-)
+from shadowq.protocol.commands import PLAIN_SENDS, Configure, Operation, Seal, Summary, plain_messages
 
 
 class _Ahead(NamedTuple):
@@ -37,7 +30,7 @@ class _Ahead(NamedTuple):
     counts: list[Request]
 
 
-class EarlyAcks:
+class AsyncAcks:
     """``summary``: the newest that the owner has. ``handoff``: is called once, when no entry is ahead any more."""
 
     def __init__(self, env: Environment, replication: Replication, summary: Summary) -> None:

@@ -40,7 +40,7 @@ from distribution_manager.core.queue_config.queue_attributes import settings_of
 from distribution_manager.core.queue_config.shard_layout import record_for_log
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard.ack_latency import AckLatencies
-from distribution_manager.core.shard.async_acks import EarlyAcks
+from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
 from distribution_manager.core.shard.membership import Deposed, Membership, RecordChange
 from distribution_manager.core.shard.membership_steps import MembershipStep
@@ -486,7 +486,7 @@ class Leader:
         if self._sequencer.early_acks is not None:
             self._sequencer.early_acks.summary = self._receives.summary or summary
         elif summary.acknowledges_first:
-            self._sequencer.early_acks = EarlyAcks(self._env, self.replication, summary)
+            self._sequencer.early_acks = AsyncAcks(self._env, self.replication, summary)
         if not self.serving and summary.seq >= self.replication.commit_seq > 0:
             self.serving = True
             self._inherit_fences(node, summary)

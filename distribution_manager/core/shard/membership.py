@@ -38,7 +38,7 @@ from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.commit_pacer import Pacer
 from distribution_manager.core.shard.logged_members import as_logged, corrected
 from distribution_manager.core.shard.membership_steps import MembershipStep, after, cause_of
-from distribution_manager.core.shard.replica_removal import Retirement
+from distribution_manager.core.shard.replica_removal import ReplicaRemoval
 from distribution_manager.core.shard.replication import Replication
 from distribution_manager.core.shard.sequencer import Sequencer
 from distribution_manager.core.shard.succession import can_be_claimed
@@ -103,7 +103,7 @@ class Membership:
         self._former: tuple[ReplicaId, ...] = ()
         """The former set, while commits need its quorum as well."""
         self._pacer = Pacer(env, replication)
-        self.retirement = Retirement(replication.shard, env)
+        self.retirement = ReplicaRemoval(replication.shard, env)
 
     @property
     def busy(self) -> bool:

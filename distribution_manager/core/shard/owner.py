@@ -44,7 +44,7 @@ class ShardOwner:
         self.state: Takeover | Leader | Lost = takeover
         self._cause = cause
         self._env = env
-        self._news_read = env.news.last
+        self._events_read = env.link_events.last
         self._arrived: list[Request] = []
         """Requests that came during the takeover."""
         env.wake(shard, env.now.monotonic_ms + TAKEOVER_RETRY_MS)
@@ -85,7 +85,7 @@ class ShardOwner:
 
     def submit(self, request: Request) -> bool:
         """Returns False if the request has to go to another manager. Otherwise the request will be finished."""
-        self.read_news()
+        self.read_link_events()
         state, command = self.state, request.command
         if type(state) is Lost or (type(state) is Takeover and self.waits_for_etcd):
             return False
@@ -132,8 +132,8 @@ class ShardOwner:
     # --- what comes from nodes -------------------------------------------------------------------------------------
 
     def receive(self, node: str, message: FromReplica) -> None:
-        if self._news_read != self._env.news.last:
-            self.read_news()
+        if self._events_read != self._env.link_events.last:
+            self.read_link_events()
         state = self.state
         if isinstance(state, Leader):
             state.receive(node, message)
@@ -143,19 +143,19 @@ class ShardOwner:
             state.receive(node, message)
             self._follow(state)
 
-    def read_news(self) -> None:
+    def read_link_events(self) -> None:
         """Acts on what has happened to links, and to the cluster's version, since the last call: see link_events.py."""
-        news, read = self._env.news, self._news_read
-        if read == news.last:
+        events, read = self._env.link_events, self._events_read
+        if read == events.last:
             return
-        self._news_read, state = news.last, self.state
+        self._events_read, state = events.last, self.state
         if isinstance(state, Leader):
-            for node, number in news.links_down.items():
+            for node, number in events.links_down.items():
                 if number > read:
                     state.link_down(node)
-            if news.version > read:
+            if events.version > read:
                 state.configure()
-        for node, number in news.links_up.items():
+        for node, number in events.links_up.items():
             if number > read and not isinstance(state, Lost):
                 state.link_up(node)
 
@@ -163,7 +163,7 @@ class ShardOwner:
 
     def flush(self, sets_alarm: bool) -> bool:
         """At the end of a turn. Returns whether a request waits for the next round of the read index."""
-        self.read_news()
+        self.read_link_events()
         state = self.state
         if not isinstance(state, Leader):
             return False
@@ -173,13 +173,13 @@ class ShardOwner:
         return state.flush(sets_alarm)
 
     def send_commit_notice(self) -> None:
-        self.read_news()
+        self.read_link_events()
         if isinstance(self.state, Leader) and not self.state.deposed:
             self.state.send_commit_notice()
 
     def due(self) -> None:
         """Called at the time asked for with ``wake``."""
-        self.read_news()
+        self.read_link_events()
         state = self.state
         if isinstance(state, Leader):
             state.due()

@@ -16,13 +16,13 @@ from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Retire
 
 
-class Retirement:
+class ReplicaRemoval:
     def __init__(self, shard: ShardKey, env: Environment) -> None:
         self._shard = shard
         self._env = env
         self._retiring: set[str] = set()
         self._retired: set[str] = set()
-        self._strays: set[str] = set()
+        self._orphans: set[str] = set()
         """Nodes outside the set that say that they hold data of the shard. The record may not name them, if etcd was
         restored."""
 
@@ -41,15 +41,15 @@ class Retirement:
     def to_retire(self, record: ShardRecord) -> list[str]:
         """Linked nodes that still have to retire."""
         self._retired.intersection_update(node for node in record.outside if node != record.learner)
-        self._strays -= record.followers
+        self._orphans -= record.followers
         known = {*self._retiring, *self._retired, record.learner}
-        outside = dict.fromkeys([*record.outside, *sorted(self._strays)])
+        outside = dict.fromkeys([*record.outside, *sorted(self._orphans)])
         return [node for node in outside if node not in known and self._env.linked(node)]
 
     def found(self, node: str) -> None:
         """The node says that it holds data of the shard. If it has retired before, its disk was set back."""
         self._retired.discard(node)
-        self._strays.add(node)
+        self._orphans.add(node)
 
     def retire(self, nodes: list[str], record: ShardRecord) -> None:
         for node in nodes:
@@ -61,7 +61,7 @@ class Retirement:
         if node in self._retiring:
             self._retiring.discard(node)
             self._retired.add(node)
-            self._strays.discard(node)
+            self._orphans.discard(node)
 
     def link_down(self, node: str) -> None:
         """If the node's answer was on the way, it is lost."""

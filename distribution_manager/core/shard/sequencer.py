@@ -26,7 +26,7 @@ from distribution_manager.core.limits import (
     SWEEP_INTERVAL_MS,
 )
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.shard.async_acks import EarlyAcks
+from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.attempt_fences import AttemptFences
 from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication import Replication
@@ -75,7 +75,7 @@ class Sequencer:
         """The queue is being deleted: a Seal is in the log, or about to be."""
         self.clock_offset_ms = 0
         """The shard's time is the monotonic clock plus this."""
-        self.early_acks: EarlyAcks | None = None
+        self.early_acks: AsyncAcks | None = None
         """None unless the queue is, or has been, asynchronous."""
         self.fences = AttemptFences(env)
         self.offered_until_ms = 0
@@ -287,7 +287,7 @@ class Sequencer:
         self._sequenced_ms = now_ms
         return seq, commands
 
-    def _first_node(self, early_acks: EarlyAcks, seq: int, requests: list[Request], operations: list[Operation]) -> str:
+    def _first_node(self, early_acks: AsyncAcks, seq: int, requests: list[Request], operations: list[Operation]) -> str:
         now_ms = self._env.now.monotonic_ms
         lag_ms = now_ms - self._under_way[0].since_ms if self._under_way else 0
         paused = now_ms < max(self.offered_until_ms, self._env.leaving_until_ms)

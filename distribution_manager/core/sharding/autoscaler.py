@@ -60,7 +60,7 @@ class _Round:
     rate: float = 0.0
 
 
-class Keeper:
+class ShardAutoscaler:
     def __init__(
         self, env: Environment, router: Router, ownership: Ownership, planner: Planner, config: PromotionConfig
     ) -> None:

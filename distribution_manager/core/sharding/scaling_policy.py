@@ -17,7 +17,7 @@ from collections.abc import Collection, Container, Mapping
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace
-from distribution_manager.core.placement.load_signals import Outlook
+from distribution_manager.core.placement.load_signals import LoadForecast
 from distribution_manager.core.placement.placement import NotEnoughRegionsError
 from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.queue_config.shard_layout import (
@@ -41,7 +41,7 @@ class Demand:
     def __init__(self, shards: int, config: PromotionConfig, now_ms: int) -> None:
         self.shards = shards
         self._cooldown_ms = config.cooldown_ms
-        self._outlook = Outlook(config.timing, now_ms, config.network)
+        self._forecast = LoadForecast(config.timing, now_ms, config.network)
         self._needed_ms = now_ms
         """When all of them were last needed."""
         self._enough = 1
@@ -51,7 +51,7 @@ class Demand:
         self, queue: QueueMetadata, rate: float, summaries: Collection[Summary], managers: int, now_ms: int
     ) -> None:
         """For the rate, it asks for no more shards than there are ``managers``: those would make nothing faster."""
-        peak = max(rate, self._outlook.look(rate, now_ms))
+        peak = max(rate, self._forecast.look(rate, now_ms))
         busy = peak / (int(queue.attributes.get(SHARD_RATE, 0)) or SHARD_RATE_DEFAULT)
         held = {SHARD_SIZE: sum(one.held for one in summaries), SHARD_BYTES: sum(one.held_bytes for one in summaries)}
         sizes = {name: int(queue.attributes.get(name, 0)) for name in held}

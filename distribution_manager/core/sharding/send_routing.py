@@ -75,7 +75,7 @@ def _as_offer(command: Send, *, may_evict: bool) -> Offer | TaskOffer:
     return kind(command.messages, may_evict, calls=command.calls, attempt=command.attempt, skipped=command.skipped)
 
 
-class NearShards:
+class SendRouter:
     def __init__(self, env: Environment, router: Router) -> None:
         self._env = env
         self._router = router

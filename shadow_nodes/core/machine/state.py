@@ -19,7 +19,7 @@ from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES, Stored
 from shadow_nodes.core.machine.backlog.tail import Tail
 from shadow_nodes.core.machine.checkpoints.rows import IndexRow, RetriesRow, RowReader, TailRow
 from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
-from shadow_nodes.core.machine.idempotency.attempt_fences import BarTable
+from shadow_nodes.core.machine.idempotency.attempt_fences import AttemptFenceTable
 from shadow_nodes.core.machine.idempotency.call_log import CallLog
 from shadow_nodes.core.machine.idempotency.dedup_window import Attempt, DedupWindow, Duplicate
 from shadow_nodes.core.machine.idempotency.sessions import Sessions
@@ -142,8 +142,8 @@ class State:
         self.attempts: DedupWindow[Attempt] = DedupWindow(RECEIVE_ATTEMPT_WINDOW_MS)
         self.next_attempt = 1
         self.call_log = CallLog(rows)
-        self.send_bars = BarTable()
-        self.receive_bars = BarTable()
+        self.send_bars = AttemptFenceTable()
+        self.receive_bars = AttemptFenceTable()
         self.idle_since_ms: dict[int, int] = {}
         """In a home shard: when each other shard, by its number, last became idle."""
         self.turns = Turns(self.table)

@@ -14,7 +14,7 @@ SWEPT_PER_BAR_MAX = 2
 """Ended bars that each new one deletes: more than it adds."""
 
 
-class BarTable(DedupWindow[Bar]):
+class AttemptFenceTable(DedupWindow[Bar]):
     __slots__ = ("next_number",)
 
     def __init__(self) -> None:

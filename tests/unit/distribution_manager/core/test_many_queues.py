@@ -27,7 +27,7 @@ from distribution_manager.core.limits import (
     SHARD_LISTS_INTERVAL_MS,
     TIMERS_PER_TURN_MAX,
 )
-from distribution_manager.core.recovery.replica_inventory import ShardLists
+from distribution_manager.core.recovery.replica_inventory import ReplicaInventory
 from distribution_manager.core.shard import replication
 from distribution_manager.core.timers import STALE_SLACK, Timers
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
@@ -216,7 +216,7 @@ def test_a_queue_that_etcd_lacks_is_found_on_any_page(monkeypatch: pytest.Monkey
 
 
 def test_a_list_that_began_before_a_restore_of_etcd_does_not_count() -> None:
-    lists = ShardLists(World().managers["m1"].core.env)
+    lists = ReplicaInventory(World().managers["m1"].core.env)
     lists.hear("a", Shards([SHARD], more=True))
     lists.ask_again()
     assert lists.hear("a", Shards([], first=False)) is None

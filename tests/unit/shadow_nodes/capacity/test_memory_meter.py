@@ -7,7 +7,7 @@ import pytest
 from shadow_nodes.capacity import allocators
 from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.capacity.memory_meter import RESERVE_BYTES_MAX, MemoryMeter
-from shadow_nodes.core.memory_budget import MemoryRoom
+from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.limits import MIB
 
 TOTAL = 1024 * MIB
@@ -32,7 +32,7 @@ class World(MemoryLimits):
     def read(self) -> list[MemoryLimit]:
         return [MemoryLimit("test", self.total, self.free), MemoryLimit("machine", 1 << 40, 1 << 39)]
 
-    def measure(self, free: int, reusable: int = 0, contents: int = 0) -> MemoryRoom:
+    def measure(self, free: int, reusable: int = 0, contents: int = 0) -> MemoryBudget:
         self.free, self.reusable = free, reusable
         return self.meter.measure(contents)
 

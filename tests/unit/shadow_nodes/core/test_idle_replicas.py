@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.memory_budget import PLENTY, MemoryRoom
+from shadow_nodes.core.memory_budget import PLENTY, MemoryBudget
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.node_messages import Erase, Fence, Hello, Load
 from shadowq.protocol.versions import NEWEST, OLDEST
@@ -14,9 +14,9 @@ from tests.unit.shadow_nodes.core.test_disk_nearly_full import BODY, NOW, OTHER,
 
 @pytest.mark.parametrize(
     ("load", "memory"),
-    [(Load(), PLENTY), (Load(has_room=False), PLENTY), (Load(), MemoryRoom(scarce=True, release_bytes=1))],
+    [(Load(), PLENTY), (Load(has_room=False), PLENTY), (Load(), MemoryBudget(scarce=True, release_bytes=1))],
 )
-def test_a_second_of_a_node_costs_the_same_with_more_replicas(load: Load, memory: MemoryRoom) -> None:
+def test_a_second_of_a_node_costs_the_same_with_more_replicas(load: Load, memory: MemoryBudget) -> None:
     def cost(replicas: int) -> int:
         node = Node()
         node.core.receive(1, [Fence(shard_key(100 + number, 0), TOKEN) for number in range(replicas)], NOW)

@@ -15,7 +15,7 @@ from shadow_nodes.core import node as node_module
 from shadow_nodes.core import replica as replica_module
 from shadow_nodes.core.machine import Machine, machine, outbox, state
 from shadow_nodes.core.machine.backlog import message_table
-from shadow_nodes.core.memory_budget import UNWRITTEN_BYTES_MIN, MemoryRoom, needed_bytes
+from shadow_nodes.core.memory_budget import UNWRITTEN_BYTES_MIN, MemoryBudget, needed_bytes
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.storage import chunks, log_store
 from shadowq.now import Now
@@ -397,7 +397,7 @@ def test_a_checkpoint_waits_while_many_unconfirmed_results_have_long_statuses(no
 
 
 def test_entries_of_all_shards_that_wait_for_a_slow_disk_are_bounded(node: Node) -> None:
-    node.core.measured(Load(), MemoryRoom(spare_bytes=0))
+    node.core.measured(Load(), MemoryBudget(spare_bytes=0))
     shards = [shard_key(number, 0) for number in range(100, 141)]
     node.core.receive(1, [Fence(shard, TOKEN) for shard in shards], node.now)
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from shadow_nodes.core.machine.backlog.message_table import GARBAGE_FREED_PER_ENTRY_MAX
-from shadow_nodes.core.memory_budget import MemoryRoom, even_share, needed_bytes
+from shadow_nodes.core.memory_budget import MemoryBudget, even_share, needed_bytes
 from shadow_nodes.core.node import NodeCore
 from shadowq.protocol.commands import Purge, Receive
 from shadowq.protocol.limits import CONTENT_BYTES_MAX
 from shadowq.protocol.node_messages import Learn, Load, NoRoom
 from tests.unit.shadow_nodes.core.test_disk_nearly_full import BODY, NOW, OTHER, SHARD, TOKEN, Node
 
-SCARCE = MemoryRoom(scarce=True, release_bytes=1 << 40)
+SCARCE = MemoryBudget(scarce=True, release_bytes=1 << 40)
 SHORT_OF_MEMORY = Load(has_room=False, short_of="memory")
 
 
@@ -20,7 +20,7 @@ def contents(node: Node, shard: str = SHARD) -> int:
     return node.core.replicas[shard].machine.contents_bytes
 
 
-def settle(node: Node, load: Load, memory: MemoryRoom) -> None:
+def settle(node: Node, load: Load, memory: MemoryBudget) -> None:
     """Measures and writes until there is nothing more to write."""
     node.core.measured(load, memory)
     while node.write():
@@ -32,7 +32,7 @@ def test_contents_leave_the_memory_after_a_checkpoint_and_the_log_stays() -> Non
     node = Node()
     node.send(10)
     before = contents(node)
-    settle(node, Load(), MemoryRoom())
+    settle(node, Load(), MemoryBudget())
     assert contents(node) == before == 10 * len(BODY)
     settle(node, SHORT_OF_MEMORY, SCARCE)
     assert contents(node) == 0
@@ -47,7 +47,7 @@ def test_the_largest_shards_give_up_contents_first() -> None:
     node.send(4, OTHER)
     node.core.replicas[SHARD].make_checkpoint(trim_log=False)
     node.write()
-    node.core.measured(Load(), MemoryRoom(release_bytes=6 * len(BODY)))
+    node.core.measured(Load(), MemoryBudget(release_bytes=6 * len(BODY)))
     assert (contents(node), contents(node, OTHER)) == (6 * len(BODY), 4 * len(BODY))
 
 
@@ -71,7 +71,7 @@ def test_a_node_without_room_takes_no_new_replica_but_fills_those_that_it_has() 
     node = Node()
     node.send(2)
     node.core.take_sends()
-    node.core.measured(SHORT_OF_MEMORY, MemoryRoom(has_room=False))
+    node.core.measured(SHORT_OF_MEMORY, MemoryBudget(has_room=False))
     node.core.receive(1, [Learn(SHARD, TOKEN, "b"), Learn(OTHER, TOKEN, "b")], NOW)
     assert [message for _, message in node.core.take_sends()] == [NoRoom(OTHER, TOKEN)]
     assert [pull.shard for pull in node.core.copies.take_pulls()] == [SHARD]
@@ -84,7 +84,7 @@ def test_purged_messages_leave_the_memory_although_nobody_uses_the_queue() -> No
     node.do(Purge())
     table = node.core.replicas[SHARD].machine._state.table
     table._garbage.append(list(range(10 * GARBAGE_FREED_PER_ENTRY_MAX)))
-    node.core.measured(Load(), MemoryRoom())
+    node.core.measured(Load(), MemoryBudget())
     assert table.has_garbage
     node.core.measured(Load(), SCARCE)
     assert not table.has_garbage
@@ -92,7 +92,7 @@ def test_purged_messages_leave_the_memory_although_nobody_uses_the_queue() -> No
 
 def test_snapshots_share_the_memory_that_is_left() -> None:
     node = Node()
-    node.core.measured(Load(), MemoryRoom(spare_bytes=1_000))
+    node.core.measured(Load(), MemoryBudget(spare_bytes=1_000))
     assert node.core.room.reserve_memory(SHARD, 400)
     assert node.core.room.reserve_memory(SHARD, 700), "it replaces the shard's last reservation"
     assert not node.core.room.reserve_memory(OTHER, 400)

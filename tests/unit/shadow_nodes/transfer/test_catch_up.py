@@ -13,7 +13,7 @@ from aiohttp import web
 
 from shadow_nodes.capacity.copy_limits import REST_SECONDS_MIN, CopyRoom
 from shadow_nodes.capacity.disk_and_cpu_meter import DiskSpace
-from shadow_nodes.core.memory_budget import MemoryRoom
+from shadow_nodes.core.memory_budget import MemoryBudget
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, Store, StoreIdentity
 from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.database.sqlite import SqliteStore
@@ -305,8 +305,8 @@ async def test_a_snapshot_is_not_installed_if_it_does_not_fit_into_memory(
 ) -> None:
     store = DecidedStore()
     server = await start_node(store)
-    server.memory.measure = lambda contents_bytes: MemoryRoom(spare_bytes=100)
-    server.core.room.memory = MemoryRoom(spare_bytes=100)
+    server.memory.measure = lambda contents_bytes: MemoryBudget(spare_bytes=100)
+    server.core.room.memory = MemoryBudget(spare_bytes=100)
     manager = await connect(server)
     await manager.fence()
     await manager.send(Learn(SHARD, TOKEN, broken_source))

@@ -26,7 +26,7 @@ from distribution_manager.core.health.partition_detector import (
     CUT_OFF_AFTER_MS,
     DOUBT_AFTER_MS,
     RELAPSE_MS,
-    Reach,
+    PartitionDetector,
 )
 from distribution_manager.core.limits import SHARD_LOOK_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
@@ -47,7 +47,7 @@ class Map:
     def __init__(self, regions: str, sets: Mapping[str, int], staffed: str | None = None) -> None:
         self.directory = directory = Directory()
         self.env = Environment(ManagerProcess(manager="me", process_id=1), "a", directory, lambda: 1)
-        self.reach = Reach(self.env)
+        self.reach = PartitionDetector(self.env)
         self.shards: dict[str, ShardKey] = {}
         self.is_deaf = False
         for name in regions:

@@ -251,7 +251,7 @@ def test_a_shard_that_has_moved_needs_no_more_plans(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("case", ["alone", "among many", "its record is written late"])
 def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left(case: str) -> None:
-    """The keeper writes the record of a shard that is younger than the backup, with its first replica set."""
+    """The autoscaler writes the record of a shard that is younger than the backup, with its first replica set."""
     world = CrowdedWorld()
     for region in "abc":
         world.add_node(f"{region}2", region)
@@ -271,7 +271,7 @@ def test_a_restored_etcd_names_only_nodes_that_the_shard_has_left(case: str) -> 
         world.start(name)
     if case == "among many":
         for manager in world.managers.values():
-            manager.core._strays._found |= {f"{number:016x}/0": {"a2"} for number in range(1_000, 11_000)}
+            manager.core._orphans._found |= {f"{number:016x}/0": {"a2"} for number in range(1_000, 11_000)}
     world.run(1_000)
     if case == "its record is written late":
         world.put(shard_record_key(world.shards[0]), encode_record(first_record))

@@ -19,7 +19,7 @@ from distribution_manager.core.shard.membership_steps import (
     PromoteLearner,
     RemoveMember,
 )
-from shadow_nodes.core.memory_budget import MemoryRoom
+from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.node_messages import (
     Append,
@@ -368,7 +368,7 @@ def test_a_node_that_is_short_of_memory_does_not_hinder_a_repair() -> None:
     world = World(managers=2, spares="de", heal_after_ms=HEAL_AFTER_MS)
     world.ask(SEND)
     node = world.nodes["d"]
-    node.memory = MemoryRoom(has_room=False, spare_bytes=-1)
+    node.memory = MemoryBudget(has_room=False, spare_bytes=-1)
     node.measure()
     world.run(1_000)
     world.crash("c")

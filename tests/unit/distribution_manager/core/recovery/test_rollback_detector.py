@@ -152,7 +152,7 @@ def test_an_answer_that_was_late_is_no_step_back() -> None:
     world = World()
     send_for(world, 7_000)
     manager = world.managers["m1"]
-    old, asked_ms = manager.core.store_ages._known["b"], manager.now().monotonic_ms
+    old, asked_ms = manager.core.rollback_detector._known["b"], manager.now().monotonic_ms
     newer = StoreAgeRecord(incarnation=old.incarnation, age=old.age + 1, written_ms=old.written_ms)
     world.put(store_age_key("b"), encode_record(newer))
     late = Pong(asked_ms, old.written_ms + MINUTE_MS, Load(), old.age, old.written_ms)
@@ -403,7 +403,7 @@ def test_the_age_of_a_node_that_has_gone_again_is_told_to_others() -> None:
     world = World()
     send_for(world, 12_000)
     old = backup(world, "c")
-    ages, recorded = world.managers["m1"].core.store_ages._known, world.managers["m1"].core.directory.store_ages
+    ages, recorded = world.managers["m1"].core.rollback_detector._known, world.managers["m1"].core.directory.store_ages
     while ages["c"].age <= old.identity.age or ages["c"].age == recorded["c"][0].age:
         send(world, "more")
         world.run(100)

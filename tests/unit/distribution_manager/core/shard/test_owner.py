@@ -10,7 +10,7 @@ from distribution_manager.core.cluster.records import encode_record, meta_key, s
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import FIFO_EXPIRY_PACE_MS, TAKEN_WITHOUT_MEMORY_MAX
 from shadow_nodes.core.machine.backlog import window
-from shadow_nodes.core.memory_budget import MemoryRoom
+from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.commands import (
     Batch,
     Command,
@@ -111,7 +111,7 @@ def test_sends_are_refused_while_a_quorum_has_no_disk_space() -> None:
 
 def fill_memory(world: World) -> None:
     for node in world.nodes.values():
-        node.memory = MemoryRoom(has_room=False)
+        node.memory = MemoryBudget(has_room=False)
         node.measure()
     world.run(2 * HEARTBEAT_INTERVAL_MS)
 
