@@ -534,7 +534,7 @@ MUTATIONS = (
         f"{NODE}/replica.py",
         '                self.quarantined = f"apply of entry {number} raised {error!r}"\n'
         "                self._unapplied[number] = unapplied\n                return\n",
-        "                outcomes = [None for _ in tail.entry.operations]\n"
+        "                outcomes = [None for _ in unapplied.entry.operations]\n"
         "                self.machine.applied = self.log.at(number)\n",
         "failing",
     ),
