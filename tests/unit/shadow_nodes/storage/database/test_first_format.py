@@ -38,7 +38,7 @@ from shadow_nodes.core.store import Checkpoint, LogEntry, ShardWrite
 from shadow_nodes.protocol.commands import *
 from shadow_nodes.protocol.handles import message_id
 from shadow_nodes.protocol.messages import Token
-from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.sqlite import SqliteStore
 
 STEPS = 150
 
