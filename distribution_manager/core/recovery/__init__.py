@@ -1,1 +1,1 @@
-"""What is done when etcd or disks are back in an older state, and how nodes forget what was deleted."""
+"""Recovery from rollbacks of etcd or disks and from the loss of a quorum, and the cleanup of what was deleted."""
