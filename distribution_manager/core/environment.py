@@ -12,8 +12,8 @@ from collections.abc import Callable
 from math import inf
 
 from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, PeerClock, agreed_offset
-from distribution_manager.core.cluster.directory import Directory
 from distribution_manager.core.cluster.failure_detector import FailureDetector
+from distribution_manager.core.cluster.link_events import LinkEventLog
 from distribution_manager.core.cluster.manager_messages import ManagerMessage
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
@@ -22,13 +22,13 @@ from distribution_manager.core.commit_notices import CommitNotices
 from distribution_manager.core.events import Event, OwnerEvent
 from distribution_manager.core.idleness import Idleness
 from distribution_manager.core.limits import TIMEOUT_ROUND_TRIPS
-from distribution_manager.core.news import News
-from distribution_manager.core.recent_calls import RecentCalls
+from distribution_manager.core.metadata.etcd_cache import Directory
+from distribution_manager.core.resend_detector import ResendDetector
 from distribution_manager.core.timers import Timers
 from shadowq.now import Now
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Token, ToNode
-from shadowq.protocol.versions import OLDEST
 
 ConnectionId = int
 UNIX_TIME_KEPT_MS = 1_000
@@ -68,12 +68,12 @@ class Environment:
         self.directory = directory
         self.random_bits = random_bits
         self.now = Now(0, 0)
-        self.version = OLDEST
+        self.version = versions.OLDEST
         """The version at which the cluster works, as far as this manager knows: see upgrade.py."""
         self.links = FailureDetector()
-        self.news = News()
+        self.link_events = LinkEventLog()
         self.idleness = Idleness(directory, self.links)
-        self.sequenced_calls = RecentCalls()
+        self.sequenced_calls = ResendDetector()
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
         self.away_windows_bytes = 0
@@ -189,7 +189,9 @@ class Environment:
 
     def unix_ms(self) -> int:
         """Unix time as most clocks know it; in version 1, as this machine's clock does."""
-        return self.now.clock_ms if self.version == 1 else self.now.monotonic_ms + self.unix_offset_ms()
+        return (
+            self.now.clock_ms if self.version < versions.SHARD_TIME else self.now.monotonic_ms + self.unix_offset_ms()
+        )
 
     # --- etcd ------------------------------------------------------------------------------------------------------
 

@@ -16,17 +16,18 @@ from itertools import takewhile
 import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata, UnreadableValueError, queue_key, reservation_key
-from distribution_manager.core.cluster.shard_layout import places_by_shard
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import OutboxRead
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
-from distribution_manager.core.restored.unlisted_queues import UnlistedQueues
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.core.queue_config.shard_layout import places_by_shard
+from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard.leader import Leader
+from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Accept, Cause, OutboxMessage, Result, Settle, ShardKey, Summary
 
 
@@ -72,7 +73,7 @@ class _Delivery:
                 self._send(name, target, part)
             elif dropped:
                 self._confirm_absence(name, unlisted)
-            elif self._leader.version < 3:  # its log cannot have a new target
+            elif self._leader.version < versions.DEAD_LETTER_RETARGETING:  # its log cannot have a new target
                 if _may_return_unasked(part, self._source) and not self._env.directory.age_ms:
                     self._send(name, self._source, part)
             elif instead := _target_instead(part, self._source):

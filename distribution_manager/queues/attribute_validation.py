@@ -1,7 +1,7 @@
 """Which attributes a queue can have, and with which values. These are SQS's rules, with ShadowQ's own attributes.
 
-For a new attribute, begin with its meaning and its default, in core/cluster/queue_attributes.py. Then add its values
-here and, if nodes need it, a field to ``Settings`` in shadowq/protocol/commands.py.
+For a new attribute, begin with its meaning and its default, in core/queue_config/queue_attributes.py. Then add its
+values here and, if nodes need it, a field to ``Settings`` in shadowq/protocol/commands.py.
 
 Source: https://docs.aws.amazon.com/AWSSimpleQueueService/latest/APIReference/API_SetQueueAttributes.html
 """
@@ -16,10 +16,10 @@ import msgspec
 from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.policy import read_policy
 from distribution_manager.config import NAME_PATTERN
-from distribution_manager.core.cluster.queue_attributes import (
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     FAILBACK,
-    MESSAGE_BYTES_MAX,
     PREFERRED_PRIMARY_REGION,
     PROMOTION_ACK_LATENCY_MS,
     PROMOTION_CPU_PERCENT,
@@ -30,10 +30,15 @@ from distribution_manager.core.cluster.queue_attributes import (
     is_number,
     region_names,
 )
-from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX
-from distribution_manager.core.cluster.shard_layout import ACKNOWLEDGE, ON_FULL, SHARD_ATTRIBUTES, SHARD_NUMBERS, SIZES
-from distribution_manager.core.cluster.task_attributes import is_task_attribute
+from distribution_manager.core.queue_config.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.shard_layout import (
+    ACKNOWLEDGE,
+    ON_FULL,
+    SHARD_ATTRIBUTES,
+    SHARD_NUMBERS,
+    SIZES,
+)
+from distribution_manager.core.queue_config.task_attributes import is_task_attribute
 from distribution_manager.queues import task_attribute_validation
 from distribution_manager.queues.errors import (
     InvalidAttributeError,
@@ -41,8 +46,16 @@ from distribution_manager.queues.errors import (
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
-from distribution_manager.queues.texts import find_invalid_character, is_xml_text, utf8_length
+from distribution_manager.queues.text_validation import find_invalid_character, is_xml_text, utf8_length
 from shadowq.json_bounds import check_json_bounds
+from shadowq.protocol.limits import (
+    DELAY_SECONDS_MAX,
+    MESSAGE_BYTES_MAX,
+    RETENTION_SECONDS_MAX,
+    RETENTION_SECONDS_MIN,
+    VISIBILITY_SECONDS_MAX,
+    WAIT_SECONDS_MAX,
+)
 from shadowq.quoting import excerpt
 from shadowq.text_files import TextFileError, parse_json
 
@@ -58,17 +71,17 @@ RECEIVES_MAX = 1_000
 REGIONS_MAX = 20
 
 NUMBERS: dict[str, tuple[int, int]] = {
-    "DelaySeconds": (0, 900),
+    "DelaySeconds": (0, DELAY_SECONDS_MAX),
     "KmsDataKeyReusePeriodSeconds": (60, 86_400),
     "MaximumMessageSize": (1_024, MESSAGE_BYTES_MAX),
-    "MessageRetentionPeriod": (60, 1_209_600),
+    "MessageRetentionPeriod": (RETENTION_SECONDS_MIN, RETENTION_SECONDS_MAX),
     PROMOTION_ACK_LATENCY_MS: (0, 60_000),
     PROMOTION_CPU_PERCENT: (0, 99),
     PROMOTION_DISK_FREE_PERCENT: (0, 99),
     PROMOTION_MESSAGE_RATE: (0, 1_000_000),
-    "ReceiveMessageWaitTimeSeconds": (0, 20),
+    "ReceiveMessageWaitTimeSeconds": (0, WAIT_SECONDS_MAX),
     SHADOW_FACTOR: (0, SHADOW_FACTOR_MAX),
-    "VisibilityTimeout": (0, 43_200),
+    "VisibilityTimeout": (0, VISIBILITY_SECONDS_MAX),
     **SHARD_NUMBERS,
 }
 CHOICES: dict[str, tuple[str, ...]] = {

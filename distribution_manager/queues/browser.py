@@ -5,7 +5,7 @@ Managers remember nothing in between. So any manager can do the next step, and t
 The cursor goes through the shards one after the other. The first step of an act changes nothing: it notes in the
 cursor where each shard ends. So no repeated or late step reaches a message that has arrived since.
 Invariant: a step may be repeated. Each message is acted on once all the same: a copy by its key, which the target
-remembers for the job; a release likewise; the other acts by their nature (machine/tasks/repairing.py).
+remembers for the job; a release likewise; the other acts by their nature (machine/tasks/operator_repairs.py).
 """
 
 from __future__ import annotations
@@ -24,12 +24,13 @@ from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX, OUTBOX_PAUSE_MS
 from distribution_manager.core.manager import ManagerCore
-from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, UnavailableError
+from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import together
 from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
 from shadowq.protocol.commands import Act, Items, OutboxMessage, Refusal, Repair, encode
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
@@ -163,7 +164,7 @@ class MessageBrowser:
 
     async def _begin(self, queue: QueueMetadata, cursor: Cursor) -> tuple[dict[int, int], Step]:
         """Also returns the newest entry of each shard, by its number."""
-        if self._core.env.version == 1:
+        if self._core.env.version < versions.TASKS:
             raise InvalidMessageError(NEEDS_UPGRADE)
         summaries = await self._queues.summarize_all(queue)
         seqs = {number_of(shard): summary.seq for shard, summary in summaries.items()}
@@ -182,7 +183,7 @@ class MessageBrowser:
                 if status == HTTPStatus.OK:
                     page = decode_browsed(answer)
                     return replace(page, found=[replace(one, shard=asked.cursor.shard) for one in page.found])
-        raise UnavailableError(f"no replica of queue {queue.name} is reachable and up to date: see shadowq status")
+        raise QueueUnavailableError(f"no replica of queue {queue.name} is reachable and up to date: see shadowq status")
 
 
 def _next(cursor: Cursor, page: Browsed, shards: dict[int, int]) -> Cursor | None:

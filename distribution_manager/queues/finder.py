@@ -9,16 +9,12 @@ from typing import TypeVar
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import Principal
 from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.cluster.queue_attributes import redrive_policy
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.queues.errors import (
-    InvalidQueueNameError,
-    NoSuchQueueError,
-    UnavailableError,
-)
+from distribution_manager.queues.errors import InvalidQueueNameError, NoSuchQueueError, QueueUnavailableError
 from distribution_manager.queues.shards import ShardCalls
-from distribution_manager.queues.texts import is_queue_name
+from distribution_manager.queues.text_validation import is_queue_name
 
 LOOK_UPS_PER_SECOND_MAX = 200
 """How often a name that this manager's copy of etcd lacks is looked up there. Beyond that, a current copy decides."""
@@ -36,12 +32,12 @@ class QueueFinder(ShardCalls):
     def check_ready(self) -> None:
         """To be called before a request is authenticated.
 
-        Raises UnavailableError unless this manager knows which queues and access keys there are.
+        Raises QueueUnavailableError unless this manager knows which queues and access keys there are.
         """
         if not self._directory.synchronized:
-            raise UnavailableError("This manager has not read etcd yet; retry the request.")
+            raise QueueUnavailableError("This manager has not read etcd yet; retry the request.")
         if self._driver.core.reach.refuses_all:
-            raise UnavailableError(self._driver.core.recoveries.outdated_etcd)
+            raise QueueUnavailableError(self._driver.core.recoveries.outdated_etcd)
 
     def open_known_queue(
         self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
@@ -84,6 +80,13 @@ class QueueFinder(ShardCalls):
         queue = self._directory.queue(name)
         return await self._look_up_queue(name) if queue is None and is_queue_name(name) else queue
 
+    async def existing_queue(self, name: str) -> QueueMetadata:
+        """Like ``find_queue``, but raises NoSuchQueueError."""
+        queue = await self.find_queue(name)
+        if queue is None:
+            raise NoSuchQueueError(name)
+        return queue
+
     async def _look_up_queue(self, name: str) -> QueueMetadata | None:
         """For a name that this manager's copy of etcd lacks: another manager may just have created the queue."""
         second = int(time.monotonic())
@@ -92,7 +95,7 @@ class QueueFinder(ShardCalls):
         self._look_ups += 1
         if self._look_ups > LOOK_UPS_PER_SECOND_MAX:
             if self._directory.age_ms:
-                raise UnavailableError("This manager does not know the queue, and cannot reach etcd.")
+                raise QueueUnavailableError("This manager does not know the queue, and cannot reach etcd.")
             return self._directory.queue(name)
         return await self.read_queue(name)
 

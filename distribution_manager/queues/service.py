@@ -16,9 +16,14 @@ from uuid import UUID
 
 from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.principals import Principal
-from distribution_manager.core.cluster import done_calls, queue_transactions, redrive_tasks
-from distribution_manager.core.cluster.done_calls import DoneAlreadyError
-from distribution_manager.core.cluster.queue_attributes import (
+from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
+from distribution_manager.core.cluster.transactions import Remove, Transaction
+from distribution_manager.core.metadata import idempotent_changes, queue_transactions, redrive_tasks
+from distribution_manager.core.metadata.idempotent_changes import DoneAlreadyError
+from distribution_manager.core.metadata.redrive_tasks import RedriveTask
+from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
+from distribution_manager.core.placement.queue_preferences import preferences_of
+from distribution_manager.core.queue_config.queue_attributes import (
     ALLOWED_REGIONS,
     SHADOW_FACTOR,
     TAGS,
@@ -27,16 +32,8 @@ from distribution_manager.core.cluster.queue_attributes import (
     region_names,
     settings_of,
 )
-from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
-from distribution_manager.core.cluster.redrive_tasks import RedriveTask
-from distribution_manager.core.cluster.schedules import schedules_of
-from distribution_manager.core.cluster.shard_layout import (
-    SHARD_ATTRIBUTES,
-    conflict,
-)
-from distribution_manager.core.cluster.transactions import Remove, Transaction
-from distribution_manager.core.placement.placement import NotEnoughRegionsError, Placement, placements
-from distribution_manager.core.placement.queue_preferences import preferences_of
+from distribution_manager.core.queue_config.schedules import schedules_of
+from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, conflict
 from distribution_manager.queues.attribute_validation import (
     check_attributes,
     check_changed_placement,
@@ -51,31 +48,23 @@ from distribution_manager.queues.errors import (
     NoQuorumError,
     NoSuchQueueError,
     NoSuchRedriveError,
-    UnavailableError,
+    QueueUnavailableError,
 )
-from distribution_manager.queues.invocations import NO_INVOCATION, Invocation
+from distribution_manager.queues.etcd_procedures import Procedure
 from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCalls
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
-from distribution_manager.queues.procedures import Procedure
 from distribution_manager.queues.record_limits import check_growth
+from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
 from distribution_manager.queues.shards import together
-from distribution_manager.queues.tags import (
-    attributes_in,
-    attributes_without,
-    check_tags,
-    is_own_tag,
-)
+from distribution_manager.queues.tags import attributes_in, attributes_without, check_tags, is_own_tag
 from distribution_manager.queues.task_checks import Asker
-from distribution_manager.queues.texts import is_queue_name
-from shadowq.protocol.commands import (
-    FIRST_ATTEMPT,
-    Configure,
-    Seal,
-)
+from distribution_manager.queues.text_validation import is_queue_name
+from shadowq.protocol import versions
+from shadowq.protocol.commands import FIRST_ATTEMPT, Configure, Seal
 
 
 class QueueService(MessageCalls):
-    """Every method that talks to a queue raises UnavailableError, and NoSuchQueueError if the queue is gone.
+    """Every method that talks to a queue raises QueueUnavailableError, and NoSuchQueueError if the queue is gone.
 
     Any method may raise UnreadableValueError: etcd has a value that this release cannot read.
     """
@@ -118,7 +107,7 @@ class QueueService(MessageCalls):
             created_ms=now_ms,
             modified_ms=now_ms,
             shadow_factor=factor,
-            shadow_factor_grows=shadow_factor is None and self._core.env.version > 1,
+            shadow_factor_grows=shadow_factor is None and self._core.env.version >= versions.GROWING_SHADOW_FACTOR,
         )
         check_growth(None, wanted)
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
@@ -132,7 +121,7 @@ class QueueService(MessageCalls):
             raise InvalidAttributeError("", reason)
         try:
             created = await self._etcd.run(
-                lambda: done_calls.once(
+                lambda: idempotent_changes.once(
                     self._recorded(invocation),
                     queue_transactions.create_queue(
                         wanted, best.replicas, owner, attempt, shadow_factor, others=others
@@ -146,7 +135,7 @@ class QueueService(MessageCalls):
         except queue_transactions.AttributesDifferError:
             found = await self.read_queue(name)
             if found is not None and found.version < await self._logged_version(found):
-                raise UnavailableError(queue_transactions.FORMER_RECORD.format(name)) from None
+                raise QueueUnavailableError(queue_transactions.FORMER_RECORD.format(name)) from None
             raise
         if created.record is None:
             await self._record_unchanged(invocation)
@@ -159,12 +148,12 @@ class QueueService(MessageCalls):
     async def is_done(self, invocation: Invocation) -> bool:
         """Whether another attempt of this call has created, changed or deleted its queue."""
         call = self._recorded(invocation)
-        return bool(call) and await self._etcd.run(lambda: done_calls.is_done(call))
+        return bool(call) and await self._etcd.run(lambda: idempotent_changes.is_done(call))
 
     async def _record_unchanged(self, invocation: Invocation) -> None:
         """A first attempt has left no other behind. So programs that declare their queues cost no write."""
         if (call := self._recorded(invocation)) and invocation[1] != FIRST_ATTEMPT:
-            await self._etcd.run(lambda: done_calls.record(call))
+            await self._etcd.run(lambda: idempotent_changes.record(call))
 
     def check_may_tag(self, name: str, queue: QueueMetadata | None, keys: Iterable[str], asker: Asker | None) -> None:
         """ShadowQ's own tags set attributes, and need the permission for that. Raises AccessDeniedError."""
@@ -173,7 +162,7 @@ class QueueService(MessageCalls):
 
     def _check_upgraded_for(self, attributes: Mapping[str, str | None]) -> None:
         for name in SHARD_ATTRIBUTES:
-            if attributes.get(name) and self._core.env.version == 1:
+            if attributes.get(name) and self._core.env.version < versions.SHARDED_QUEUES:
                 raise InvalidAttributeError(name, NEEDS_UPGRADE)
 
     def _check_policy(self, name: str, policy: str | None) -> None:
@@ -187,7 +176,7 @@ class QueueService(MessageCalls):
             raise InvalidAttributeError("Policy", str(error)) from None
 
     def first_placement(self, queue: QueueMetadata) -> Placement:
-        """Where the replicas of a new queue go. Raises UnavailableError if there are too few regions."""
+        """Where the replicas of a new queue go. Raises QueueUnavailableError if there are too few regions."""
         try:
             return placements(
                 self._core.topology.sites(),
@@ -197,7 +186,7 @@ class QueueService(MessageCalls):
                 preferences=preferences_of(queue),
             )[0]
         except NotEnoughRegionsError as error:
-            raise UnavailableError(str(error)) from error
+            raise QueueUnavailableError(str(error)) from error
 
     async def change_queue(
         self,
@@ -240,7 +229,11 @@ class QueueService(MessageCalls):
         await self._check_dead_letter_queue(queue.name, given.get("RedrivePolicy", ""))
         if given.keys() & TAGS.values():
             check_changed_placement(queue, given, self.regions())
-        grows = self._core.env.version > 1 and SHADOW_FACTOR in changes and changes[SHADOW_FACTOR] is None
+        grows = (
+            self._core.env.version >= versions.GROWING_SHADOW_FACTOR
+            and SHADOW_FACTOR in changes
+            and changes[SHADOW_FACTOR] is None
+        )
         factor = changes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if factor is None else int(factor)
         now_ms = self._driver.now().clock_ms
@@ -266,7 +259,7 @@ class QueueService(MessageCalls):
             )
 
         try:
-            after = await self._etcd.run(lambda: done_calls.once(self._recorded(invocation), change()))
+            after = await self._etcd.run(lambda: idempotent_changes.once(self._recorded(invocation), change()))
         except DoneAlreadyError:  # that attempt may not have reached the shards
             after = await self._read_again(queue)
         if changes or factor is not None:
@@ -278,7 +271,7 @@ class QueueService(MessageCalls):
 
         The question also gives the queue an owner, which then puts the newest record back.
         """
-        if self._core.env.version == 1:
+        if self._core.env.version < versions.LOGGED_QUEUE_RECORDS:
             return 0  # logs lack the record, so nobody could put it back
         return (await self.summarize(queue, queue.home)).settings_version
 
@@ -310,7 +303,7 @@ class QueueService(MessageCalls):
         one, it serves until it hears from etcd.
         """
         if outdated := self._core.recoveries.outdated_etcd:
-            raise UnavailableError(outdated)
+            raise QueueUnavailableError(outdated)
         for shard in queue.shard_keys:
             self._directory.check(shard_record_key(shard))  # begin no deletion that cannot be finished
         if await self._bind(queue, invocation):
@@ -326,7 +319,7 @@ class QueueService(MessageCalls):
         def delete() -> Procedure[None]:
             nonlocal attempts
             attempts += 1
-            return done_calls.once(self._recorded(invocation), queue_transactions.delete_queue(queue, now_ms))
+            return idempotent_changes.once(self._recorded(invocation), queue_transactions.delete_queue(queue, now_ms))
 
         try:
             with suppress(DoneAlreadyError):

@@ -14,12 +14,10 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from shadow_nodes.core.census import Census
-from shadow_nodes.core.copies import Copies, SnapshotLoad
-from shadow_nodes.core.losses import Losses
+from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
-from shadow_nodes.core.memory_room import PLENTY, MemoryRoom
+from shadow_nodes.core.memory_budget import PLENTY, MemoryBudget
 from shadow_nodes.core.pending import (
     SMALL_RESULTS_BYTES_MAX,
     TURN_OUTBOX_BYTES_MAX,
@@ -29,11 +27,14 @@ from shadow_nodes.core.pending import (
     Pending,
 )
 from shadow_nodes.core.replica import EntryResults, Replica
+from shadow_nodes.core.replica_catch_up import Copies, SnapshotLoad
+from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.response_size import result_bytes
-from shadow_nodes.core.room_keeper import RoomKeeper
-from shadow_nodes.core.store_aging import StoreAging
+from shadow_nodes.core.space_reclaimer import SpaceReclaimer
+from shadow_nodes.core.store_generation import StoreGeneration
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
 from shadowq.now import Now
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey, weight_bytes
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, NO_PROGRESS_MS, RESULTS_BYTES_MAX, TROUBLED_SHARDS_MAX
@@ -79,7 +80,6 @@ from shadowq.protocol.node_messages import (
     Welcome,
 )
 from shadowq.protocol.recovery import Recovery
-from shadowq.protocol.versions import NEWEST, OLDEST, check_peer
 
 SHARDS_LISTED_PER_TICK = 500
 """A page of the answer to ListShards: a millisecond's work for the node, and two for the manager."""
@@ -119,14 +119,14 @@ class NodeCore:
         """The disk is full, and a batch waits to be written. Until then, messages that need another write are
         refused."""
         self.store = store
-        self._aging = StoreAging(store.identity)
+        self._aging = StoreGeneration(store.identity)
         self.replicas: dict[ShardKey, Replica] = {}
         self._pending = Pending()
         self._links = ManagerLinks(self._pending)
         self.copies = Copies(self.replicas, self._pending, self._links)
-        self.census = Census(self._pending)
+        self.census = ReplicaStats(self._pending)
         self.losses = Losses(config.node)
-        self.room = RoomKeeper(self.replicas, self._pending, self.census)
+        self.room = SpaceReclaimer(self.replicas, self._pending, self.census)
         self._to_list: dict[LinkId, list[ShardKey]] = {}
         """For each ListShards that is being answered: the shards of its further pages."""
         self._outbox_reads: dict[tuple[LinkId, ShardKey], Ask] = {}
@@ -143,7 +143,7 @@ class NodeCore:
 
     def connected(self, link: LinkId, hello: Hello, now: Now) -> None:
         """A manager has sent Hello. Raises ProtocolError if the link must be closed."""
-        check_peer(f"manager {hello.manager}", hello.version, hello.newest, self.shards_version)
+        versions.check_peer(f"manager {hello.manager}", hello.version, hello.newest, self.shards_version)
         if hello.cluster != self.config.cluster:
             raise ProtocolError(f"manager {hello.manager} is of cluster {hello.cluster}, not {self.config.cluster}")
         self._links.connected(link, hello, self._welcome(now.clock_ms), now)
@@ -155,14 +155,14 @@ class NodeCore:
     def _welcome(self, clock_ms: int) -> Welcome:
         config, identity = self.config, self._aging.identity
         return Welcome(
-            OLDEST,
+            versions.OLDEST,
             config.cluster,
             config.node,
             config.region,
             identity.incarnation,
             clock_ms,
             config.release,
-            NEWEST,
+            versions.NEWEST,
             self.shards_version,
             identity.age,
             identity.written_ms,
@@ -178,7 +178,7 @@ class NodeCore:
 
     def tick(self, now: Now) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""
-        if self._aging.has_begun or self.shards_version > 1:
+        if self._aging.has_begun or self.shards_version >= versions.STORE_GENERATIONS:
             self._aging.tick(now)
         self._clock_ms = now.clock_ms
         if self._writing_ms is not None:
@@ -276,7 +276,7 @@ class NodeCore:
             return  # a snapshot is about to replace its log: the new owner will ask again
         self._links.check_version(link, replica.machine.version)  # the link may be older than the shard's version
         answer = replica.fence(message, self._aging.incarnation, now)
-        if replica.promised == message.token and replica.machine.version > 2:
+        if replica.promised == message.token and replica.machine.version >= versions.CLAIMS:
             replica.holder = message.token, self._links.process(link)
         self._pending.changed(replica)
         self._pending.after_write.append((link, answer))
@@ -367,7 +367,11 @@ class NodeCore:
     def _list_sources(self, link: LinkId, message: ListSources, now: Now) -> None:
         """The last page comes first. So sources that are forgotten meanwhile shift no page that is still to come."""
         replica = self.replicas.get(message.shard)
-        if replica is not None and replica.machine.version > 1 and (sources := replica.machine.sources):
+        if (
+            replica is not None
+            and replica.machine.version >= versions.EXPIRING_SOURCES
+            and (sources := replica.machine.sources)
+        ):
             end = len(sources) if message.left is None else max(0, min(message.left, len(sources)))
             left = max(0, end - SOURCES_PER_PAGE)
             page = list(islice(sources.items(), left, end))
@@ -452,7 +456,7 @@ class NodeCore:
         replica = self.replicas.get(shard)
         return None if replica is None or replica.installing else replica.read_page(after_seq, since_ms)
 
-    def measured(self, load: Load, memory: MemoryRoom = PLENTY) -> None:
+    def measured(self, load: Load, memory: MemoryBudget = PLENTY) -> None:
         """Takes over the node's latest load. Call it about once a second."""
         self.room.measured(load, memory)
 

@@ -56,47 +56,47 @@ MUTATIONS = (
     ),
     Mutation(
         "a new FIFO message overtakes the tail",
-        f"{NODE}/machine/window.py",
+        f"{NODE}/machine/backlog/window.py",
         "full = state.tail.count or len(table.messages) >= FIFO",
         "full = len(table.messages) >= FIFO",
         "deep",
     ),
     Mutation(
         "a message that comes from the tail gets no row",
-        f"{NODE}/machine/message_table.py",
+        f"{NODE}/machine/backlog/message_table.py",
         "            self.changed.add(key)\n",
         "",
         "deep",
     ),
     Mutation(
         "a changed page leaves the memory",
-        f"{NODE}/machine/paged_queue.py",
+        f"{NODE}/machine/backlog/paged_queue.py",
         "self.next // PAGE_MESSAGES, *self._changed}",
         "}",
         "deep",
     ),
     Mutation(
         "FIFO delete with an old receipt",
-        f"{NODE}/machine/receipt_handles.py",
+        f"{NODE}/machine/commands/delete_and_visibility.py",
         "current = number == delivery.number and delivery.until_ms > now_ms",
         "current = True",
     ),
     Mutation(
         "change of visibility with an old receipt",
-        f"{NODE}/machine/receipt_handles.py",
+        f"{NODE}/machine/commands/delete_and_visibility.py",
         "if until_ms <= max(delivery.until_ms, now_ms):",
         "if max(until_ms, delivery.until_ms) <= now_ms:",
     ),
     Mutation(
         "deduplication window lost when a checkpoint is loaded",
-        f"{NODE}/machine/checkpoint.py",
+        f"{NODE}/machine/checkpoints/checkpoint.py",
         "        state.duplicates.load(_decode_duplicate(value), state.now_ms)\n",
         "        pass\n",
     ),
     Mutation(
         "session results lost when a checkpoint is loaded",
-        f"{NODE}/machine/checkpoint.py",
-        "        session.keep(counter, kept_results.load(state, result))\n",
+        f"{NODE}/machine/checkpoints/checkpoint.py",
+        "        session.keep(counter, session_results.load(state, result))\n",
         "        pass\n",
     ),
     Mutation(
@@ -175,13 +175,13 @@ MUTATIONS = (
     ),
     Mutation(
         "messages expire too early",
-        f"{NODE}/machine/maintenance.py",
+        f"{NODE}/machine/retention.py",
         "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
         "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
     ),
     Mutation(
         "messages expire a second too late",
-        f"{MANAGER}/cluster/queue_attributes.py",
+        f"{MANAGER}/queue_config/queue_attributes.py",
         'retention_ms=int(attributes["MessageRetentionPeriod"]) * 1000,',
         'retention_ms=int(attributes["MessageRetentionPeriod"]) * 1000 + 1000,',
         "locks",
@@ -257,7 +257,7 @@ MUTATIONS = (
     ),
     Mutation(
         "outbox messages are accepted twice",
-        f"{NODE}/machine/sending.py",
+        f"{NODE}/machine/commands/sending.py",
         "        if message.number <= last:\n",
         "        if message.number <= 0:\n",
     ),
@@ -283,7 +283,7 @@ MUTATIONS = (
     Mutation(
         "a takeover makes up for the time that clocks have lost",
         f"{MANAGER}/shard/shard_time.py",
-        " if self._env.version > 1 and answer.time_ms else 0",
+        " if self._env.version >= versions.SHARD_TIME and answer.time_ms else 0",
         " if False else 0",
         "time",
     ),
@@ -298,7 +298,7 @@ MUTATIONS = (
     Mutation(
         "Unix clocks outvote replicas that agree",
         f"{MANAGER}/shard/shard_time.py",
-        "(self._env.version == 1 or not views or not self.clocks_agree())",
+        "self._env.version < versions.SHARD_TIME or not views or not self.clocks_agree()",
         "True",
         "time",
     ),
@@ -311,14 +311,14 @@ MUTATIONS = (
     ),
     Mutation(
         "a store that was set back keeps its vote",
-        f"{MANAGER}/restored/store_ages.py",
+        f"{MANAGER}/recovery/rollback_detector.py",
         "    return own.age < known.age or own.written_ms < known.written_ms\n",
         "    return False\n",
         "backups",
     ),
     Mutation(
         "a replica goes over to new rules when it restarts",
-        f"{NODE}/machine/checkpoint.py",
+        f"{NODE}/machine/checkpoints/checkpoint.py",
         "    state.version = row.version\n",
         "    state.version = 2\n",
     ),
@@ -417,7 +417,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a restart forgets the replica set",
-        f"{NODE}/machine/checkpoint.py",
+        f"{NODE}/machine/checkpoints/checkpoint.py",
         "    state.replica_set = row.replica_set\n",
         "",
         "restores",
@@ -445,7 +445,7 @@ MUTATIONS = (
     ),
     Mutation(
         "former replicas are not asked to retire",
-        f"{MANAGER}/shard/retirement.py",
+        f"{MANAGER}/shard/replica_removal.py",
         "            self._env.send(node, Retire(self._shard, record.token))\n",
         "",
         "healing",
@@ -483,7 +483,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a copy goes on after its node has retired",
-        f"{NODE}/copies.py",
+        f"{NODE}/replica_catch_up.py",
         "        return request if request is not None and request.copy_number == pull.copy_number else None\n",
         "        return request\n",
         "relearn",
@@ -504,7 +504,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a FIFO group goes on while one of its messages is in flight",
-        f"{NODE}/machine/fifo.py",
+        f"{NODE}/machine/ordering/fifo.py",
         "            while at < len(items) and items[at].delivery is GONE:\n",
         "            while at < len(items) and (items[at].delivery is GONE or items[at].delivery.until_ms > now_ms):\n",
     ),
@@ -517,14 +517,14 @@ MUTATIONS = (
     ),
     Mutation(
         "a node that was short of memory never has room again",
-        "shadow_nodes/memory_meter.py",
+        "shadow_nodes/capacity/memory_meter.py",
         "        self._has_room = free_bytes >= reserve_bytes * (1 if self._has_room else ROOM_FACTOR)\n",
         "        self._has_room = self._has_room and free_bytes >= reserve_bytes\n",
         "memory",
     ),
     Mutation(
         "managers forget who owns a shard when its record cannot be read",
-        f"{MANAGER}/cluster/directory.py",
+        f"{MANAGER}/metadata/etcd_cache.py",
         '            if prefix == "shards":\n                self._hints[name] = (0, self.epoch_and_owner(name)[1])\n',
         "",
         "values",
@@ -534,7 +534,7 @@ MUTATIONS = (
         f"{NODE}/replica.py",
         '                self.quarantined = f"apply of entry {number} raised {error!r}"\n'
         "                self._unapplied[number] = unapplied\n                return\n",
-        "                outcomes = [None for _ in tail.entry.operations]\n"
+        "                outcomes = [None for _ in unapplied.entry.operations]\n"
         "                self.machine.applied = self.log.at(number)\n",
         "failing",
     ),
@@ -547,13 +547,13 @@ MUTATIONS = (
     ),
     Mutation(
         "a snapshot forgets the outbox",
-        f"{NODE}/machine/checkpoint.py",
+        f"{NODE}/machine/checkpoints/checkpoint.py",
         "        state.outbox.put(_decode_outbox_message(value), state.settings.fifo)\n",
         "        pass\n",
     ),
     Mutation(
         "files: a torn commit counts",
-        f"{STORAGE}/segments.py",
+        f"{STORAGE}/log/segments.py",
         "check_data=segment is self._newest",
         "check_data=False",
         "files",
@@ -588,14 +588,14 @@ MUTATIONS = (
     *FLOW_MUTATIONS,
     Mutation(
         "mixed-tasks: a full shard evicts tasks in flight",
-        f"{NODE}/machine/size.py",
+        f"{NODE}/machine/size_limits.py",
         "if isinstance(message, Task) and message.phase is Phase.IN_FLIGHT:",
         "if False:",
         "mixed-tasks",
     ),
     Mutation(
         "mixed-tasks: an evicted task is dropped",
-        f"{NODE}/machine/size.py",
+        f"{NODE}/machine/size_limits.py",
         "Action.DEAD_LETTER, Phase.DROPPED",
         "Action.DROP, Phase.DROPPED",
         "mixed-tasks",

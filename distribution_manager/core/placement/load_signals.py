@@ -78,7 +78,7 @@ class SignalTiming(msgspec.Struct, frozen=True):
         return DAY_MS // self.window_ms if DAY_MS // self.window_ms <= PERIOD_MAX else 0
 
 
-class Outlook:
+class LoadForecast:
     """The forecast of one value. ``look`` may be called at any time; the forecast learns one value per window."""
 
     def __init__(self, timing: SignalTiming, now_ms: int, network: Network | None = None) -> None:
@@ -115,11 +115,6 @@ class SignalReading(msgspec.Struct, frozen=True):
     forecast: float
     threshold: float
     over_ms: int
-
-    @property
-    def foreseen(self) -> bool:
-        """Whether only the forecast is over the threshold."""
-        return self.value < self.threshold
 
     def __str__(self) -> str:
         ahead = f", {self.forecast:.4g} ahead" if self.forecast else ""

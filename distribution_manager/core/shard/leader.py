@@ -3,7 +3,7 @@
 Model: it begins with the log that the takeover chose, and an opening entry of its own epoch. When that is committed and
 applied, the owner serves. Each request waits in one of four parts: WaitingReceives, Sequencer, Results or ReadIndex.
 These parts do the work; this file connects them.
-Invariant: nothing is answered before a quorum holds it under this epoch. The one exception is in early_acks.py.
+Invariant: nothing is answered before a quorum holds it under this epoch. The one exception is in async_acks.py.
 Whatever waits here has a flush or an alarm ahead of it: the simulation checks that.
 """
 
@@ -13,10 +13,8 @@ from collections.abc import Callable
 from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.queue_attributes import settings_of
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
-from distribution_manager.core.cluster.shard_layout import record_for_log
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import (
@@ -38,9 +36,11 @@ from distribution_manager.core.limits import (
     SUMMARY_MESSAGES_MIN,
     TAKEOVER_RETRY_MS,
 )
+from distribution_manager.core.queue_config.queue_attributes import settings_of
+from distribution_manager.core.queue_config.shard_layout import record_for_log
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard.ack_latency import AckLatencies
-from distribution_manager.core.shard.early_acks import EarlyAcks
+from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
 from distribution_manager.core.shard.membership import Deposed, Membership, RecordChange
 from distribution_manager.core.shard.membership_steps import MembershipStep
@@ -54,6 +54,7 @@ from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
 from distribution_manager.core.shard.watchers import Watchers
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     ANSWERED_BY_COMMIT,
     NO_QUEUE_RECORD,
@@ -146,7 +147,7 @@ class Leader:
             self._env.me.manager, cause, record.primary, nodes, record.version, replica_set=self.membership.to_log()
         )
         sequencer.add(opening)
-        if self._version > 1:  # release 0.1 does not know this command
+        if self._version >= versions.LOGGED_UPGRADES:
             sequencer.add(Upgrade(self._version))
         if not self.queue_record_is_outdated:
             sequencer.add(Configure(self._settings, self._queue_to_log(metadata)))
@@ -252,14 +253,14 @@ class Leader:
     def queue_record_is_outdated(self) -> bool:
         """Whether the log has a newer record of the queue than this manager knows. It is then not used.
 
-        This manager may hear of it late; or etcd was restored from a backup (restored/queue_records.py).
+        This manager may hear of it late; or etcd was restored from a backup (recovery/stale_queue_records.py).
         """
         metadata = self._env.directory.metadata(self.shard)
         return metadata is not None and metadata.version < self._logged_queue_version
 
     def _queue_to_log(self, metadata: QueueMetadata) -> QueueRecord:
-        """The queue's record, if the log may lack it: a restored etcd may lose it (restored/unlisted_queues.py)."""
-        if self._version == 1 or metadata.version <= self._logged_queue_version:
+        """The queue's record, if the log may lack it: a restored etcd may lose it (recovery/unlisted_queues.py)."""
+        if self._version < versions.LOGGED_QUEUE_RECORDS or metadata.version <= self._logged_queue_version:
             return NO_QUEUE_RECORD
         self._logged_queue_version = metadata.version
         return record_for_log(metadata, self.shard)
@@ -276,7 +277,7 @@ class Leader:
     @property
     def unix_ms(self) -> int:
         """Unix time, as the shard's log has it; 0 in version 1, whose clocks are not set."""
-        return 0 if self._version == 1 else self._sequencer.now_ms() + self.unix_offset_ms
+        return 0 if self._version < versions.SHARD_TIME else self._sequencer.now_ms() + self.unix_offset_ms
 
     @property
     def outbox_accepted(self) -> dict[str, tuple[int, list[Cause]]]:
@@ -368,7 +369,7 @@ class Leader:
     def _fenced(self, node: str, message: Fenced) -> None:
         replication = self.replication
         if replication.has_forgotten(node, message):
-            if message.last == LOG_START or self._env.version == 1:
+            if message.last == LOG_START or self._env.version < versions.STORE_GENERATIONS:
                 self.deposed = True
             else:  # another owner would count its vote, and we may be the only one who knows
                 self._env.report(ReplicaForgot(self.shard, node))
@@ -485,7 +486,7 @@ class Leader:
         if self._sequencer.early_acks is not None:
             self._sequencer.early_acks.summary = self._receives.summary or summary
         elif summary.acknowledges_first:
-            self._sequencer.early_acks = EarlyAcks(self._env, self.replication, summary)
+            self._sequencer.early_acks = AsyncAcks(self._env, self.replication, summary)
         if not self.serving and summary.seq >= self.replication.commit_seq > 0:
             self.serving = True
             self._inherit_fences(node, summary)
@@ -500,7 +501,8 @@ class Leader:
 
     def _inherit_fences(self, node: str, summary: Summary) -> None:
         """The node has applied the opening entry. If it does not answer, sends are slower until its fences end."""
-        if not summary.has_bars and self._env.version != 3:  # a node of release 0.3 may not say so
+        may_not_say = versions.CLIENT_RETRIES <= self._env.version < versions.CALLS_RUN_ONCE  # a node of release 0.3
+        if not summary.has_bars and not may_not_say:
             self._sequencer.fences.inherit(())
         else:
             self._env.send(node, Ask(self.shard, self.token, [], wants_fences=True))

@@ -26,10 +26,11 @@ from distribution_manager.core.limits import (
     SWEEP_INTERVAL_MS,
 )
 from distribution_manager.core.routing.request import Request
+from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.attempt_fences import AttemptFences
-from distribution_manager.core.shard.early_acks import EarlyAcks
 from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication import Replication
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Accept,
     Bars,
@@ -74,7 +75,7 @@ class Sequencer:
         """The queue is being deleted: a Seal is in the log, or about to be."""
         self.clock_offset_ms = 0
         """The shard's time is the monotonic clock plus this."""
-        self.early_acks: EarlyAcks | None = None
+        self.early_acks: AsyncAcks | None = None
         """None unless the queue is, or has been, asynchronous."""
         self.fences = AttemptFences(env)
         self.offered_until_ms = 0
@@ -229,7 +230,7 @@ class Sequencer:
         """Makes one entry of these requests and of the owner's own commands."""
         now_ms = self._env.now.monotonic_ms
         self._time_ms = max(self._time_ms, now_ms + self.clock_offset_ms)
-        if self._env.version > 1:
+        if self._env.version >= versions.SHARD_TIME:
             self._follow_unix_time()
         seq = replication.last.seq + 1
         indices: dict[int, int] = {}
@@ -286,7 +287,7 @@ class Sequencer:
         self._sequenced_ms = now_ms
         return seq, commands
 
-    def _first_node(self, early_acks: EarlyAcks, seq: int, requests: list[Request], operations: list[Operation]) -> str:
+    def _first_node(self, early_acks: AsyncAcks, seq: int, requests: list[Request], operations: list[Operation]) -> str:
         now_ms = self._env.now.monotonic_ms
         lag_ms = now_ms - self._under_way[0].since_ms if self._under_way else 0
         paused = now_ms < max(self.offered_until_ms, self._env.leaving_until_ms)
@@ -294,7 +295,7 @@ class Sequencer:
 
     def _unix_ms(self) -> int:
         """Unix time, as most clocks of the cluster know it; in version 1, as the shard's own clock does."""
-        return self.now_ms() if self._env.version == 1 else self._env.unix_ms()
+        return self.now_ms() if self._env.version < versions.SHARD_TIME else self._env.unix_ms()
 
     @property
     def unix_time_was_set(self) -> bool:
@@ -304,7 +305,7 @@ class Sequencer:
         say what Unix time is, though nobody uses the queue.
         """
         offset_ms = self._env.unix_ms() - self.now_ms()
-        return self._env.version > 1 and abs(offset_ms - self.unix_offset_ms) > CLOCK_SKEW_MAX_MS
+        return self._env.version >= versions.SHARD_TIME and abs(offset_ms - self.unix_offset_ms) > CLOCK_SKEW_MAX_MS
 
     def _follow_unix_time(self) -> None:
         """Small differences are left as they are: otherwise a message's time would change from receive to receive."""

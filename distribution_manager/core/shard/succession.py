@@ -11,15 +11,16 @@ from __future__ import annotations
 from math import inf
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
-from distribution_manager.core.cluster.shard_layout import is_asynchronous
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import CLAIM_REPLICAS_MIN, SUCCESSOR_STAGGER_MS
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
+from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Stale
 
 
 def can_be_claimed(env: Environment, record: ShardRecord) -> bool:
-    return env.version > 2 and len(record.replicas) >= CLAIM_REPLICAS_MIN
+    return env.version >= versions.CLAIMS and len(record.replicas) >= CLAIM_REPLICAS_MIN
 
 
 def may_be_taken_in_doubt(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:

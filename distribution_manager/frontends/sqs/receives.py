@@ -3,7 +3,7 @@
 Model: equal receives of one message each become one short poll for as many messages. Its first message is for the first
 call, and so on. Calls that are left without one go on alone, for the rest of their wait.
 Invariant: a message goes to no other call than the one at its place, even if that client has hung up. The shard would
-give it to that client's retry, too (machine/retries.py).
+give it to that client's retry, too (machine/idempotency/retries.py).
 """
 
 from __future__ import annotations
@@ -13,25 +13,19 @@ from functools import partial
 from hashlib import sha256
 
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.cluster.task_options import PROGRESS
+from distribution_manager.core.queue_config.task_options import PROGRESS
 from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, SharedWork, check_count
-from distribution_manager.frontends.sqs.digests import attributes_md5, text_md5
+from distribution_manager.frontends.sqs.md5_digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.models import (
     AttributeValue,
     ReceivedMessage,
     ReceiveMessageRequest,
     ReceiveMessageResult,
 )
-from distribution_manager.frontends.sqs.validation import (
-    TRACE_HEADER,
-    WAIT_SECONDS_MAX,
-    check_range,
-    check_visibility,
-)
+from distribution_manager.frontends.sqs.validation import TRACE_HEADER, check_range, check_visibility
 from distribution_manager.later import Later
 from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
-from distribution_manager.queues.invocations import Invocation, first_attempts
 from distribution_manager.queues.message_rules import (
     Attribute,
     check_id,
@@ -40,8 +34,9 @@ from distribution_manager.queues.message_rules import (
     unpack_attributes,
 )
 from distribution_manager.queues.results import Message
+from distribution_manager.queues.retry_headers import Invocation, first_attempts
 from shadowq.protocol.commands import UNNUMBERED
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RECEIVE_MESSAGES_MAX
+from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX, WAIT_SECONDS_MAX
 from shadowq.protocol.transfers import LOAN_ATTRIBUTE
 
 SYSTEM_ATTRIBUTES = frozenset(
@@ -126,11 +121,19 @@ def _receive(  # noqa: PLR0917 - a call with keywords is slow
 def _check(request: ReceiveMessageRequest, attempt_id: str = "") -> frozenset[str]:
     """Returns the system attributes that it asks for."""
     if (count := request.max_number_of_messages) is not None:
-        check_range(count, 1, BATCH_MESSAGES_MAX, "MaxNumberOfMessages", "Must be between 1 and 10, if provided.")
+        check_range(
+            count,
+            1,
+            RECEIVE_MESSAGES_MAX,
+            "MaxNumberOfMessages",
+            f"Must be between 1 and {RECEIVE_MESSAGES_MAX}, if provided.",
+        )
     if request.visibility_timeout is not None:
         check_visibility(request.visibility_timeout)
     if (wait := request.wait_time_seconds) is not None:
-        check_range(wait, 0, WAIT_SECONDS_MAX, "WaitTimeSeconds", "Must be >= 0 and <= 20, if provided.")
+        check_range(
+            wait, 0, WAIT_SECONDS_MAX, "WaitTimeSeconds", f"Must be >= 0 and <= {WAIT_SECONDS_MAX}, if provided."
+        )
     if attempt_id:
         check_id(attempt_id, "ReceiveRequestAttemptId")
     names = _system_names(request)

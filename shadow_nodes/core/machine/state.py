@@ -13,25 +13,25 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine.bars import BarTable
-from shadow_nodes.core.machine.call_log import CallLog
-from shadow_nodes.core.machine.consumer_load import ConsumerLoad
-from shadow_nodes.core.machine.dedup_window import Attempt, DedupWindow, Duplicate
-from shadow_nodes.core.machine.failure_attribute import with_failure
-from shadow_nodes.core.machine.fifo import FifoOrder
-from shadow_nodes.core.machine.late_deletes import LateDeletes
-from shadow_nodes.core.machine.message import Message, Past
-from shadow_nodes.core.machine.message_table import MessageTable
-from shadow_nodes.core.machine.order import Order
+from shadow_nodes.core.machine.backlog.message import Message, Past
+from shadow_nodes.core.machine.backlog.message_table import MessageTable
+from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES, StoredContent, size_of, stored
+from shadow_nodes.core.machine.backlog.tail import Tail
+from shadow_nodes.core.machine.checkpoints.rows import IndexRow, RetriesRow, RowReader, TailRow
+from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
+from shadow_nodes.core.machine.idempotency.attempt_fences import AttemptFenceTable
+from shadow_nodes.core.machine.idempotency.call_log import CallLog
+from shadow_nodes.core.machine.idempotency.dedup_window import Attempt, DedupWindow, Duplicate
+from shadow_nodes.core.machine.idempotency.sessions import Sessions
+from shadow_nodes.core.machine.ordering.fifo import FifoOrder
+from shadow_nodes.core.machine.ordering.fifo_round_robin import Turns
+from shadow_nodes.core.machine.ordering.order import Order
+from shadow_nodes.core.machine.ordering.standard import StandardOrder
 from shadow_nodes.core.machine.outbox import Accepted, Outbox
-from shadow_nodes.core.machine.row_reader import RowReader
-from shadow_nodes.core.machine.rows import IndexRow, RetriesRow, TailRow
-from shadow_nodes.core.machine.sessions import Sessions
-from shadow_nodes.core.machine.standard import StandardOrder
-from shadow_nodes.core.machine.stored_content import LARGE_BYTES, StoredContent, size_of, stored
-from shadow_nodes.core.machine.tail import Tail
-from shadow_nodes.core.machine.task_index import Task, TaskIndex
-from shadow_nodes.core.machine.turns import Turns
+from shadow_nodes.core.machine.tasks.failure_attribute import with_failure
+from shadow_nodes.core.machine.tasks.fairness_and_rate_limits import ConsumerLoad
+from shadow_nodes.core.machine.tasks.task_index import Task, TaskIndex
+from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     NO_QUEUE_RECORD,
     NO_REPLICA_SET,
@@ -44,13 +44,7 @@ from shadowq.protocol.commands import (
     Statuses,
 )
 from shadowq.protocol.ids import message_id
-from shadowq.protocol.limits import (
-    DEDUPLICATION_WINDOW_MS,
-    KIB,
-    MOVED_PER_ENTRY_BYTES_MAX,
-    RECEIVE_ATTEMPT_WINDOW_MS,
-)
-from shadowq.protocol.versions import OLDEST
+from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, KIB, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
 
 TICK_INTERVAL_MS = 60_000
 """At most one Tick per this time for ended deduplication records and idle sessions. Expired messages do not wait."""
@@ -118,7 +112,7 @@ class State:
         """The Unix time through which each schedule has run."""
         self.skipped_runs: dict[str, tuple[int, int]] = {}
         """(after, through) of the longest time that each schedule has skipped. Clocks may have been far ahead."""
-        self.version = OLDEST
+        self.version = versions.OLDEST
         self.now_ms = 0
         self.unix_offset_ms = 0
         """Unix time is ``now_ms`` plus this. All other times here are the shard's; only clients are told Unix time."""
@@ -148,8 +142,8 @@ class State:
         self.attempts: DedupWindow[Attempt] = DedupWindow(RECEIVE_ATTEMPT_WINDOW_MS)
         self.next_attempt = 1
         self.call_log = CallLog(rows)
-        self.send_bars = BarTable()
-        self.receive_bars = BarTable()
+        self.send_bars = AttemptFenceTable()
+        self.receive_bars = AttemptFenceTable()
         self.idle_since_ms: dict[int, int] = {}
         """In a home shard: when each other shard, by its number, last became idle."""
         self.turns = Turns(self.table)
@@ -197,7 +191,7 @@ class State:
         self.has_index = True
 
     def enter_task_mode(self) -> None:
-        if self.task_mode or self.version == 1:
+        if self.task_mode or self.version < versions.TASKS:
             return
         if not self.has_index:
             self.open_index(IndexRow(ConsumerLoad()))
@@ -263,14 +257,14 @@ class State:
         if self.has_moved_enough:
             self.budget = 0
         parts = (message.session, message.counter, message.index)
-        newer = self.version > 1
+        newer = self.version >= versions.DEAD_LETTER_HISTORY
         deduplication_id = message_id(*parts) if newer and self.settings.fifo and not redriven else ""
-        told = failure if failure or (redriven and self.version > 2) else None
+        told = failure if failure or (redriven and self.version >= versions.TASK_FAILURES) else None
         change = partial(_outgoing, failure=told, deduplication_id=deduplication_id, lasting=newer and redriven)
         content = self._content_or_reference(message, change)
         # a new dead letter comes from this queue; the owner adds the name when it delivers the message
         source = message.source or "" if redriven else ""
-        if self.version == 1:
+        if self.version < versions.DEAD_LETTER_HISTORY:
             return OutboxMessage(self.outbox.next, parts, content, message.sent_ms, target, source, redriven)
         past = self.past(message)
         return OutboxMessage(
@@ -288,7 +282,7 @@ class State:
     @property
     def has_moved_enough(self) -> bool:
         """Whether the current entry should leave further messages to the next. Before version 3, bytes do not count."""
-        return self.version > 2 and self.moved_bytes >= MOVED_PER_ENTRY_BYTES_MAX
+        return self.version >= versions.BOUNDED_PAYLOADS and self.moved_bytes >= MOVED_PER_ENTRY_BYTES_MAX
 
     def _content_or_reference(self, message: Message, change: Callable[[Content], Content]) -> Content:
         content = self._small_or_stored(message, read_ahead=True)

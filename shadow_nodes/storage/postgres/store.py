@@ -19,7 +19,7 @@ from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, Shar
 from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.postgres import tables
 from shadow_nodes.storage.postgres.changes import Catalog, Changes
-from shadow_nodes.storage.postgres.connection import Connection, UnavailableError
+from shadow_nodes.storage.postgres.connection import Connection, DatabaseUnavailableError
 from shadow_nodes.storage.postgres.database import Database
 from shadow_nodes.storage.postgres.mark import Mark
 from shadow_nodes.storage.postgres.tables import ENTRIES, KEY_END, OUTCOMES, Phase, Shard, scan
@@ -36,6 +36,12 @@ class PostgresStore:
 
     ``mark_dir``: None while the store is a copy in the making. ``writes_min``: the count of its first transaction.
     """
+
+    can_be_taken_over = True
+    """The database's lock ends with a connection, not with the process."""
+    next_write_is_long = True
+    """Any write may have to wait for a failover."""
+    reclaims_by_itself = True
 
     def __init__(
         self, database: Database, catalog: Catalog, mark_dir: Path | None, *, writes_min: int, size_bytes: int
@@ -108,16 +114,6 @@ class PostgresStore:
     def set_phase(self, phase: Phase) -> None:
         with self._transaction() as changes:
             changes.add("UPDATE shadowq.store SET phase = $1", phase.value)
-
-    @property
-    def can_be_taken_over(self) -> bool:
-        """The database's lock ends with a connection, not with the process."""
-        return True
-
-    @property
-    def next_write_is_long(self) -> bool:
-        """Any write may have to wait for a failover."""
-        return True
 
     # --- reading ---------------------------------------------------------------------------------------------------
 
@@ -197,7 +193,7 @@ class PostgresStore:
                 for kind in shard.row_kinds:
                     count = yield from scan(connection.read, shard.keys(kind))
                     tables.check_count(connection.read, shard, kind, count)
-            except UnavailableError as error:
+            except DatabaseUnavailableError as error:
                 raise ConnectionResetError(f"the snapshot was interrupted: {error}") from error
 
     # --- space -----------------------------------------------------------------------------------------------------
@@ -205,10 +201,6 @@ class PostgresStore:
     @property
     def has_space_to_reclaim(self) -> bool:
         return bool(self._catalog.garbage)
-
-    @property
-    def reclaims_by_itself(self) -> bool:
-        return True
 
     def reclaim_space(self) -> bool:
         """Writes do not wait while it looks for the next page, which may lie behind millions of dead rows."""

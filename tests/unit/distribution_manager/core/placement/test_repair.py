@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from distribution_manager.core.cluster import queue_transactions
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ReplicaId, ShardRecord
+from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.placement.placement import Preferences, Site
 from distribution_manager.core.placement.repair_plan import Situation, next_step
 from distribution_manager.core.shard.membership_steps import (
@@ -19,7 +19,7 @@ from distribution_manager.core.shard.membership_steps import (
     PromoteLearner,
     RemoveMember,
 )
-from shadow_nodes.core.memory_room import MemoryRoom
+from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.node_messages import (
     Append,
@@ -381,7 +381,7 @@ def test_a_node_that_is_short_of_memory_does_not_hinder_a_repair() -> None:
     world = World(managers=2, spares="de", heal_after_ms=HEAL_AFTER_MS)
     world.ask(SEND)
     node = world.nodes["d"]
-    node.memory = MemoryRoom(has_room=False, spare_bytes=-1)
+    node.memory = MemoryBudget(has_room=False, spare_bytes=-1)
     node.measure()
     world.run(1_000)
     world.crash("c")

@@ -9,7 +9,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from shadow_nodes.core.machine import Kind, Machine, machine, paged_queue, receiving, window
+from shadow_nodes.core.machine import Kind, Machine, machine
+from shadow_nodes.core.machine.backlog import paged_queue, window
+from shadow_nodes.core.machine.commands import receiving, redrive
 from shadowq.protocol.commands import (
     Batch,
     Configure,
@@ -89,7 +91,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO_VERSION_2", IN_FLIGHT_MAX)
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_FIFO", IN_FLIGHT_MAX)
     monkeypatch.setattr(receiving, "IN_FLIGHT_MAX_STANDARD", IN_FLIGHT_MAX)
-    monkeypatch.setattr(receiving, "EXAMINED_PER_REDRIVE_MAX", EXAMINED_MAX)
+    monkeypatch.setattr(redrive, "EXAMINED_PER_REDRIVE_MAX", EXAMINED_MAX)
 
 
 def check_summary(subject: Machine, model: machine_reference.Reference, now_ms: int) -> None:

@@ -1,0 +1,46 @@
+"""Which names queues can have, and which characters names, tags and messages can have."""
+
+from __future__ import annotations
+
+import re
+
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
+
+find_invalid_character = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]").search
+"""Finds characters that XML 1.0 cannot have. SQS refuses them, because one of its protocols answers in XML."""
+
+
+_CONTROLS_TO_SPACES = bytes(byte if byte in b"\t\n\r" else max(byte, 0x20) for byte in range(256))
+_CONTROLS = [chr(byte) for byte in range(0x20) if byte not in b"\t\n\r"]
+_SEARCHED_CHARACTERS_MIN = 4_096
+"""From this length on, a search for each control character is quicker than one translation."""
+
+
+def is_xml_text(text: str) -> bool:
+    """Whether ``find_invalid_character`` finds nothing, for long texts: it takes up to 7 times as long."""
+    if len(text) >= _SEARCHED_CHARACTERS_MIN and text.isascii():
+        return not any(map(text.__contains__, _CONTROLS))
+    try:
+        encoded = text.encode()
+    except UnicodeEncodeError:  # half of a surrogate pair
+        return False
+    if encoded.translate(_CONTROLS_TO_SPACES) != encoded:
+        return False
+    return text.isascii() or not ("\ufffe" in text or "\uffff" in text)
+
+
+def utf8_length(text: str) -> int:
+    """Also of texts that cannot be encoded. They are refused for their characters."""
+    return len(text) if text.isascii() else len(text.encode("utf-8", "surrogatepass"))
+
+
+def is_name(text: str, characters_max: int) -> bool:
+    """ASCII letters, digits, hyphens and underscores only."""
+    if not 0 < len(text) <= characters_max or not text.isascii():
+        return False
+    return text.isalnum() or (rest := text.replace("-", "").replace("_", "")) == "" or rest.isalnum()
+
+
+def is_queue_name(name: str) -> bool:
+    """The suffix ``.fifo`` counts towards the 80 characters."""
+    return len(name) <= QUEUE_NAME_CHARACTERS_MAX and is_name(name.removesuffix(".fifo"), QUEUE_NAME_CHARACTERS_MAX)
