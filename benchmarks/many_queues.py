@@ -24,8 +24,8 @@ from benchmarks.client import CallError, SqsClient
 from benchmarks.measuring import KINDS, Timings, by_kind, cpu_seconds, python_build, resident_bytes
 from benchmarks.queues import BODY, each, print_rate, use_once
 from benchmarks.scrapes import compare
-from shadowq.open_files import allow_open_files
 from shadowq.protocol.limits import MIB
+from shadowq.runtime.open_files import allow_open_files
 from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import LocalCluster
 

@@ -21,8 +21,8 @@ from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import MIB
 from shadowq.settings import about, check_choice, check_url, option_name
-from shadowq.telemetry_settings import TelemetrySettings
-from shadowq.text_files import TextFileError, read_text
+from shadowq.telemetry.telemetry_settings import TelemetrySettings
+from shadowq.text.text_files import TextFileError, read_text
 
 NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 """For names of managers, nodes, regions and clusters. They are parts of etcd keys, file names and metric labels."""

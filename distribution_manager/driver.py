@@ -31,8 +31,6 @@ from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.event_log import log_event
 from distribution_manager.later import Later
 from distribution_manager.links.interface import LinkEvents, Links
-from shadowq.background_tasks import BackgroundTasks
-from shadowq.clock import Clock
 from shadowq.now import Now
 from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
@@ -40,6 +38,8 @@ from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Hello, Inspected, ToManager, Welcome
 from shadowq.protocol.versions import NEWEST, OLDEST
+from shadowq.runtime.background_tasks import BackgroundTasks
+from shadowq.runtime.clock import Clock
 
 TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10

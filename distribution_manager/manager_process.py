@@ -72,8 +72,6 @@ from distribution_manager.request_log import RequestLog
 from distribution_manager.usage.ledger import Ledger
 from distribution_manager.usage.recorder import Recorder
 from shadowq.admin.status import EtcdState
-from shadowq.background_tasks import BackgroundTasks
-from shadowq.gc_pauses import GcPauses
 from shadowq.net.certificates import Certificates, client_tls, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import HealthListener
@@ -82,11 +80,13 @@ from shadowq.net.name_resolution import Resolver
 from shadowq.net.optional_tls import ALLOW
 from shadowq.net.peer_http import PeerHttp
 from shadowq.net.watched_files import WatchedFiles
-from shadowq.open_files import allow_open_files, connections_that_fit
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.bridging import REQUEST_BYTES_MAX
 from shadowq.protocol.errors import ConfigError, OutcomeUnknownError, RejectedError
 from shadowq.protocol.ids import SESSION_BITS
+from shadowq.runtime.background_tasks import BackgroundTasks
+from shadowq.runtime.gc_pauses import GcPauses
+from shadowq.runtime.open_files import allow_open_files, connections_that_fit
 from shadowq.version import VERSION
 
 if TYPE_CHECKING:

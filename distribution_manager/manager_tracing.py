@@ -11,7 +11,7 @@ from distribution_manager.frontends.calls.spans import Spans
 from distribution_manager.frontends.sqs.traced_calls import TracedCalls
 from distribution_manager.links.interface import Links
 from distribution_manager.traced_driver import TracedDriver
-from shadowq.tracing import Tracing
+from shadowq.telemetry.tracing import Tracing
 
 
 class ManagerTracing(Tracing):

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from shadowq.logs import printable
+from shadowq.telemetry.logs import printable
 
 SUCCESSES_KEPT: Final = 50_000
 ERRORS_KEPT: Final = 10_000

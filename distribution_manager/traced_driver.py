@@ -21,7 +21,7 @@ from distribution_manager.driver import ManagerDriver
 from distribution_manager.links.interface import Links
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Append, Token, ToManager, ToNode
-from shadowq.tracing import OPEN_SECONDS_MAX, SPANS_OPEN_MAX, OpenSpans
+from shadowq.telemetry.tracing import OPEN_SECONDS_MAX, SPANS_OPEN_MAX, OpenSpans
 
 _ERRORS = {Verdict.NOT_OWNER: "NotOwner", Verdict.RETRY: "Retry", Verdict.EXPIRED: "Expired"}
 

@@ -21,11 +21,11 @@ from shadow_nodes.node_name import settle_name
 from shadow_nodes.server import NodeServer
 from shadow_nodes.storage.data_directory import DirectoryInUseError
 from shadow_nodes.store_choice import move_store, open_store
-from shadowq.gc_pauses import GcPauses
-from shadowq.logs import printable_lines
 from shadowq.net.watched_files import WatchedFiles
-from shadowq.open_files import allow_open_files
 from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError
+from shadowq.runtime.gc_pauses import GcPauses
+from shadowq.runtime.open_files import allow_open_files
+from shadowq.telemetry.logs import printable_lines
 from shadowq.version import VERSION
 
 T = TypeVar("T")

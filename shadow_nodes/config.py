@@ -19,7 +19,7 @@ from shadowq.protocol.addresses import Address, parse_address, parse_dns_servers
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import KIB, LOG_RETAINED_BYTES_DEFAULT, MIB
 from shadowq.settings import about, add_settings, name_source, option_name, read_settings
-from shadowq.telemetry_settings import TelemetrySettings
+from shadowq.telemetry.telemetry_settings import TelemetrySettings
 from shadowq.version import PROGRAM
 
 NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")

@@ -48,11 +48,11 @@ from shadow_nodes.storage.database.sqlite_files import format_of, refuse_broken_
 from shadow_nodes.storage.database.tables import FORMAT_VERSION
 from shadow_nodes.storage.database.wal_mark import LogState, read_mark
 from shadow_nodes.storage.witness import WITNESSED, Witness, renew_witness, witnesses
-from shadowq import disk
-from shadowq.private_files import private_opener
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.errors import ConfigError, CorruptError, UnreadableError
 from shadowq.protocol.limits import MIB
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import private_opener
 
 WITNESS_INTERVAL_S = 1.0
 SEAL_SECONDS_MAX = 20.0

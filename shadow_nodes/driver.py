@@ -27,11 +27,11 @@ from shadow_nodes.core.pending import LinkId, Outgoing
 from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import ShardWrite
 from shadow_nodes.writer_thread import WriterThread
-from shadowq.clock import Clock
 from shadowq.now import Now, utc_text
 from shadowq.protocol.errors import NoRoomError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import FormerStore, Hello, ToManager, ToNode
+from shadowq.runtime.clock import Clock
 
 INLINE_WRITE_SECONDS_MAX = 0.008
 """Writes run on the event loop while their smoothed duration is below this, which saves two thread switches. Slower

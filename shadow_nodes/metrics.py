@@ -11,8 +11,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoM
 from prometheus_client.registry import Collector
 
 from shadow_nodes.core.store_interface import ShardWrite
-from shadowq.histogram import Histogram
 from shadowq.protocol.node_messages import ToManager
+from shadowq.telemetry.histogram import Histogram
 from shadowq.version import VERSION
 
 L = TypeVar("L", bound=tuple[str, ...])

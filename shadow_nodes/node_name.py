@@ -7,9 +7,9 @@ from dataclasses import replace
 
 from shadow_nodes.config import NAME_PATTERN, NodeSettings
 from shadow_nodes.storage.data_directory import write_durably
-from shadowq.private_files import make_private_directory
 from shadowq.protocol.errors import ConfigError
-from shadowq.text_files import TextFileError, read_text
+from shadowq.runtime.private_files import make_private_directory
+from shadowq.text.text_files import TextFileError, read_text
 
 NAME_FILE = "name"
 SUFFIX_BYTES = 3

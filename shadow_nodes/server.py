@@ -63,7 +63,7 @@ from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.joining import IDENTITY_PATH, Announcement, Identity
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import Hello, ToManager, ToNode, decode_to_node, encode_frame
-from shadowq.slices import one_by_one
+from shadowq.runtime.slices import one_by_one
 from shadowq.version import VERSION
 
 OPEN_PATHS = frozenset({"/healthz", "/readyz", "/metrics"})

@@ -17,7 +17,7 @@ from shadow_nodes.core.pending import LinkId
 from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.driver import LinkWriter, Metrics, NodeDriver
 from shadowq.protocol.node_messages import Append, Hello, ToManager, ToNode
-from shadowq.tracing import OpenSpans, Tracing
+from shadowq.telemetry.tracing import OpenSpans, Tracing
 
 
 class TracedDriver(NodeDriver):

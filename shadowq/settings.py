@@ -17,8 +17,8 @@ from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from shadowq.protocol.errors import ConfigError
-from shadowq.quoting import excerpt
-from shadowq.text_files import TextFileError, nearest, parse_toml, read_text
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import TextFileError, nearest, parse_toml, read_text
 
 T = TypeVar("T")
 

@@ -11,10 +11,10 @@ import sys
 from collections.abc import Sequence
 from typing import Final, NoReturn
 
-from shadowq.logs import printable_handler
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import add_settings, read_settings
-from shadowq.terminal import Parser, fail
+from shadowq.telemetry.logs import printable_handler
+from shadowq.text.terminal import Parser, fail
 from shadowq.version import PROGRAM
 from shadowq_dev.server import Server
 from shadowq_dev.settings import Settings

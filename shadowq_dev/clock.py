@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from shadowq.clock import Clock
 from shadowq.now import Now
+from shadowq.runtime.clock import Clock
 
 
 class MovableClock(Clock):

@@ -35,11 +35,11 @@ from distribution_manager.queues.redrive import RedriveRunner
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.store_interface import ShardWrite
 from shadow_nodes.driver import NodeDriver
-from shadowq.clock import Clock
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import ToManager
 from shadowq.protocol.versions import NEWEST
+from shadowq.runtime.clock import Clock
 from shadowq.version import VERSION
 from shadowq_dev.declared_queues import create_declared, joined
 from shadowq_dev.local_links import LocalLinks

@@ -14,7 +14,7 @@ from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.queues.service import QueueService
 from shadowq.protocol.errors import ConfigError, RejectedError
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 from shadowq_dev.account_region import Home
 
 log = logging.getLogger(__name__)

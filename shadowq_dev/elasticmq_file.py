@@ -16,8 +16,8 @@ from typing import Final, TypeVar
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
-from shadowq.quoting import excerpt
-from shadowq.text_files import nearest
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import nearest
 from shadowq_dev.account_region import ACCOUNT, REGION
 from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, log
 from shadowq_dev.hocon import Object, Value, Warn, as_boolean, as_bytes, as_seconds, read_hocon

@@ -23,7 +23,7 @@ from distribution_manager.frontends.http.application import Cancellable, respond
 from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.sqs.config import SqsConfig
 from shadowq.protocol.errors import ConfigError
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 from shadowq_dev.account_region import Home, caller_home, home_in_url, queue_home
 from shadowq_dev.clusters import Clusters
 from shadowq_dev.messages_page import MESSAGES, as_page, question_of, queue_name_of

@@ -23,8 +23,8 @@ from zig_hocon import (
     parse_duration,
 )
 
-from shadowq.quoting import excerpt
-from shadowq.text_files import look_alike
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import look_alike
 from shadowq_dev.hocon_includes import Includes
 
 Value: TypeAlias = "str | list[object] | Object"

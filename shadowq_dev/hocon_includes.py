@@ -1,6 +1,6 @@
 """The includes of HOCON files. The parser would read them itself, in UTF-8 only, and would fetch URLs.
 
-Model: each included file is read by shadowq/text_files.py, and a copy is put into a scratch directory.
+Model: each included file is read by shadowq/text/text_files.py, and a copy is put into a scratch directory.
 Invariant: the parser sees the word ``include`` only before the name of such a copy. Anywhere else it is in quotes.
 """
 
@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from shadowq.quoting import excerpt
-from shadowq.text_files import TextFileError, read_text
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import TextFileError, read_text
 
 INCLUDES_MAX: Final = 100
 """Of one file, with those of the included files."""

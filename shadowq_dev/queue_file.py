@@ -23,8 +23,8 @@ from distribution_manager.queues.attribute_validation import SETTABLE
 from distribution_manager.queues.tags import is_own_tag
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.protocol.errors import ConfigError
-from shadowq.quoting import excerpt
-from shadowq.text_files import TextFileError, parse_toml, read_text, suggestion
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import TextFileError, parse_toml, read_text, suggestion
 from shadowq_dev.account_region import home_in_arn
 from shadowq_dev.declared_queues import DeclaredQueue, DeclaredQueues, log
 

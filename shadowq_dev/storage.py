@@ -15,9 +15,9 @@ from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.storage.memory import MemoryStore
-from shadowq import disk
-from shadowq.private_files import make_private
 from shadowq.protocol.errors import ConfigError, OutcomeUnknownError, ShadowQError
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import make_private
 from shadowq_dev.account_region import Home
 
 RECORDS: Final = "records.db"

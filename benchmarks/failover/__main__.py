@@ -27,7 +27,7 @@ from benchmarks.failover.runs import Line, measure, measure_price, note
 from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
 from benchmarks.measuring import python_build
 from benchmarks.spawning import Absent
-from shadowq.open_files import allow_open_files
+from shadowq.runtime.open_files import allow_open_files
 
 SYSTEMS: dict[str, type[Cluster]] = {"shadowq": ShadowQ, "nats": Nats, "rabbitmq": Rabbit}
 COUNTS = ("slowest message, s", "messages", "failed calls", "lost", "duplicated")

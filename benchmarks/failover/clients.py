@@ -24,7 +24,7 @@ from benchmarks.failover.cluster import GRPC_PORT, SQS_PORT, addresses
 from benchmarks.failover.history import Recorder
 from benchmarks.failover.load import BATCH, PATIENCE_S, PAUSE_S, repeat
 from benchmarks.failover.network import ADDRESS
-from shadowq.open_files import allow_open_files
+from shadowq.runtime.open_files import allow_open_files
 
 VISITS_PER_S = 150
 """A visit is a send, or else a receive with its delete."""

@@ -21,7 +21,7 @@ from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.versions import WIDER_POLICIES
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 REPAIRS = frozenset({"DeleteQueue", "GetQueueAttributes", "RemovePermission", "SetQueueAttributes"})
 """Where a queue's policy cannot be read, the key's grants alone decide these actions: they can replace the policy."""

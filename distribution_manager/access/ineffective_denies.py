@@ -16,7 +16,7 @@ from distribution_manager.access.keys import is_queue_pattern
 from distribution_manager.access.patterns import any_matcher, matcher
 from distribution_manager.access.policy import ACTIONS, BATCHES, names_queues
 from distribution_manager.access.principal_arns import read_arn
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 _QUEUE_ACTIONS = (ACTIONS | BATCHES.keys()) - {"CreateQueue", "ListQueues"}
 """No queue's policy is asked about the other two."""

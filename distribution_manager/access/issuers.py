@@ -25,12 +25,12 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from distribution_manager.access.tokens import CLOCK_SKEW_S, ExpiredError, UnauthenticatedError
-from shadowq.background_tasks import BackgroundTasks
 from shadowq.net.connection_errors import explain
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.limits import KIB
-from shadowq.quoting import excerpt
+from shadowq.runtime.background_tasks import BackgroundTasks
+from shadowq.text.quoting import excerpt
 
 REFRESH_S = 300
 RETRY_S = 5

@@ -23,8 +23,8 @@ from distribution_manager.access.secret_encryption import SecretCipher, SecretCi
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.access.tokens import TokenChecker, UnauthenticatedError
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, UnreadableValueError
-from shadowq.quoting import excerpt
-from shadowq.text_files import TextFileError, read_json
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import TextFileError, read_json
 
 ACCESS_KEY_ID = re.compile(r"[A-Za-z0-9]{3,128}", re.ASCII)
 USER = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}", re.ASCII)

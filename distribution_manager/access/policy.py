@@ -19,8 +19,8 @@ import msgspec
 from distribution_manager.access.conditions import Condition, Context, PolicyError, read_conditions
 from distribution_manager.access.patterns import Matcher, any_matcher, matcher
 from distribution_manager.access.principal_arns import read_arn
-from shadowq.json_bounds import check_json_bounds
 from shadowq.protocol.versions import WIDER_ATTRIBUTES, WIDER_POLICIES
+from shadowq.text.json_bounds import check_json_bounds
 
 KEPT_CHARACTERS_MAX = 256 * 1024
 """Of the texts of all policies that are kept as they were read. Beyond that, all are read again."""

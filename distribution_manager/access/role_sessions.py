@@ -28,7 +28,7 @@ from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.access.tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.core.cluster.records import AccessKeyRecord
 from shadowq.net.cluster_secret import ClusterSecret
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 SESSIONS_KEPT = 1_024
 """Each takes about 2 KiB, and below 64 KiB with all its signing keys. Others are read from their tokens again."""

@@ -16,8 +16,8 @@ import msgspec
 from distribution_manager.access.issuers import Issuer, check_fetchable, public_keys
 from distribution_manager.access.keys import USER, check_grant, is_queue_pattern, nonempty
 from distribution_manager.core.cluster.records import Grant
-from shadowq.quoting import excerpt
-from shadowq.text_files import read_json
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import read_json
 
 SESSION_S_MAX = 43_200
 ISSUER_CHARACTERS_MAX = 255

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from shadowq.protocol import versions
-from shadowq.text_files import BYTE_ORDER_MARK, TextFileError, clean_text, read_bytes
+from shadowq.text.text_files import BYTE_ORDER_MARK, TextFileError, clean_text, read_bytes
 
 KEY_CHARACTERS_MIN = 32
 NONCE_BYTES = 12

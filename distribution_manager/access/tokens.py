@@ -10,7 +10,7 @@ import functools
 import msgspec
 
 from shadowq.protocol.errors import RejectedError
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 from shadowq.v1 import TOKEN_ALGORITHM, TOKEN_S_MAX
 
 TOKENS_KEPT = 256

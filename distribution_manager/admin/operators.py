@@ -33,13 +33,13 @@ from distribution_manager.queues.errors import QueueUnavailableError, ShardNotNa
 from shadowq.admin import routes
 from shadowq.admin.access import OperatorList, OperatorRow
 from shadowq.admin.route import Empty, Named
-from shadowq.logs import audit_log
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.link_listener import CONNECTIONS_MAX
 from shadowq.now import utc_text
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
-from shadowq.quoting import excerpt
+from shadowq.telemetry.logs import audit_log
+from shadowq.text.quoting import excerpt
 
 BRIDGES_REMEMBERED_MAX: Final = 1_000
 OPERATOR_CONNECTIONS_MAX: Final = CONNECTIONS_MAX // 4

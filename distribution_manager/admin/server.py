@@ -18,7 +18,7 @@ from aiohttp import web
 from distribution_manager.admin.slow_answers import Slowly, answer_slowly
 from shadowq.admin import routes
 from shadowq.admin.route import A, Q, Route
-from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged
+from shadowq.text.quoting import ERROR_CHARACTERS_MAX, abridged
 
 S = TypeVar("S")
 AnyRoute = Route[Any, Any, Any]

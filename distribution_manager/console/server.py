@@ -24,12 +24,12 @@ from distribution_manager.config import ManagerConfig
 from distribution_manager.console.sessions import Sessions
 from distribution_manager.driver import ManagerDriver
 from shadowq.admin import routes
-from shadowq.logs import audit_log
 from shadowq.net.certificates import Certificates, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.link_listener import BoundedRunner
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.bridging import REQUEST_BYTES_MAX
+from shadowq.telemetry.logs import audit_log
 
 STATIC: Final = Path(__file__).with_name("static")
 SESSION_PATH: Final = "/session"

@@ -7,7 +7,7 @@ from itertools import islice
 from distribution_manager.admin.monitoring.queue_metrics import QUEUES_SHOWN_MAX, Family
 from distribution_manager.core.manager import ManagerCore
 from shadowq.deprecated import metric_help
-from shadowq.slices import one_by_one
+from shadowq.runtime.slices import one_by_one
 
 
 async def deprecated_families(core: ManagerCore) -> list[Family]:

@@ -47,7 +47,6 @@ from distribution_manager.queues.errors import (
     UnsupportedAttributeError,
 )
 from distribution_manager.queues.text_validation import find_invalid_character, is_xml_text, utf8_length
-from shadowq.json_bounds import check_json_bounds
 from shadowq.protocol.limits import (
     DELAY_SECONDS_MAX,
     MESSAGE_BYTES_MAX,
@@ -56,8 +55,9 @@ from shadowq.protocol.limits import (
     VISIBILITY_SECONDS_MAX,
     WAIT_SECONDS_MAX,
 )
-from shadowq.quoting import excerpt
-from shadowq.text_files import TextFileError, parse_json
+from shadowq.text.json_bounds import check_json_bounds
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import TextFileError, parse_json
 
 ATTRIBUTES_MAX = 1_000
 """In one call: more than any queue can have."""

@@ -18,7 +18,7 @@ from distribution_manager.queues.results import REASONS, RefusalReason
 from shadowq.protocol.commands import Refusal
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.limits import MIB
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 __all__ = [
     "TRY_AGAIN",

@@ -36,7 +36,7 @@ from shadowq.protocol.limits import (
     VISIBILITY_TIMEOUT_MAX_MS,
     WAIT_MS_MAX,
 )
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 from shadowq.v1 import FUNCTION, FUNCTIONS, TEXT_BYTES_MAX
 
 USER_ATTRIBUTE = "message (user) attribute"

@@ -11,7 +11,7 @@ from distribution_manager.core.queue_config import queue_attributes as meaning
 from distribution_manager.queues.attribute_validation import check_attributes
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidTagError
 from distribution_manager.queues.text_validation import find_invalid_character
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 TAG_PREFIX = "shadowq:"
 """The beginning of tags that set attributes. No other tag may begin so."""

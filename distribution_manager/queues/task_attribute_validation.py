@@ -28,7 +28,7 @@ from distribution_manager.queues.errors import InvalidAttributeError, InvalidMes
 from distribution_manager.queues.option_validation import with_options
 from distribution_manager.queues.text_validation import is_name, is_queue_name, is_xml_text, utf8_length
 from shadowq.protocol.tasks import NO_OPTIONS
-from shadowq.quoting import QUOTED_CHARACTERS_MAX
+from shadowq.text.quoting import QUOTED_CHARACTERS_MAX
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX
 
 TEXT_BYTES_MAX = 4_096

@@ -13,9 +13,9 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from shadowq import disk
-from shadowq.private_files import DIRECTORY_MODE, FILE_MODE, make_private, make_private_directory
 from shadowq.protocol.errors import ShadowQError
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import DIRECTORY_MODE, FILE_MODE, make_private, make_private_directory
 
 DATABASE = "store.db"
 WAL = "store.db-wal"

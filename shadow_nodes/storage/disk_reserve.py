@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from shadowq import disk
-from shadowq.private_files import FILE_MODE
 from shadowq.protocol.limits import KIB, MIB
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import FILE_MODE
 
 RESERVE = "reserve"
 RESERVE_BYTES_MAX = 32 * MIB

@@ -22,8 +22,8 @@ from threading import RLock
 from typing import NamedTuple
 
 from shadow_nodes.storage.data_directory import DATABASE, MARK, RUNNING, SEGMENT_MARK, WAL, OpenFile
-from shadowq import disk
-from shadowq.private_files import FILE_MODE
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import FILE_MODE
 
 WITNESSED = (DATABASE, WAL, MARK, SEGMENT_MARK)
 """The store itself refuses segments that are older than these."""

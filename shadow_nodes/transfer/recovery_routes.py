@@ -14,7 +14,7 @@ from shadow_nodes.driver import NodeDriver
 from shadowq.protocol.commands import encode
 from shadowq.protocol.recovery import RECOVERED_PATH, Recovery
 from shadowq.protocol.salvage import SALVAGE_PATH, HeldShard, Salvage, Salvaged
-from shadowq.slices import one_by_one
+from shadowq.runtime.slices import one_by_one
 
 T = TypeVar("T")
 

@@ -8,10 +8,10 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from shadowq.background_tasks import BackgroundTasks
 from shadowq.client.attempts import Abandon, Attempt, Attempts
 from shadowq.client.failover import TICK_S
 from shadowq.client.retry_policy import AttemptError, Cause
+from shadowq.runtime.background_tasks import BackgroundTasks
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)

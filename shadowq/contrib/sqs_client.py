@@ -26,7 +26,7 @@ from shadowq.client.retry_policy import SQS_CALL, SQS_CAUSES, AttemptError, Caus
 from shadowq.contrib import quick_json
 from shadowq.contrib.connections import Connections, HangUp, authority_of
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
-from shadowq.text_files import wrong_encoding
+from shadowq.text.text_files import wrong_encoding
 
 DEFAULT_PORT: Final = 9324
 DEFAULT_REGION: Final = "us-east-1"

@@ -21,7 +21,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from shadowq.net.watched_files import WatchedFiles
-from shadowq.text_files import read_key_bytes, wrong_encoding
+from shadowq.text.text_files import read_key_bytes, wrong_encoding
 
 MakeContext = Callable[[], ssl.SSLContext]
 """Makes a context from the current files. Raises OSError."""

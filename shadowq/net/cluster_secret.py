@@ -9,7 +9,7 @@ from __future__ import annotations
 import hmac
 from pathlib import Path
 
-from shadowq.text_files import TextFileError, read_text
+from shadowq.text.text_files import TextFileError, read_text
 
 SECRET_BYTES_MIN = 16
 """As many as Consul's shortest gossip key, or the secret part of Kubernetes' bootstrap tokens."""

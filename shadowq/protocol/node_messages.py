@@ -123,7 +123,7 @@ class Append(Value, frozen=True, tag=4):
     want_results: bool
     shard_ms: int = 0
     traces: tuple[tuple[int, str], ...] = ()
-    """(seq, trace) of each traced operation in the entries: see shadowq/tracing.py. Cores ignore it."""
+    """(seq, trace) of each traced operation in the entries: see shadowq/telemetry/tracing.py. Cores ignore it."""
 
 
 class Ask(Value, frozen=True, tag=5):

@@ -13,8 +13,8 @@ from importlib import import_module
 
 import uvloop
 
-from shadowq.logs import printable, printable_handler
 from shadowq.protocol.errors import ConfigError
+from shadowq.telemetry.logs import printable, printable_handler
 from shadowq.v1 import TASKS_MAX
 from shadowq.worker import Client, ClientError, Worker
 

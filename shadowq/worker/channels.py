@@ -24,7 +24,7 @@ from shadowq.client.health_probes import Prober
 from shadowq.client.retry_policy import GRPC_CAUSES, Cause, Retries
 from shadowq.protocol.addresses import parse_address
 from shadowq.protocol.errors import ConfigError, ShadowQError
-from shadowq.text_files import read_key_bytes
+from shadowq.text.text_files import read_key_bytes
 from shadowq.v1 import SERVICE
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.tokens import GrpcTokens, Key

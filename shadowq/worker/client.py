@@ -18,8 +18,8 @@ from shadowq.client.idempotency import Headers, attempt_headers
 from shadowq.client.redirect import GRPC_REDIRECT
 from shadowq.client.retry_policy import GRPC_CALL, AttemptError, Cause, Retries
 from shadowq.client.tracing import span
-from shadowq.quoting import excerpt
 from shadowq.settings import variable
+from shadowq.text.quoting import excerpt
 from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem

@@ -15,7 +15,7 @@ from functools import partial, update_wrapper
 from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from shadowq.client.backoff import Backoff
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 from shadowq.v1 import FUNCTION, FUNCTIONS
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy

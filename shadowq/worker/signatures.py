@@ -14,7 +14,7 @@ from typing import Any, NoReturn, get_type_hints
 
 import msgspec
 
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 from shadowq.v1.texts import NOT_TEXT
 from shadowq.worker.jobs import MISUSE, Job, Output, task_of
 from shadowq.worker.task import Fail, unstorable

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from distribution_manager.access.secret_encryption import KEY_CHARACTERS_MIN
-from shadowq.text_files import BYTE_ORDER_MARK, TextFileError, clean_text, read_bytes
+from shadowq.text.text_files import BYTE_ORDER_MARK, TextFileError, clean_text, read_bytes
 from shadowq_tools.backup.errors import BackupError
 
 

@@ -13,8 +13,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from shadowq import disk
-from shadowq.private_files import private_opener
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import private_opener
 from shadowq_tools.backup.errors import BackupError
 
 PARTIAL = "partial-"

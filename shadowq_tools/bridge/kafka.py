@@ -26,7 +26,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec  # typ
 
 from shadowq.protocol.bridging import REQUEST_BYTES_MAX
 from shadowq.protocol.errors import ConfigError, ShadowQError
-from shadowq.text_files import TextFileError, read_text
+from shadowq.text.text_files import TextFileError, read_text
 from shadowq_tools.bridge import metrics
 
 TIMEOUT_S: Final = 10.0

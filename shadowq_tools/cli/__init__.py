@@ -6,7 +6,7 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 
-from shadowq.terminal import fail
+from shadowq.text.terminal import fail
 from shadowq_tools.cli.arguments import PROGRAMS
 
 __all__ = ["main"]

@@ -18,9 +18,9 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from shadowq.logs import printable
 from shadowq.protocol.addresses import PORT_MAX
-from shadowq.terminal import ERASE_LINE, FAILED, MISUSED, Parser, fail, notify, say  # noqa: F401 (0.2 had them here)
+from shadowq.telemetry.logs import printable
+from shadowq.text.terminal import ERASE_LINE, FAILED, MISUSED, Parser, fail, notify, say  # noqa: F401 (0.2 had them here)
 
 DATA_DEFAULT: Final = Path(".shadowq")
 PROGRAMS: Final = {"dev": "shadowq_dev.__main__", "node": "shadow_nodes.__main__", "worker": "shadowq.worker.__main__"}

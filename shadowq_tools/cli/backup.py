@@ -12,7 +12,7 @@ from typing import Any
 from shadowq.client.admin import Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
-from shadowq.terminal import fail, notify
+from shadowq.text.terminal import fail, notify
 from shadowq_tools.backup import upkeep
 from shadowq_tools.backup.create import create
 from shadowq_tools.backup.errors import BackupError, DamagedError

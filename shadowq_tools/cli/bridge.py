@@ -10,10 +10,10 @@ from threading import Event
 from typing import Any, Final
 
 from shadowq.admin import routes
-from shadowq.logs import log_to_stderr
 from shadowq.protocol.addresses import Address, parse_address
 from shadowq.protocol.errors import ConfigError
-from shadowq.terminal import MISUSED, fail
+from shadowq.telemetry.logs import log_to_stderr
+from shadowq.text.terminal import MISUSED, fail
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client, choose_cluster
 from shadowq_tools.cli.sqs_options import add_visibility_option, need_extra, queue_url

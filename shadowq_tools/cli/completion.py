@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from shadowq.terminal import say
+from shadowq.text.terminal import say
 
 SCRIPT: Final = """\
 [ -z "$ZSH_VERSION" ] || {{ autoload -Uz bashcompinit && bashcompinit; }}

@@ -14,8 +14,8 @@ from typing import Final
 import msgspec
 
 from shadowq.client.admin import ClusterError
-from shadowq.private_files import private_opener
-from shadowq.text_files import TextFileError, read_json
+from shadowq.runtime.private_files import private_opener
+from shadowq.text.text_files import TextFileError, read_json
 from shadowq_tools.cli.arguments import DATA_DEFAULT
 
 LOCAL: Final = "local"

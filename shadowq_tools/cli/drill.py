@@ -23,8 +23,8 @@ import msgspec
 
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.drill_report import Report
-from shadowq.logs import printable
-from shadowq.terminal import fail, notify, say
+from shadowq.telemetry.logs import printable
+from shadowq.text.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.contexts import config_folder
 from shadowq_tools.cli.diagnosis import diagnose

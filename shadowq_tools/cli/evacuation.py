@@ -6,7 +6,7 @@ import argparse
 from typing import Any, Final
 
 from shadowq.admin.placement import DrainState
-from shadowq.terminal import fail
+from shadowq.text.terminal import fail
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.cli.progress import MOVES_GO_ON, STALLED_S, watch_moves

@@ -14,7 +14,7 @@ from typing import Any
 
 from shadowq.admin.access import GrantRow, KeyRow, NewKey
 from shadowq.client.admin import ClusterError
-from shadowq.terminal import FAILED, fail, notify
+from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.deprecated.keys_options import add_deprecated_options, keys_in_etcd

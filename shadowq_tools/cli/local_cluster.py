@@ -16,8 +16,8 @@ from typing import Any, Final, cast
 
 from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
-from shadowq.telemetry_settings import TelemetrySettings
-from shadowq.terminal import fail, notify, say
+from shadowq.telemetry.telemetry_settings import TelemetrySettings
+from shadowq.text.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import add_local_command, port_number, positive_number, print_result
 from shadowq_tools.cli.manager_options import (
     ChosenCluster,

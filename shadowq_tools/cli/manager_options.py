@@ -26,7 +26,7 @@ from shadowq.net.certificates import client_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.addresses import parse_address
 from shadowq.settings import variable, variable_name
-from shadowq.terminal import notify
+from shadowq.text.terminal import notify
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import DATA_DEFAULT, add_local_command, whole_number
 from shadowq_tools.cli.contexts import load_contexts

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from shadowq.terminal import fail, notify
+from shadowq.text.terminal import fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.local_cluster import add_wait_option
 from shadowq_tools.cli.manager_options import add_manager_options, add_process_command, admin_client

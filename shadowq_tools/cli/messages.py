@@ -17,10 +17,10 @@ from shadowq.admin import routes
 from shadowq.admin.log import LogOptions
 from shadowq.admin.messages import MessageRow, MessagesQuery, NewMessage
 from shadowq.client.admin import ClusterError
-from shadowq.logs import printable
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE
-from shadowq.terminal import notify, say
-from shadowq.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
+from shadowq.telemetry.logs import printable
+from shadowq.text.terminal import notify, say
+from shadowq.text.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.cli.operation_log import all_logs, operation_line

@@ -6,9 +6,9 @@ import argparse
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from shadowq.logs import log_to_stderr
 from shadowq.protocol.errors import ConfigError
-from shadowq.terminal import fail, notify
+from shadowq.telemetry.logs import log_to_stderr
+from shadowq.text.terminal import fail, notify
 from shadowq_tools.bridge.sqs.ends import End, is_fifo
 from shadowq_tools.cli.arguments import positive_number, print_result
 from shadowq_tools.cli.progress import REPORT_S, ProgressBar

@@ -11,8 +11,8 @@ from typing import Any, Final, cast
 
 from shadowq.admin.log import LogLine, LogOptions, LogRange, ReplayLine, ReplayOptions
 from shadowq.client.admin import AdminClient, ClusterError, Record
-from shadowq.logs import printable
-from shadowq.terminal import notify, say
+from shadowq.telemetry.logs import printable
+from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms, whole_number
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client, choose_cluster
 from shadowq_tools.cli.progress import ProgressBar

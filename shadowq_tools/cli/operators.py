@@ -14,7 +14,7 @@ from typing import Any
 from distribution_manager.core.cluster.records import ROLES, token_digest
 from shadowq.admin.access import NewOperator
 from shadowq.client.admin import ClusterError
-from shadowq.terminal import FAILED, fail, notify
+from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-from shadowq.terminal import Parser
+from shadowq.text.terminal import Parser
 
 PURPOSES: Final = {
     "Run a process": ("dev", "manager", "node", "worker", "proxy"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from shadowq.terminal import notify
+from shadowq.text.terminal import notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from distribution_manager.config import ManagerConfig
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import add_settings, read_settings
-from shadowq.terminal import fail
+from shadowq.text.terminal import fail
 
 if TYPE_CHECKING:
     from shadowq.net.name_resolution import Resolver

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Sequence
 
 from shadowq.protocol.errors import ConfigError, ShadowQError
-from shadowq.terminal import FAILED, fail
+from shadowq.text.terminal import FAILED, fail
 from shadowq.version import PROGRAM
 from shadowq_tools.cli import (
     backup,

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, Literal, Self, TypeVar
 
 from shadowq.admin.placement import DrainState
-from shadowq.terminal import notify, redraw
+from shadowq.text.terminal import notify, redraw
 
 POLL_S: Final = 0.5
 DONE_POLLS: Final = 2

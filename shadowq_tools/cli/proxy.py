@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from shadowq.logs import LINES_PER_SECOND_DEFAULT, log_to_stderr
-from shadowq.open_files import allow_open_files
+from shadowq.runtime.open_files import allow_open_files
 from shadowq.settings import add_settings, read_settings
+from shadowq.telemetry.logs import LINES_PER_SECOND_DEFAULT, log_to_stderr
 from shadowq_tools.cli.processes import event_loop_runner
 from shadowq_tools.proxy.config import ProxyConfig
 

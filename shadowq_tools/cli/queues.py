@@ -9,7 +9,7 @@ from typing import Any, Final
 from shadowq.admin import routes
 from shadowq.admin.placement import DrainState, RebalanceStep
 from shadowq.client.admin import ClusterError
-from shadowq.terminal import fail, notify
+from shadowq.text.terminal import fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.cli.progress import MOVES_GO_ON, STALLED_S, ProgressBar, watch_moves

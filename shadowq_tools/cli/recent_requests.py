@@ -10,8 +10,8 @@ from distribution_manager.request_log import HUNG_UP
 from shadowq.admin import routes
 from shadowq.admin.traffic import RequestRow, RequestsQuery
 from shadowq.client.admin import ClusterError
-from shadowq.logs import printable
-from shadowq.terminal import notify, say
+from shadowq.telemetry.logs import printable
+from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.manager_options import admin_client
 
 X_RAY_ID = re.compile(r"\b1-([0-9a-f]{8})-([0-9a-f]{24})\b")

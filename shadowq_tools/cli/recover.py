@@ -11,7 +11,7 @@ import msgspec
 
 from shadowq.admin.recovery import Plan, QueueRow
 from shadowq.now import utc_text
-from shadowq.terminal import fail, notify, say
+from shadowq.text.terminal import fail, notify, say
 from shadowq_tools import recovery
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client

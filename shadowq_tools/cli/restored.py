@@ -10,7 +10,7 @@ from typing import Any
 from shadowq.admin import routes
 from shadowq.admin.rollbacks import RolledBackShard, UnlistedQueue
 from shadowq.client.admin import AdminClient
-from shadowq.terminal import fail, notify
+from shadowq.text.terminal import fail, notify
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client

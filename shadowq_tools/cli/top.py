@@ -21,9 +21,9 @@ from shadowq.admin.status import EtcdState, ProcessRow, WithVerdicts
 from shadowq.admin.traffic import Activity, ManagerActivity, QueueActivity
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.client.backoff import Backoff, pauses
-from shadowq.logs import printable
 from shadowq.protocol.limits import MIB
-from shadowq.terminal import fail
+from shadowq.telemetry.logs import printable
+from shadowq.text.terminal import fail
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client

@@ -21,7 +21,7 @@ from shadowq.admin import routes
 from shadowq.admin.traffic import UsageQuery
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.now import utc_text
-from shadowq.terminal import notify, say
+from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import add_local_command, print_csv, print_result, time_ms
 from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.cli.progress import ProgressBar

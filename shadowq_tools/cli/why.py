@@ -22,7 +22,7 @@ from shadowq.admin.checkup import NodeCheckup
 from shadowq.admin.placement import LinkRow
 from shadowq.admin.status import Availability
 from shadowq.client.admin import ClusterError
-from shadowq.terminal import FAILED
+from shadowq.text.terminal import FAILED
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
 from shadowq_tools.cli.diagnosis import limits

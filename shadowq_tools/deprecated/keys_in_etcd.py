@@ -27,7 +27,7 @@ from shadowq.admin.access import CreatedKey, KeyList, NewKey
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.addresses import parse_dns_servers, parse_peers
 from shadowq.protocol.errors import ConfigError
-from shadowq.text_files import read_text
+from shadowq.text.text_files import read_text
 from shadowq_tools.cli.manager_options import choose_cluster
 from shadowq_tools.local_cluster.state import load_state
 

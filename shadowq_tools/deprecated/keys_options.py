@@ -6,7 +6,7 @@ import argparse
 from typing import TYPE_CHECKING
 
 from shadowq.deprecated import KEYS_OPTIONS
-from shadowq.terminal import notify
+from shadowq.text.terminal import notify
 
 if TYPE_CHECKING:
     from shadowq_tools.deprecated.keys_in_etcd import KeysInEtcd

@@ -24,7 +24,7 @@ from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[impor
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Canary
 from shadowq.protocol.answers import DECODING_ERRORS
-from shadowq.text_files import TextFileError, read_text
+from shadowq.text.text_files import TextFileError, read_text
 from shadowq_tools.drills.history import HistoryRecord, RecordedCall, Recorder
 from shadowq_tools.drills.journal import Journal
 from shadowq_tools.drills.safety import CANARY_PREFIX

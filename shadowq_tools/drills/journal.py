@@ -16,11 +16,11 @@ from typing import Final
 
 import msgspec
 
-from shadowq import disk
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Facts
-from shadowq.private_files import private_opener
 from shadowq.protocol.answers import DECODING_ERRORS
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import private_opener
 from shadowq_tools.drills.scenario import Scenario, Site, Step
 from shadowq_tools.local_cluster.processes import ProcessId
 

@@ -12,7 +12,7 @@ import msgspec
 
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import FaultKind, Target
-from shadowq.text_files import TextFileError, convert, parse_toml, read_text
+from shadowq.text.text_files import TextFileError, convert, parse_toml, read_text
 
 INCLUDED: Final = Path(__file__).with_name("scenarios")
 EACH_REGION: Final = "*"

@@ -26,9 +26,9 @@ from typing import Any, Final, Self, cast
 from shadowq.admin import routes
 from shadowq.admin.status import Status, StatusQuery
 from shadowq.client.admin import AdminClient, ClusterError
-from shadowq.private_files import make_private_directory
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.versions import NEWEST
+from shadowq.runtime.private_files import make_private_directory
 from shadowq_tools.local_cluster import ports, probes
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.darkness import dark_regions, set_dark

@@ -19,7 +19,7 @@ import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from shadowq.private_files import make_private_directory
+from shadowq.runtime.private_files import make_private_directory
 from shadowq_tools.local_cluster.processes import ProcessState, identify, spawn, state_of
 
 START_TIMEOUT_S = 20.0

@@ -17,8 +17,8 @@ import msgspec
 
 from shadowq.client.admin import ClusterError
 from shadowq.net.cluster_secret import ClusterSecret
-from shadowq.private_files import private_opener
 from shadowq.protocol.answers import DECODING_ERRORS
+from shadowq.runtime.private_files import private_opener
 from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.ports import LOOPBACK
 from shadowq_tools.local_cluster.processes import ProcessId

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Final, TypedDict, cast
 
 from shadowq.admin.status import EtcdState, ProcessRow, QueueStatus, ReplicaStatus, ShardStatus, Status
-from shadowq.logs import printable
 from shadowq.protocol.limits import LAG_MAX
+from shadowq.telemetry.logs import printable
 from shadowq_tools import verdict_texts
 from shadowq_tools.local_cluster import ports
 from shadowq_tools.local_cluster.cluster import LocalCluster

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from shadowq.logs import FORMATS, LEVELS
 from shadowq.net.certificates import client_tls
 from shadowq.protocol.addresses import Address, parse_address
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import about, check_choice, check_url
+from shadowq.telemetry.logs import FORMATS, LEVELS
 
 LISTEN_DEFAULT: Final = Address("127.0.0.1", 9320)
 _EXAMPLE: Final = "https://q1.example.org:9324"

@@ -19,7 +19,7 @@ from shadowq.client.failover import PROBE_TIMEOUT_S, is_ready
 from shadowq.client.health_probes import Prober
 from shadowq.client.idempotency import attempt_headers
 from shadowq.client.retry_policy import PROXY, PROXY_ATTEMPT_S_MAX, AttemptError, Cause, Retries, proxied_cause
-from shadowq.logs import printable
+from shadowq.telemetry.logs import printable
 from shadowq_tools.proxy.connections import Connections, Request
 from shadowq_tools.proxy.memory_budget import Share
 from shadowq_tools.proxy.sqs import Answer

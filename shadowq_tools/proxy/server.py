@@ -15,11 +15,11 @@ from typing import Final
 
 from aiohttp import web
 
-from shadowq.logs import printable
 from shadowq.net.health import HealthListener, health_answer
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import KIB
+from shadowq.telemetry.logs import printable
 from shadowq_tools.proxy import sqs
 from shadowq_tools.proxy.config import ProxyConfig
 from shadowq_tools.proxy.connections import PIECE_BYTES, Connections, Request, end_to_end

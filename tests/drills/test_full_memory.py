@@ -10,10 +10,10 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from shadowq.clock import Clock
 from shadowq.protocol.commands import Command, Content, Entry, Operation, Purge, Send, Session, encode
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Load, Ping, Pong
+from shadowq.runtime.clock import Clock
 from tests.drills.databases import Databases
 from tests.unit.shadow_nodes.node_harness import LIFE, Manager, files_in
 from tests.unit.shadow_nodes.test_process import Process, processes

@@ -36,7 +36,6 @@ from shadow_nodes.storage.data_directory import (
 from shadow_nodes.storage.database.tables import PAGE_BYTES
 from shadow_nodes.storage.opening import open_locked
 from shadow_nodes.storage.witness import witnesses
-from shadowq.clock import Clock
 from shadowq.protocol.commands import (
     Batch,
     ChangeVisibility,
@@ -52,6 +51,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.errors import ConfigError, CorruptError, UnreadableError
 from shadowq.protocol.node_messages import LOG_START
+from shadowq.runtime.clock import Clock
 from tests.integration.test_releases import needs_history
 from tests.releases import load_releases, python_of, unpack
 from tests.unit.shadow_nodes.node_harness import LIFE, SHARD, TOKEN, Manager

@@ -11,7 +11,7 @@ import pytest
 
 from shadow_nodes.core.store_interface import LogEntry, ShardWrite
 from shadow_nodes.storage.opening import allow_new_format, open_or_replace
-from shadowq.private_files import make_private_directory
+from shadowq.runtime.private_files import make_private_directory
 from shadowq_dev.storage import DiskStorage
 from shadowq_tools.backup.targets import DirectoryTarget
 from shadowq_tools.local_cluster.cluster import LocalCluster

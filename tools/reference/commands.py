@@ -11,7 +11,7 @@ from functools import cache
 from importlib import import_module
 from unittest import mock
 
-from shadowq.terminal import FAILED, MISUSED
+from shadowq.text.terminal import FAILED, MISUSED
 from shadowq_tools.cli.arguments import ATTENTION, PROGRAMS
 from shadowq_tools.cli.manager_options import add_manager_options
 from shadowq_tools.cli.overview import PURPOSES

@@ -22,7 +22,7 @@ from shadowq.admin.route import Empty
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
-from shadowq.slices import one_by_one
+from shadowq.runtime.slices import one_by_one
 
 DEMAND_SECONDS_MAX = 5.0
 

@@ -25,7 +25,7 @@ from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery
 from shadowq.net.copy_stream import pack_log
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import encode
-from shadowq.slices import one_by_one
+from shadowq.runtime.slices import one_by_one
 
 NODE_SILENCE_SECONDS_MAX = 20.0
 _SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/")

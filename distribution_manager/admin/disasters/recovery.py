@@ -47,7 +47,7 @@ from shadowq.admin.route import Empty
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Erase
 from shadowq.protocol.versions import RECOVERIES
-from shadowq.slices import one_by_one
+from shadowq.runtime.slices import one_by_one
 
 T = TypeVar("T")
 

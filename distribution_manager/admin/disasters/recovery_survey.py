@@ -21,7 +21,7 @@ from shadowq.admin.recovery import Plan, QueueRow
 from shadowq.protocol.node_messages import LOG_START
 from shadowq.protocol.recovery import origin
 from shadowq.protocol.versions import RECOVERIES
-from shadowq.slices import one_by_one
+from shadowq.runtime.slices import one_by_one
 
 
 class Survey(NamedTuple):

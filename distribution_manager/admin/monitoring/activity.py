@@ -37,7 +37,7 @@ from shadowq.admin.traffic import (
 )
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.errors import ProtocolError
-from shadowq.slices import in_slices
+from shadowq.runtime.slices import in_slices
 
 WINDOW_SECONDS: Final = 2.0
 OUTAGE_WINDOW_SECONDS: Final = 1.0

@@ -13,7 +13,7 @@ from typing import Final
 from distribution_manager.core.manager import ManagerCore
 from shadowq.admin.status import Availability, VerdictRow
 from shadowq.protocol.verdicts import AVAILABLE, STATES, QueueVerdict
-from shadowq.slices import in_slices
+from shadowq.runtime.slices import in_slices
 
 QUEUES_NAMED_MAX: Final = 5
 

@@ -28,8 +28,8 @@ from distribution_manager.admin.monitoring.queue_metrics import Family, QueueMet
 from distribution_manager.core.manager import ManagerCore
 from distribution_manager.deprecated.metrics import deprecated_families
 from distribution_manager.driver import ManagerDriver
-from shadowq.histogram import Histogram
 from shadowq.protocol.verdicts import STATES
+from shadowq.telemetry.histogram import Histogram
 from shadowq.version import VERSION
 
 _SECONDS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0)

@@ -23,7 +23,7 @@ from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.driver import ManagerDriver
 from shadowq.protocol.commands import ShardKey
-from shadowq.slices import in_slices, one_by_one
+from shadowq.runtime.slices import in_slices, one_by_one
 
 QUEUES_SHOWN_MAX = 1_000
 """Each of the two parts has at most this many queues."""

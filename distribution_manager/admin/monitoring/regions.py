@@ -20,7 +20,7 @@ from distribution_manager.core.manager import ManagerCore
 from shadowq.admin import routes
 from shadowq.admin.route import Empty
 from shadowq.admin.status import DrainRow, Processes, PromotionRow, Regions, ShardCounts
-from shadowq.slices import in_slices
+from shadowq.runtime.slices import in_slices
 
 PROMOTIONS_MAX: Final = 50
 COUNTED_SHARDS_PER_SECOND: Final = 5_000

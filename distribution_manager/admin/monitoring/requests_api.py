@@ -16,10 +16,10 @@ from distribution_manager.core.manager import ManagerCore
 from distribution_manager.request_log import RequestLog, RequestRecord
 from shadowq.admin import routes
 from shadowq.admin.traffic import RecentRequests, RequestFields, RequestRow, RequestsQuery
-from shadowq.logs import time_text
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.errors import ProtocolError
-from shadowq.slices import in_slices
+from shadowq.runtime.slices import in_slices
+from shadowq.telemetry.logs import time_text
 
 LISTED_MAX: Final = 1_000
 MANAGER_SECONDS_MAX: Final = 5.0

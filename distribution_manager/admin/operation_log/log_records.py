@@ -11,11 +11,11 @@ import msgspec
 from distribution_manager.admin.operation_log.log_reader import LoggedEntry
 from distribution_manager.core.cluster.manager_messages import Origin
 from shadowq.admin.log import LogLine
-from shadowq.logs import time_text
 from shadowq.protocol import commands
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.log_pages import Given, OperationOutcome, Repeated, Taken
 from shadowq.protocol.prerelease import sent_id
+from shadowq.telemetry.logs import time_text
 
 LogRecord = dict[str, Any]
 UNKNOWN_CALLER = commands.Caller(0, "?", "?")

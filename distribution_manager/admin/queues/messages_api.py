@@ -30,12 +30,12 @@ from shadowq.admin.messages import (
     MessagesQuery,
     SentMessage,
 )
-from shadowq.logs import time_text
 from shadowq.protocol.browsing import Cursor, Filter, Found
 from shadowq.protocol.commands import Content
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import derived_id, message_id
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, Phase
+from shadowq.telemetry.logs import time_text
 
 PAGE_MESSAGES_DEFAULT = PAGE_MESSAGES_MAX // 10
 SENDER_ID = "shadowq-operator"

@@ -23,7 +23,7 @@ from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery
 from shadowq.admin.route import Empty
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 SOURCES_MAX: Final = 10
 """Named in an answer. Thousands of queues may share a dead-letter queue."""

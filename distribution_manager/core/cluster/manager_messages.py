@@ -76,7 +76,7 @@ class Origin(Value, frozen=True):
     """The client's request from which an operation comes. It is for logs, traces and counts of requests.
 
     ``client``: an IP address. ``prefix`` is random for each manager process, which counts its requests by ``number``.
-    ``trace``: see shadowq/tracing.py; "" if the request is not traced.
+    ``trace``: see shadowq/telemetry/tracing.py; "" if the request is not traced.
     ``bundled``: the numbers of further requests that share the operation: see frontends/sqs/bundles.py.
     """
 

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from shadowq.protocol.limits import RETENTION_SECONDS_MAX
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, PRIORITY_HIGHEST, PRIORITY_LOWEST, TaskOptions
-from shadowq.quoting import QUOTED_CHARACTERS_MAX
+from shadowq.text.quoting import QUOTED_CHARACTERS_MAX
 
 T = TypeVar("T")
 

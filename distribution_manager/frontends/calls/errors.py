@@ -12,7 +12,7 @@ from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import shortened
 from shadowq.protocol.errors import RejectedError, ShadowQError
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
-from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
+from shadowq.text.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
 
 
 class Code(enum.Enum):

@@ -12,7 +12,7 @@ from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.calls.errors import call_error
 from distribution_manager.frontends.trace_parents import TraceParent
 from distribution_manager.request_log import RequestRecord
-from shadowq.tracing import W3C, mark_failed, trace_of
+from shadowq.telemetry.tracing import W3C, mark_failed, trace_of
 
 
 class Spans:

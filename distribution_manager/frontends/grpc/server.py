@@ -16,10 +16,10 @@ from distribution_manager.frontends.calls.errors import CallError, Code
 from distribution_manager.frontends.grpc.load_reports import LoadMeter
 from distribution_manager.frontends.grpc.open_services import OpenServices
 from distribution_manager.frontends.grpc.tasks_service import TasksService
-from shadowq.background_tasks import BackgroundTasks
 from shadowq.net.certificates import check_own_certificate, server_tls
 from shadowq.protocol.addresses import Address
-from shadowq.text_files import read_key_bytes
+from shadowq.runtime.background_tasks import BackgroundTasks
+from shadowq.text.text_files import read_key_bytes
 from shadowq.v1 import MESSAGE_BYTES_MAX
 
 HEALTH_LOOK_S = 0.25

@@ -45,7 +45,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
 from shadowq.protocol.limits import VISIBILITY_SECONDS_MAX
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 RECENT_MAX = 10_000
 """How many names each ``Recent`` keeps at most. Beyond that, the oldest is dropped before its time."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from shadowq.protocol.errors import RejectedError
-from shadowq.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
+from shadowq.text.quoting import ERROR_CHARACTERS_MAX, abridged, excerpt
 
 
 class ErrorKind(NamedTuple):

@@ -35,8 +35,8 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
-from shadowq.logs import printable
 from shadowq.protocol.limits import KIB
+from shadowq.telemetry.logs import printable
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.sqs.traced_calls import Sampled, TracedCalls

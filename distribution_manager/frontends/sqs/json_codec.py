@@ -17,8 +17,8 @@ from distribution_manager.frontends.http.messages import HttpRequest
 from distribution_manager.frontends.sqs import errors, models
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
-from shadowq.json_bounds import VALUES_MAX, check_json_bounds
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, KIB
+from shadowq.text.json_bounds import VALUES_MAX, check_json_bounds
 
 CONTENT_TYPE = "application/x-amz-json-1.0"
 TARGETS = {f"AmazonSQS.{name}": operation for name, operation in OPERATIONS.items()}

@@ -22,7 +22,7 @@ from distribution_manager.access.signing_keys import TERMINATOR, SigningKeys
 from distribution_manager.frontends.http.reader import FIELDS_MAX
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 SERVICE = "sqs"

@@ -39,7 +39,7 @@ from distribution_manager.frontends.sqs.operation_table import ApiOperation
 from distribution_manager.frontends.sqs.validation import TRACE_HEADER
 from distribution_manager.later import Later
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
-from shadowq.tracing import W3C, mark_failed, trace_of
+from shadowq.telemetry.tracing import W3C, mark_failed, trace_of
 
 TRACESTATE_CHARACTERS_MAX = 512
 """What W3C asks everybody to pass on. A longer one is dropped."""

@@ -21,7 +21,7 @@ from distribution_manager.queues.message_rules import (
 )
 from distribution_manager.queues.text_validation import is_name, utf8_length
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, VISIBILITY_SECONDS_MAX
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 TRACE_ATTRIBUTE_BYTES_MAX = 4_096
 """It does not count in a message's size, so a full bundle of these has to fit beside the bodies."""

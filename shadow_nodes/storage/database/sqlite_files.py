@@ -55,9 +55,9 @@ from shadow_nodes.storage.database.wal_mark import (
 from shadow_nodes.storage.database.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BYTES, WalScan, scan_wal
 from shadow_nodes.storage.database.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
 from shadow_nodes.storage.witness import overwriting_database
-from shadowq import disk
-from shadowq.private_files import FILE_MODE
 from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import FILE_MODE
 
 LOCK_PAGE = (1 << 30) // PAGE_BYTES + 1
 """SQLite never writes the page at 1 GiB: it locks the file there."""

@@ -20,8 +20,8 @@ from zlib import crc32
 
 from shadow_nodes.storage.data_directory import MARK, WAL
 from shadow_nodes.storage.database.wal_scan import WalScan
-from shadowq import disk
 from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.runtime import disk
 
 _FORMAT = struct.Struct("<8sII8sIII")
 _MAGIC = b"shadowq1"

@@ -29,10 +29,10 @@ from zlib_ng.zlib_ng import crc32
 
 from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, OpenFile, sync_directory
 from shadow_nodes.storage.log.log_part import LogPart, Place, offset_of, place_at, segment_of
-from shadowq import disk
-from shadowq.private_files import FILE_MODE
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import KIB, MIB
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import FILE_MODE
 
 SEGMENT_BYTES = 16 * MIB
 """On a small disk segments are smaller. A larger commit gets a segment of its own size."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from shadowq.protocol.errors import ConfigError
-from shadowq.text_files import TextFileError, read_text
+from shadowq.text.text_files import TextFileError, read_text
 
 EMBEDDED = "embedded"
 URL_FORM = "postgresql://USER@HOST:PORT/DATABASE"

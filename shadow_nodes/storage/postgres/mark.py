@@ -13,8 +13,8 @@ from pathlib import Path
 from zlib import crc32
 
 from shadow_nodes.storage.data_directory import sync_directory, write_durably
-from shadowq import disk
 from shadowq.protocol.errors import ConfigError
+from shadowq.runtime import disk
 
 MARK_FILE = "in-postgresql"
 FORMER_MARK_FILE = "was-in-postgresql"

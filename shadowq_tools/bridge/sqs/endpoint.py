@@ -17,7 +17,7 @@ from botocore import exceptions, xform_name  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.parsers import ResponseParserError  # type: ignore[import-untyped]
 
-from shadowq.quoting import abridged
+from shadowq.text.quoting import abridged
 from shadowq_tools.bridge.sqs.ends import EndError, ThrottledError, UnreachableError
 
 CONNECT_S_MAX: Final = 3

@@ -19,12 +19,12 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from shadowq import disk
 from shadowq.client.admin import ClusterError
 from shadowq.drill_report import Report
-from shadowq.private_files import private_opener
 from shadowq.protocol.answers import DECODING_ERRORS
-from shadowq.text_files import read_key_bytes
+from shadowq.runtime import disk
+from shadowq.runtime.private_files import private_opener
+from shadowq.text.text_files import read_key_bytes
 
 REPORT_FILE: Final = "report.json"
 SUMS_FILE: Final = "SHA256SUMS"

@@ -28,7 +28,7 @@ def test_what_never_existed_is_not_found():
 @pytest.mark.parametrize("name", ["ERASE_LINE", "FAILED", "MISUSED", "Parser", "fail", "notify"])
 def test_what_has_left_a_module_is_still_found_there(name):
     former = import_module("distribution_manager.cli.arguments")
-    assert getattr(former, name) is getattr(import_module("shadowq.terminal"), name)
+    assert getattr(former, name) is getattr(import_module("shadowq.text.terminal"), name)
 
 
 def test_a_renamed_module_of_a_moved_package_is_found_in_both_forms():

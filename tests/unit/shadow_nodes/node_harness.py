@@ -13,7 +13,6 @@ import aiohttp
 from shadow_nodes.core.store_interface import ShardWrite, StoreIdentity
 from shadow_nodes.storage.data_directory import LOCK, WAL_INDEX
 from shadow_nodes.storage.memory import MemoryStore
-from shadowq.clock import Clock
 from shadowq.protocol.commands import Content, Entry, Operation, Send, Session, encode, shard_key
 from shadowq.protocol.node_messages import (
     LOG_START,
@@ -31,6 +30,7 @@ from shadowq.protocol.node_messages import (
     encode_frame,
 )
 from shadowq.protocol.versions import NEWEST, OLDEST
+from shadowq.runtime.clock import Clock
 
 M = TypeVar("M")
 

@@ -16,7 +16,7 @@ from urllib.request import urlopen
 import boto3
 import pytest
 
-from shadowq.terminal import FAILED, MISUSED
+from shadowq.text.terminal import FAILED, MISUSED
 from shadowq_tools.local_cluster.ports import free_ports
 from tests.waiting import wait_for
 

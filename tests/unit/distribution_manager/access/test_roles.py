@@ -29,8 +29,8 @@ from distribution_manager.access.tokens import ExpiredError, UnauthenticatedErro
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
-from shadowq.background_tasks import BackgroundTasks
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.runtime.background_tasks import BackgroundTasks
 from tests.issuer import LocalIssuer
 
 

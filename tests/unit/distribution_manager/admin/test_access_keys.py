@@ -16,7 +16,7 @@ from distribution_manager.admin.server import add_routes
 from distribution_manager.core.cluster.records import AccessKeyRecord, encode_record
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.client.admin import AdminClient, ClusterError
-from shadowq.terminal import FAILED
+from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 

@@ -19,13 +19,13 @@ from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.operation_log.log_reader import Extent, LogReader
 from distribution_manager.admin.server import add_routes
 from distribution_manager.core.cluster.records import ROLES, token_digest
-from shadowq.logs import LineLimit
 from shadowq.net import link_listener
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.bridging import Fetch, Incoming, Run
 from shadowq.protocol.commands import encode
+from shadowq.telemetry.logs import LineLimit
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 SECRET = "correct horse battery staple"

@@ -17,7 +17,7 @@ from distribution_manager.queues.errors import QueueUnavailableError
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.peer_http import PeerHttp
-from shadowq.terminal import FAILED
+from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 

@@ -23,9 +23,9 @@ from distribution_manager.frontends.calls.errors import CallError
 from distribution_manager.frontends.calls.watching import counts_of, task_changes
 from distribution_manager.frontends.websocket import PROTOCOL, WebSocketServer
 from distribution_manager.queues.service import QueueService
-from shadowq.clock import Clock
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.commands import Content
+from shadowq.runtime.clock import Clock
 from shadowq.worker.tokens import watch_token
 from shadowq_dev.cluster import Cluster
 from shadowq_dev.settings import Settings

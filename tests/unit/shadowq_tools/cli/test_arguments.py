@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from shadowq.admin.messages import NewMessage
-from shadowq.logs import printable_handler
-from shadowq.terminal import notify, say
+from shadowq.telemetry.logs import printable_handler
+from shadowq.text.terminal import notify, say
 from shadowq_tools import cli
 from shadowq_tools.cli import messages
 from shadowq_tools.cli.arguments import print_csv, print_result, time_ms

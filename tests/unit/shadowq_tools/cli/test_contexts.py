@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shadowq.terminal import FAILED
+from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.cli import program
 from shadowq_tools.cli.manager_options import choose_cluster

@@ -9,7 +9,7 @@ import pytest
 
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.commands import OUTSIDE
-from shadowq.terminal import FAILED
+from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.cli import doctor
 from shadowq_tools.cli.diagnosis import diagnose, limits

@@ -16,7 +16,7 @@ from shadow_nodes.config import parse_arguments
 from shadowq.client.admin import ClusterError
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.settings import parse_settings
-from shadowq.terminal import FAILED, MISUSED
+from shadowq.text.terminal import FAILED, MISUSED
 from shadowq.version import VERSION
 from shadowq_tools import cli
 from shadowq_tools.cli import local_cluster, processes, program

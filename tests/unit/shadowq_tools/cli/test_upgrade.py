@@ -9,7 +9,7 @@ import pytest
 
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.versions import NEWEST
-from shadowq.terminal import FAILED
+from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.cli import progress, upgrade
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from shadowq.client.admin import AdminClient
-from shadowq.terminal import FAILED
+from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
 from shadowq_tools.local_cluster import status
 from shadowq_tools.local_cluster.cluster import LocalCluster

@@ -12,8 +12,8 @@ from distribution_manager.admin.monitoring import queue_metrics
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.monitoring.queue_metrics import QueueMetrics
 from distribution_manager.driver import ManagerDriver
-from shadowq import slices
 from shadowq.protocol.commands import Content, Delete, Receive, Send
+from shadowq.runtime import slices
 from tests.cluster.virtual_cluster import World
 from tests.unit.distribution_manager.core.test_many_queues import QUEUES, crowded
 

@@ -18,7 +18,7 @@ import pytest
 from distribution_manager import frontends
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS
 from distribution_manager.queues import message_rules
-from shadowq.quoting import ERROR_CHARACTERS_MAX
+from shadowq.text.quoting import ERROR_CHARACTERS_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from tests.counting import lines_run
 from tests.unit.distribution_manager.frontends.costs import clients

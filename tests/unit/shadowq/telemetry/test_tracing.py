@@ -8,8 +8,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace import SpanKind
 
-from shadowq import tracing
 from shadowq.protocol.node_messages import NO_TOKEN, Appended, NoRoom
+from shadowq.telemetry import tracing
 from tests.waiting import until
 
 TRACE = "00-5759e988bd862e3fe1be46a994272793-53995c3f42cd8ad8-01"

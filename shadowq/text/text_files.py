@@ -20,7 +20,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec import inspect
 
-from shadowq.quoting import excerpt
+from shadowq.text.quoting import excerpt
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from shadowq.json_bounds import check_json_bounds
+from shadowq.text.json_bounds import check_json_bounds
 
 TEXTS = st.text('\\"[]{},:a\u00e9', max_size=6)
 VALUES = st.recursive(TEXTS | st.none(), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner), max_leaves=12)

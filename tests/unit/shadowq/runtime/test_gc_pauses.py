@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from shadowq.gc_pauses import YOUNG_OBJECTS_MAX, GcPauses
+from shadowq.runtime.gc_pauses import YOUNG_OBJECTS_MAX, GcPauses
 
 
 class Ring:

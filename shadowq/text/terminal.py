@@ -10,7 +10,7 @@ import argparse
 import sys
 from typing import Final, NoReturn, TextIO
 
-from shadowq.logs import printable, printable_lines
+from shadowq.telemetry.logs import printable, printable_lines
 
 FAILED: Final = 1
 MISUSED: Final = 2

@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from shadowq.quoting import QUOTED_CHARACTERS_MAX, abridged, excerpt
+from shadowq.text.quoting import QUOTED_CHARACTERS_MAX, abridged, excerpt
 
 
 def test_only_a_long_value_is_cut() -> None:

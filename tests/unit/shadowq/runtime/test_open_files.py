@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from shadowq.open_files import allow_open_files, connections_that_fit
+from shadowq.runtime.open_files import allow_open_files, connections_that_fit
 
 
 def test_a_node_may_open_as_many_files_as_the_system_allows() -> None:

@@ -23,7 +23,7 @@ from shadowq.net.certificates import client_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.answers import decode_json
 from shadowq.settings import read_settings
-from shadowq.text_files import FILE_BYTES_MAX, TextFileError, parse_json, parse_toml, read_json, read_text
+from shadowq.text.text_files import FILE_BYTES_MAX, TextFileError, parse_json, parse_toml, read_json, read_text
 from shadowq_dev.queue_file import read_queue_file
 from shadowq_dev.settings import Settings
 from shadowq_tools.backup.errors import BackupError

@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from shadowq.logs import JsonFormatter, LineLimit, TextFormatter, audit_log
+from shadowq.telemetry.logs import JsonFormatter, LineLimit, TextFormatter, audit_log
 
 
 def test_a_line_as_json_and_as_text() -> None:

@@ -1,4 +1,4 @@
-"""The ways that shadowq/disk.py takes on macOS."""
+"""The ways that shadowq/runtime/disk.py takes on macOS."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from shadowq import disk
+from shadowq.runtime import disk
 
 
 def test_preallocation_by_zeros_keeps_contents_and_never_shortens(

@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from importlib import import_module
 
-from shadowq.logs import FORMATS, LEVELS, LINES_PER_SECOND_DEFAULT, log_to_stderr
 from shadowq.protocol.errors import ConfigError
 from shadowq.settings import about, check_choice, check_url
+from shadowq.telemetry.logs import FORMATS, LEVELS, LINES_PER_SECOND_DEFAULT, log_to_stderr
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -34,7 +34,7 @@ class TelemetrySettings:
         if self.trace_endpoint is not None:
             check_url("trace-endpoint", self.trace_endpoint, "http://localhost:4318")
             try:
-                import_module("shadowq.tracing")
+                import_module("shadowq.telemetry.tracing")
             except ImportError as error:
                 text = 'needs OpenTelemetry: install ShadowQ with its extra, as in pip install ".[tracing]"'
                 raise ConfigError(f"trace-endpoint: {text} ({error})") from error

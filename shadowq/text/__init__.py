@@ -1,0 +1,1 @@
+"""Reading, bounding and escaping the text that people and clients supply."""
