@@ -52,11 +52,6 @@ class BatchLease(Lease[None]):
     def receipts(self) -> list[str]:
         return [message.receipt for message in self.messages if message.receipt not in self.lost]
 
-    def to_delete(self) -> list[str]:
-        """No loan that has run out: once the task was delivered again, its source may take the delete for success."""
-        expired = {one.receipt for one in self.messages if one.loan} if time.monotonic() >= self.until_s else ()
-        return [receipt for receipt in self.stored if receipt not in expired]
-
 
 class HeldMessages:
     """Threads may share it."""

@@ -286,8 +286,7 @@ class Route:
     def _delete(self, lease: BatchLease) -> None:
         if lease.stored:
             try:
-                if receipts := lease.to_delete():
-                    self._source.delete(receipts)
+                self._source.delete(lease.stored)
             except EndError as error:
                 self._report(str(error))
             else:

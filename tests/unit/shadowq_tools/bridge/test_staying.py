@@ -117,14 +117,6 @@ def test_refused_messages_are_bounded_and_released_at_the_end(world: World, monk
     assert max(world.visible_s.values()) == world.now_s
 
 
-@pytest.mark.parametrize(("loan", "now_s", "kept"), [(Loan.LENT, 29, 0), (Loan.LENT, 31, 1), (Loan.NONE, 31, 0)])
-def test_a_loan_is_not_deleted_after_its_timeout(world: World, loan: Loan, now_s: int, kept: int) -> None:
-    world.now_s, world.visible_s = now_s, {"0": 30}
-    lease = held_messages.BatchLease([Message("0", "0", "x", loan=loan)], stored=["0"], until_s=30)
-    route.Route(world, [world], ("in", "virtual", "q"), route.Rules(30), world)._delete(lease)
-    assert (len(world.visible_s), lease.messages, lease.stored) == (kept, [], [])
-
-
 def task(
     options: dict[str, str], loan: Loan = Loan.LENT, receipt: str = encode_handle(shard_key(1, 0), 1, 1)
 ) -> Message:
