@@ -62,9 +62,10 @@ class RetryPolicy:
     backoff: Backoff
     rounds_max: float = math.inf
     rounds_s_max: float = math.inf
-    """So long after a call has begun, it only finishes its round through the healthy endpoints."""
+    """So long after a call has begun, it only finishes its round. It does so even if all probes fail."""
     outage_s_max: float = math.inf
-    """Likewise after its first failure. Nor does an attempt wait longer at an endpoint that is down."""
+    """So long after its first failure, it only finishes its round through the healthy endpoints. Nor does an attempt
+    wait longer at an endpoint that is down."""
     outdated_s: float = math.inf
     """An attempt that lasted so long, such as a long poll, outdates the failures before it."""
     grace_factor: float = 1
@@ -121,7 +122,7 @@ class Retries:
         """Forgets the failures so far."""
         self._tried: set[int] = set()
         self._rounds = 0
-        self._give_up_s = self._last_round_s
+        self._give_up_s = math.inf
 
     def begin(self, now_s: float, index: int | None = None) -> Attempt:
         """``index``: the endpoint, if a roll call has chosen it."""
@@ -170,5 +171,5 @@ class Retries:
     def _back_off(self, now_s: float, chance: float, retry_after_s: float) -> float | None:
         self._rounds += 1
         pause_s = max(pause_after(self.policy.backoff, self._rounds, chance), retry_after_s)
-        is_over = self._rounds >= self.policy.rounds_max or now_s >= self._give_up_s
+        is_over = self._rounds >= self.policy.rounds_max or now_s >= min(self._give_up_s, self._last_round_s)
         return None if is_over or now_s + pause_s >= self._deadline_s else pause_s

@@ -79,6 +79,12 @@ def test_rounds_are_bounded_in_number_and_time() -> None:
     assert Call(GRPC_CALL, deadline_s=0).keep_failing() == []
 
 
+def test_a_long_poll_fails_over_behind_load_balancers_that_route_no_probes() -> None:
+    call = Call(SQS_CALL, down=(0, 1, 2))
+    call.keep_failing(Cause.TIMED_OUT, took_s=15)
+    assert call.visited == [0, 1, 2]
+
+
 @pytest.mark.parametrize("cause", [Cause.FAILED, Cause.TIMED_OUT, Cause.THROTTLED])
 def test_a_worker_never_gives_up_and_stays_quick_to_leave(cause: Cause) -> None:
     call = Call(WORK_STREAM, down=(0, 1, 2))
