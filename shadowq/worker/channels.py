@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -150,9 +150,9 @@ class Channels:
         self.open()
         return self.prober.failover
 
-    def choose(self, tried: Collection[int] = ()) -> Manager:
+    def choose(self) -> Manager:
         """As ``Failover.choose``."""
-        return self.open()[self.prober.failover.choose(time.monotonic(), tried)]
+        return self.open()[self.prober.failover.choose(time.monotonic())]
 
     async def close(self) -> None:
         managers, self._all = self._all, []
