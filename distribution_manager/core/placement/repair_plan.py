@@ -132,7 +132,8 @@ def _newcomer(
     taken = {site.region for site in staying}
     barred = {*situation.members, *situation.retiring, situation.record.learner}
     free = free_sites(situation.sites, barred, taken, preferences)
-    if not free and situation.missing and situation.record.learner in {"", *situation.gone}:
+    stuck = {*situation.gone, *(site.node for site in situation.sites if site.short_of or site.draining)}
+    if not free and situation.missing and situation.record.learner in {"", *stuck}:
         # a tenth of a disk may be plenty. Only the node's own report of a shortage leaves a queue without its replica
         tight = [msgspec.structs.replace(site, disk_free=1.0) for site in situation.sites]
         free = free_sites(tight, barred, taken, preferences)

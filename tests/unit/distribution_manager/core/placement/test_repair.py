@@ -100,6 +100,7 @@ def situation(
         (situation("a", 3, nodes="abc", unfit="abc", learner="b"), None),
         (situation("a", 3, nodes="abc", unfit="abc", full="bc"), None),
         (situation("abc", 3, gone="c", unfit="def"), AddLearner("d")),
+        (situation("abc", 3, gone="c", learner="d", unfit="def", full="d"), AddLearner("e")),
         (situation("abc", 5), AddLearner("d")),
         (situation("abc", 5, learner="d", well="abcd"), PromoteLearner("")),
         (situation("abcd", 5, gone="b", nodes="abcde"), AddLearner("e")),
