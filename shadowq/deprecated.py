@@ -23,6 +23,12 @@ KEYS_OPTIONS: Final = {
 }
 """Of ``shadowq keys``."""
 
+_ROOMS: Final = {
+    "runtime": ("background_tasks", "clock", "disk", "gc_pauses", "open_files", "private_files", "slices"),
+    "telemetry": ("histogram", "logs", "telemetry_settings", "tracing"),
+    "text": ("json_bounds", "quoting", "terminal", "text_files"),
+}
+
 MODULES: Final = {
     "distribution_manager.backup.messages": "distribution_manager.admin.backup_messages",
     "distribution_manager.backup": "shadowq_tools.backup",
@@ -37,6 +43,8 @@ MODULES: Final = {
     "shadowq_tools.local_cluster.delayed_cluster": "shadowq_tools.local_cluster.relayed_cluster",
     "shadowq_tools.local_cluster.relay": "shadowq_tools.local_cluster.latency_relay",
     # of release 0.3
+    **{f"shadowq.{name}": f"shadowq.{room}.{name}" for room, names in _ROOMS.items() for name in names},
+    "shadowq_dev.home": "shadowq_dev.account_region",
     "shadowq.client.suspects": "shadowq.client.poison_tasks",
     "shadowq.contrib.inbox": "shadowq.contrib.prefetch",
     "shadowq.contrib.leases": "shadowq.contrib.lease_renewal",
