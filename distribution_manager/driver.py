@@ -100,7 +100,7 @@ class ManagerDriver:
                 cluster_version=self._cluster_version,
             ),
         )
-        self._coordination = coordination
+        self.coordination = coordination
         self._loop = asyncio.get_running_loop()
         self._clock = clock or Clock(self._loop.time)
         self._in_turn = False
@@ -162,14 +162,14 @@ class ManagerDriver:
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)
 
     def _etcd_silent_ms(self) -> int:
-        answered_s = self._coordination.counters.last_success_s
-        if self._coordination.healthy or answered_s is None:
+        answered_s = self.coordination.counters.last_success_s
+        if self.coordination.healthy or answered_s is None:
             return 0
         return max(1, int((time.monotonic() - answered_s) * 1000))
 
     async def _watch(self) -> None:
         """Keeps the core's directory up to date, and the links to the nodes and managers in it."""
-        changes = self._coordination.watch()
+        changes = self.coordination.watch()
         try:
             async for item in changes:
                 self.enter()
@@ -425,7 +425,7 @@ class ManagerDriver:
     async def _transact(self, transaction: Transaction, done: Callable[[Outcome | None], None]) -> None:
         outcome: Outcome | None = None
         try:
-            outcome = await self._coordination.transact(transaction)
+            outcome = await self.coordination.transact(transaction)
         except (OutcomeUnknownError, RejectedError) as error:
             log.warning("etcd: %s", error)
         self.enter()

@@ -24,11 +24,13 @@ from distribution_manager.access.role_sessions import RoleSessions
 from distribution_manager.access.roles import read_roles_file
 from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.cluster.node_registry import Nodes, NodesApi
+from distribution_manager.admin.cluster.node_registry import Nodes
 from distribution_manager.admin.disasters.backup import BackupApi
 from distribution_manager.admin.disasters.recovery import RecoveryApi
 from distribution_manager.admin.disasters.restore import RestoreApi
 from distribution_manager.admin.disasters.salvage import SalvageApi
+from distribution_manager.admin.handlers import AdminContext
+from distribution_manager.admin.inspector import Inspector
 from distribution_manager.admin.monitoring.activity import ActivityApi
 from distribution_manager.admin.monitoring.doctor import CheckupApi
 from distribution_manager.admin.monitoring.drills_api import DrillsApi
@@ -148,7 +150,7 @@ class Manager:
         )
         self.driver.core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
         self.peers = PeerHttp(resolver, secret, link_settings.client_tls)
-        self._heard_peers = HeardPeers(self.driver.core, resolver, secret, link_settings.client_tls)
+        heard_peers = HeardPeers(self.driver.core, resolver, secret, link_settings.client_tls)
         self.nodes = Nodes(self.driver, self.coordination, self.peers, config.cluster)
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.coordination, access)
@@ -162,23 +164,16 @@ class Manager:
         self.health = ManagerHealth(self.driver.core, len(config.nodes))
         text = "1: this manager cannot reach a majority, and is not ready"
         self.metrics.add_gauge("shadowq_cut_off", text, lambda: bool(self.health.cut_off()))
-        self.admin = AdminApi(
-            self.driver,
-            self.metrics,
-            secret,
-            self._etcd_state,
-            self._heard_peers,
-            queues=self.queues,
-            health=self.health,
-        )
+        context = AdminContext(self.driver, self.queues, heard_peers, Inspector(self.driver))
+        self.admin = AdminApi(context, self.metrics, secret, self._etcd_state, self.health)
         self._tasks = BackgroundTasks(log, "a background task failed and has ended: restart this manager")
         self._start_usage()
         self.keys_file = open_keys_file(config, self.files)
         await self._listen_for_health()
-        await self._listen_for_console(await self._listen_for_links(), secret)
+        await self._listen_for_console(await self._listen_for_links(context), secret)
         await self._listen_for_clients(self._web_identity(secret))
         await self.coordination.start()
-        self.coordination.on_session(self._begin_session)
+        self.coordination.on_session(lambda lease: self._tasks.start(self._register(lease)))
         self.driver.on_event = partial(self._note_event, self.driver.on_event)
         self.driver.start()
         self._tasks.start(self._stay_registered())
@@ -263,29 +258,21 @@ class Manager:
             with _named(address):
                 await self._health_listener.start(address)
 
-    async def _listen_for_links(self) -> web.Application:
+    async def _listen_for_links(self, context: AdminContext) -> web.Application:
         app = web.Application(client_max_size=REQUEST_BYTES_MAX)
         app.router.add_get("/link", self.links.listener.handle)
-        activity = ActivityApi(self.driver, self.usage.meter, self._heard_peers, self.admin.node_rows)
-        checkup = CheckupApi(
-            self.driver,
-            self.metrics,
-            self._heard_peers,
-            self.coordination,
-            self.usage,
-            links=self.links,
-            requests=self._request_log,
-        )
+        activity = ActivityApi(context, self.usage.meter, self.admin.node_rows)
+        patient = context._replace(peers=self.peers)  # waits for a peer even without its heartbeats
         cipher = read_cipher(self.config)
         self.admin.mount(
             app,
             activity,
-            checkup,
-            RequestsApi(self.driver.core, self._heard_peers, self._request_log),
-            NodesApi(self.nodes),
+            CheckupApi(context, self.metrics, self.coordination, self.usage, links=self.links, log=self._request_log),
+            RequestsApi(context, self._request_log),
+            self.nodes,
             UsageApi(self.usage),
-            QueueSettingsApi(self.driver.core, self.queues),
-            QueuesApi(self.driver.core, self.queues, activity, self.admin.inspector),
+            QueueSettingsApi(context),
+            QueuesApi(context, activity),
             DrillsApi(self.coordination.beside("drills")),
             AccessKeysApi(
                 self.driver,
@@ -293,10 +280,10 @@ class Manager:
                 file=self.config.keys_file,
                 in_file=lambda key_id: self.keys_file and self.keys_file.find(key_id),
             ),
-            BackupApi(self.driver, self.coordination, self.peers, self.admin.inspector),
-            RecoveryApi(self.driver, self.coordination, self.admin.inspector),
-            SalvageApi(self.driver.core, self.coordination, self.peers, self.nodes),
-            RestoreApi(self.driver, self.peers, cipher),
+            BackupApi(patient),
+            RecoveryApi(context),
+            SalvageApi(patient, self.nodes),
+            RestoreApi(patient, cipher),
         )
         cert, key, ca = self.config.link_tls_cert, self.config.link_tls_key, self.config.link_tls_ca
         tls = None
@@ -430,9 +417,6 @@ class Manager:
         return LinkSettings(secret=secret, client_tls=tls)
 
     # --- registry --------------------------------------------------------------------------------------------------
-
-    def _begin_session(self, lease: int) -> None:
-        self._tasks.start(self._register(lease))
 
     async def _register(self, lease: int) -> None:
         """Writes this manager's record to etcd under its new lease."""

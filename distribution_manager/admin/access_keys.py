@@ -61,17 +61,14 @@ class AccessKeysApi:
             "unreadable": [item.reason for key, item in unreadable if key.startswith(access_key_key(""))],
         }
 
-    @handles(routes.CREATE_KEY)
+    @handles(routes.CREATE_KEY, {ProtocolError: (400, "{}"), InvalidKeyError: (400, "{}")})
     async def _create(self, call: Call[Empty]) -> CreatedKey:
         if self._file is not None:
             raise RefusalError(409, f"the managers take access keys from a file: add the key to {self._file}")
         if len(call.body) > KEY_BYTES_MAX:
             raise RefusalError(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
-        try:
-            record = decode_json(call.body, AccessKeyRecord)
-            check_record(record)
-        except (ProtocolError, InvalidKeyError) as error:
-            raise RefusalError(400, str(error)) from error
+        record = decode_json(call.body, AccessKeyRecord)
+        check_record(record)
         name, secret = record.access_key_id, record.secret
         if self._cipher is not None:
             sealed = self._cipher.seal(name, secret, self._driver.core.env.version)

@@ -16,7 +16,8 @@ from distribution_manager.admin.cluster.promotion import PromotionApi
 from distribution_manager.admin.cluster.rebalance import BalanceApi
 from distribution_manager.admin.cluster.upgrade import UpgradeApi
 from distribution_manager.admin.disasters.rollbacks import RestoredApi, UnlistedApi
-from distribution_manager.admin.inspector import INSPECT_SHARDS_MAX, Inspector
+from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.inspector import INSPECT_SHARDS_MAX
 from distribution_manager.admin.monitoring.availability_counts import Tally, shown_verdict
 from distribution_manager.admin.monitoring.health import ManagerHealth
 from distribution_manager.admin.monitoring.metrics import Metrics
@@ -28,16 +29,12 @@ from distribution_manager.admin.outages import answer_in_time
 from distribution_manager.admin.queues.bridge import BridgeApi
 from distribution_manager.admin.queues.messages_api import MessagesApi
 from distribution_manager.admin.queues.shards_api import ShardsApi
-from distribution_manager.admin.server import Call, add_routes, handles
-from distribution_manager.admin.slow_answers import Slowly
-from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.admin.server import Call, Slowly, add_routes, handles
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, LIMITS, subscribers_of
-from distribution_manager.driver import ManagerDriver
-from distribution_manager.queues.browser import MessageBrowser
-from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.route import Empty
 from shadowq.admin.status import (
@@ -55,7 +52,6 @@ from shadowq.admin.status import (
 from shadowq.deprecated import NODE_STATUS_KEYS
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import health_answer
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
 from shadowq.protocol.node_messages import Inspection
 from shadowq.version import VERSION
@@ -66,58 +62,39 @@ OPEN_METRICS = "application/openmetrics-text"
 QUEUES_ALIKE_MAX = 1_000
 """The status has so many queues that are well, and as many for each kind of trouble. It looks at all of them."""
 
+_CLUSTER_HANDLERS = (BalanceApi, DrainApi, GeographyApi, PromotionApi, UnlistedApi, UpgradeApi)
+_QUEUE_HANDLERS = (BridgeApi, LogApi, MessagesApi, ReplayApi, ShardsApi)
+
 Replicas = dict[str, dict[str, Inspection | None]]
 """By shard, and by node that has answered. None: it holds nothing of the shard."""
 
 
-class AdminApi:
+class AdminApi(Handlers):
     """``etcd``: returns the state of etcd."""
 
     def __init__(
         self,
-        driver: ManagerDriver,
+        context: AdminContext,
         metrics: Metrics,
         secret: ClusterSecret,
         etcd: Callable[[], EtcdState],
-        peers: PeerHttp,
-        *,
-        queues: QueueService,
         health: ManagerHealth,
     ) -> None:
+        super().__init__(context)
         self._health = health
-        self._peers = peers
-        self._queues = queues
-        self._driver = driver
-        self._core = driver.core
-        self.inspector = Inspector(driver)
+        self._context = context
         self._metrics = metrics
-        self.operators = Operators(driver, secret)
-        self._etcd = etcd
-        self._restored = RestoredApi(driver, metrics.verdicts)
+        self.operators = Operators(context.driver, secret)
+        self._etcd_state = etcd
+        self._restored = RestoredApi(context, metrics.verdicts)
 
     def mount(self, app: web.Application, *more: object) -> None:
         """Adds the check of roles, our handlers, and those of ``more``."""
-        driver, core, peers, queues = self._driver, self._core, self._peers, self._queues
         app.middlewares.append(self._authorize)
-        add_routes(
-            app,
-            self,
-            self.operators,
-            self._restored,
-            GeographyApi(core, peers),
-            PromotionApi(driver, peers),
-            DrainApi(driver, self.inspector),
-            UnlistedApi(driver, self.inspector),
-            UpgradeApi(driver, self.inspector),
-            BalanceApi(core, peers),
-            LogApi(core, peers),
-            ShardsApi(core, queues),
-            BridgeApi(core, queues),
-            MessagesApi(queues, MessageBrowser(core, queues, peers)),
-            RegionsApi(core, self._processes, self._metrics.verdicts),
-            ReplayApi(core, queues, peers),
-            *more,
-        )
+        regions = RegionsApi(self._context, self._processes, self._metrics.verdicts)
+        add_routes(app, self, self.operators, self._restored, regions, *more)
+        for kind in (*_CLUSTER_HANDLERS, *_QUEUE_HANDLERS):
+            add_routes(app, kind(self._context))
 
     @web.middleware
     async def _authorize(
@@ -135,7 +112,7 @@ class AdminApi:
             "version": VERSION,
             "manager": config.manager,
             "region": config.region,
-            "etcd": self._etcd(),
+            "etcd": self._etcd_state(),
             "ready": not self._health.not_ready(),
             "links": len(self._core.env.links.nodes) + len(self._core.env.links.managers),
         }
@@ -193,7 +170,7 @@ class AdminApi:
             ids = (directory.queue_ids.get(name, "") for name in page)
             queues = list(filter(None, map(directory.queues.get, ids)))
             shards = [shard for queue in queues for shard in queue.shard_keys]
-            answers = await self.inspector.inspect(shards, digest=digest, consumption=consumption, without=late)
+            answers = await self._inspector.inspect(shards, digest=digest, consumption=consumption, without=late)
             late |= self._core.env.links.nodes.keys() - answers.keys()
             replicas: Replicas = {shard: dict.fromkeys(answers) for shard in shards}
             for node, answer in answers.items():
@@ -213,7 +190,7 @@ class AdminApi:
         return [{"key": self._driver.key_prefix + key, "reason": item.reason} for key, item in found]
 
     def _processes(self) -> Processes:
-        return {"managers": self._managers(), "nodes": self.node_rows(), "etcd": self._etcd()}
+        return {"managers": self._managers(), "nodes": self.node_rows(), "etcd": self._etcd_state()}
 
     def _managers(self) -> list[ProcessRow]:
         core, heard = self._core, {process.manager for process in self._core.views.of_others()}
@@ -281,7 +258,7 @@ class AdminApi:
 
     def _shard(self, shard: str, count: int, replicas: Replicas, judge: Judge) -> ShardStatus:
         """``count``: how many replicas there should be. ``without_vote``: new stores that are being filled."""
-        record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
+        record = self._shard_record(shard)
         epoch, owner = self._core.directory.epoch_and_owner(shard)
         seen = replicas.get(shard, {})
         here = sum(item.node in self._core.env.links.nodes for item in record.replicas)

@@ -82,7 +82,7 @@ class Operators:
         self._connections: list[asyncio.Transport] = []
         self._logged_minute: dict[tuple[str, str | None, str], float] = {}
 
-    def _find(self, request: web.Request) -> Caller | None:
+    def caller(self, request: web.Request) -> Caller | None:
         """Who has sent the request."""
         authorization = request.headers.get("Authorization", "")
         if self._secret.accepts(authorization):
@@ -95,7 +95,7 @@ class Operators:
 
     def admit_connection(self, request: web.Request) -> bool:
         """Whether the request's connection is freed from the bounds for strangers (link_listener.py)."""
-        caller = self._find(request)
+        caller = self.caller(request)
         if caller is None or request.transport is None:
             return False
         if caller.operator:
@@ -109,7 +109,7 @@ class Operators:
         """Calls the handler if the caller's role allows it. Logs who changes what, reads bodies, or is refused."""
         if not self._directory.synchronized:
             return refusal(503, "this manager has not read etcd yet: try again, or see in its log what is wrong")
-        caller = self._find(request)
+        caller = self.caller(request)
         if caller is None:
             hint = _NO_ETCD if self._directory.age_ms else "" if self._directory.operators else _NO_OPERATORS
             return _unknown_caller(request, hint)
@@ -120,7 +120,7 @@ class Operators:
         if route is not None and route.body_bytes_max > request.client_max_size:
             request = request.clone(client_max_size=route.body_bytes_max)
         body = await request.read()
-        if self._find(request) != caller:  # a caller can hold the body back until after its removal
+        if self.caller(request) != caller:  # a caller can hold the body back until after its removal
             return _unknown_caller(request)
         if needed != "look" and (outdated := self._outdated_for(route)):
             return refusal(503, outdated)
@@ -154,7 +154,7 @@ class Operators:
     async def _cut_off_when_removed(self, request: web.Request, caller: Caller) -> None:
         while True:
             await asyncio.sleep(RECHECK_SECONDS)
-            if self._find(request) != caller and request.transport is not None:
+            if self.caller(request) != caller and request.transport is not None:
                 request.transport.abort()
 
     @handles(routes.OPERATORS)
@@ -165,7 +165,7 @@ class Operators:
             "unreadable": [item.reason for key, item in unreadable if key.startswith(operator_key(""))],
         }
 
-    @handles(routes.ADD_OPERATOR)
+    @handles(routes.ADD_OPERATOR, {ProtocolError: (400, "{}")})
     async def _add(self, call: Call[Named]) -> Empty:
         """Whoever adds an operator makes the token, so that the request can be repeated at another manager."""
         name = call.query["name"]
@@ -175,10 +175,7 @@ class Operators:
         key = operator_key(name)
         if len(call.body) > OPERATOR_BYTES_MAX:
             raise RefusalError(400, f"the record of an operator has at most {OPERATOR_BYTES_MAX} bytes")
-        try:
-            record = decode_json(call.body, OperatorRecord)
-        except ProtocolError as error:
-            raise RefusalError(400, str(error)) from error
+        record = decode_json(call.body, OperatorRecord)
         outcome = await self._driver.transact(
             Transaction([Compare(key, ABSENT)], [Put(key, encode_record(record))], [key])
         )

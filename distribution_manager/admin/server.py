@@ -7,7 +7,9 @@ Invariant: of a repeated parameter the first counts, for the handler as for the 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Generic, NamedTuple, TypeVar
@@ -15,10 +17,11 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 from aiohttp import web
 
-from distribution_manager.admin.slow_answers import Slowly, answer_slowly
 from shadowq.admin import routes
 from shadowq.admin.route import A, Q, Route
 from shadowq.text.quoting import ERROR_CHARACTERS_MAX, abridged
+
+SPACE_SECONDS = 1.0
 
 S = TypeVar("S")
 AnyRoute = Route[Any, Any, Any]
@@ -37,6 +40,16 @@ class Call(NamedTuple, Generic[Q]):
     query: Q
     body: bytes
     request: web.Request
+
+
+class Slowly(NamedTuple, Generic[S]):
+    """What a handler returns in place of an answer that takes long, because it is about all of many queues.
+
+    Until the answer is there, the caller gets a space every SPACE_SECONDS, which JSON allows. So a short timeout still
+    tells a frozen manager from a busy one. If the caller hangs up, the work ends.
+    """
+
+    work: Coroutine[Any, Any, S]
 
 
 Method = Callable[[S, Call[Q]], Awaitable[A | Slowly[A] | web.StreamResponse]]
@@ -85,7 +98,7 @@ async def _serve(
     if isinstance(answer, web.StreamResponse):
         return answer
     if isinstance(answer, Slowly):
-        return await answer_slowly(request, answer.work)
+        return await _answer_slowly(request, answer.work)
     if route.encoding == "json":
         return web.Response(body=route.encode(answer), content_type="application/json", charset="utf-8")
     return web.Response(body=route.encode(answer))
@@ -116,3 +129,22 @@ class RefusalError(Exception):
 
 def refusal(status: int, error: str) -> web.Response:
     return web.json_response({"error": abridged(error, ERROR_CHARACTERS_MAX)}, status=status)
+
+
+async def _answer_slowly(request: web.Request, work: Coroutine[Any, Any, object]) -> web.StreamResponse:
+    """Answers with the result of ``work`` as JSON. If it fails after the first space, the connection is closed."""
+    task = asyncio.create_task(work)
+    try:
+        await asyncio.wait([task], timeout=SPACE_SECONDS)
+        if task.done():
+            return web.json_response(body=msgspec.json.encode(task.result()))
+        response = web.StreamResponse(headers={"Content-Type": "application/json"})
+        with contextlib.suppress(ConnectionError):
+            await response.prepare(request)
+            while not task.done():
+                await response.write(b" ")
+                await asyncio.wait([task], timeout=SPACE_SECONDS)
+            await response.write(msgspec.json.encode(task.result()))
+        return response
+    finally:
+        task.cancel()

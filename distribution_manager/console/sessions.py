@@ -26,15 +26,12 @@ _TICKET: Final = re.compile(r"([!-~]{1,64}):([0-9]{1,15}):([0-9a-f]{64})")
 class Sessions(Operators):
     """Roles, bounds and the log are those of the admin API. Only the proof of who calls is another."""
 
-    def _find(self, request: web.Request) -> Caller | None:
-        return self.caller(request)
-
     def caller(self, request: web.Request) -> Caller | None:
         return self.holder(request.headers.get("Authorization", "").removeprefix("Bearer "), "api")
 
     def owner_of_token(self, request: web.Request) -> Caller | None:
         """The cluster's secret is no token: it names nobody, and does not belong in a browser."""
-        caller = super()._find(request)
+        caller = super().caller(request)
         return caller if caller is not None and caller.operator else None
 
     def ticket(self, operator: str, purpose: Purpose, seconds: int) -> str:

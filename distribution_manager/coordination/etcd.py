@@ -97,7 +97,7 @@ class EtcdCoordination:
         """Those at which another cluster than the one in use answers."""
         return [one.endpoint for one in self._connections.all if self._connections.foreign.get(one.endpoint)]
 
-    def on_session(self, callback: Callable[[int], None]) -> None:
+    def on_session(self, callback: Callable[[int], object]) -> None:
         self._session.on_session(callback)
 
     def renew_connections(self) -> None:

@@ -33,12 +33,12 @@ class EtcdSession:
     def __init__(self, connections: EtcdConnections) -> None:
         self.lease: int | None = None
         self._connections = connections
-        self._callbacks: list[Callable[[int], None]] = []
+        self._callbacks: list[Callable[[int], object]] = []
         self._granted = asyncio.Event()
         self._lost = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
-    def on_session(self, callback: Callable[[int], None]) -> None:
+    def on_session(self, callback: Callable[[int], object]) -> None:
         self._callbacks.append(callback)
         if self.lease is not None:
             callback(self.lease)

@@ -55,7 +55,7 @@ class Coordination(Protocol):
     def session(self) -> int | None:
         """The id of the lease to which leased keys are bound; None while there is none."""
 
-    def on_session(self, callback: Callable[[int], None]) -> None:
+    def on_session(self, callback: Callable[[int], object]) -> None:
         """Calls back with the lease id for every new session, and at once if there is one. Put leased keys then.
 
         With a new session, the keys of the last one have disappeared or will soon. The callback runs on the event loop

@@ -30,7 +30,7 @@ class MemoryCoordination:
         self._counters = Counters()
         self._healthy = False
         self._session: int | None = None
-        self._callbacks: list[Callable[[int], None]] = []
+        self._callbacks: list[Callable[[int], object]] = []
         self._events: set[asyncio.Event] = set()
         self._started = False
         self._closed = False
@@ -47,7 +47,7 @@ class MemoryCoordination:
     def session(self) -> int | None:
         return self._session
 
-    def on_session(self, callback: Callable[[int], None]) -> None:
+    def on_session(self, callback: Callable[[int], object]) -> None:
         self._callbacks.append(callback)
         if self._session is not None:
             callback(self._session)

@@ -8,39 +8,27 @@ from __future__ import annotations
 import asyncio
 import time
 
-from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.admin.slow_answers import Slowly
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.server import Call, RefusalError, Slowly, handles
 from distribution_manager.core.cluster.records import Drain, encode_record
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
 from distribution_manager.core.placement.draining import drain_key, drain_progress
-from distribution_manager.driver import ManagerDriver
 from shadowq.admin import routes
 from shadowq.admin.placement import DrainQuery, DrainState
 
 
-class DrainApi:
-    def __init__(self, driver: ManagerDriver, inspector: Inspector) -> None:
-        self._driver = driver
-        self._core = driver.core
-        self._inspector = inspector
-
+class DrainApi(Handlers):
     @handles(routes.DRAIN_PROGRESS)
     @handles(routes.EVACUATION_PROGRESS)
     async def _get_progress(self, call: Call[DrainQuery]) -> Slowly[DrainState]:
         name = call.query["name"]
-        key = drain_key(self._core.directory, name)
-        if key is None:
-            raise _unknown(name)
-        return Slowly(self._state(name, key))
+        return Slowly(self._state(name, self._key(name)))
 
     @handles(routes.DRAIN)
     @handles(routes.EVACUATE)
     async def _start_or_end(self, call: Call[DrainQuery]) -> DrainState | Slowly[DrainState]:
         name = call.query["name"]
-        key = drain_key(self._core.directory, name)
-        if key is None:
-            raise _unknown(name)
+        key = self._key(name)
         undo = call.query.get("undo") == "1"
         drain = Drain(since_ms=time.time_ns() // 1_000_000, evacuate=call.request.path == routes.EVACUATE.path)
         mark = Put(key, encode_record(drain))
@@ -49,6 +37,12 @@ class DrainApi:
         if undo:
             return {"name": name, "marked": False}
         return Slowly(self._state(name, key))
+
+    def _key(self, name: str) -> str:
+        key = drain_key(self._core.directory, name)
+        if key is None:
+            raise RefusalError(404, f"{name!r} is neither a node nor a region: see shadowq status")
+        return key
 
     async def _state(self, name: str, key: str) -> DrainState:
         answers = await self._inspector.inspect(None)
@@ -73,7 +67,3 @@ class DrainApi:
             "safe": found.safe,
             "evacuated": found.evacuated,
         }
-
-
-def _unknown(name: str) -> RefusalError:
-    return RefusalError(404, f"{name!r} is neither a node nor a region: see shadowq status")

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import http
 from collections.abc import Mapping
 from itertools import combinations
 
-from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, shard_record_key
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.placement.latency_report import effective_ms
 from distribution_manager.core.placement.placement import (
     NotEnoughRegionsError,
@@ -25,20 +24,14 @@ from distribution_manager.queues.shards import named_shard
 from shadowq.admin import routes
 from shadowq.admin.placement import CandidateRow, Explanation, Latency, LinkRow, RegionPair, ShardQuery
 from shadowq.admin.route import Empty
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.errors import ProtocolError
 
 CANDIDATES_SHOWN_MAX = 10
 OWNER_SECONDS_MAX = 3.0
 """How long to wait for the answer of the owner, which knows where the queue's clients are."""
 
 
-class GeographyApi:
-    def __init__(self, core: ManagerCore, peers: PeerHttp) -> None:
-        self._core = core
-        self._peers = peers
-
+class GeographyApi(Handlers):
     # --- latency ---------------------------------------------------------------------------------------------------
 
     @handles(routes.LATENCY)
@@ -90,13 +83,10 @@ class GeographyApi:
 
     @handles(routes.EXPLAIN)
     async def _explain(self, call: Call[ShardQuery]) -> Explanation:
-        name = call.query["queue"]
-        queue = self._core.directory.queue(name)
-        if queue is None:
-            raise RefusalError(404, f"there is no queue {name!r}")
+        queue = self._known_queue(call.query["queue"])
         shard = named_shard(queue, call.query.get("shard", ""))
         self._core.directory.check(shard_record_key(shard))
-        record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
+        record = self._shard_record(shard)
         answer = None
         if shard not in self._core.ownership.owners and "asked" not in call.query:
             answer = await self._ask_owner(record, call.query)
@@ -107,12 +97,7 @@ class GeographyApi:
         owner = self._core.directory.managers.get(record.owner.manager if record.owner else "")
         if owner is None:
             return None
-        request = routes.EXPLAIN({**query, "asked": "1"})
-        try:
-            status, body = await self._peers.call(owner.address, request, OWNER_SECONDS_MAX)
-            return routes.EXPLAIN.decode_answer(body) if status == http.HTTPStatus.OK else None
-        except (OSError, ProtocolError):
-            return None
+        return await self._ask_manager(owner.address, routes.EXPLAIN({**query, "asked": "1"}), OWNER_SECONDS_MAX)
 
     def _explained(self, queue: QueueMetadata, shard: ShardKey, record: ShardRecord) -> Explanation:
         core, preferences = self._core, preferences_of(for_shard(queue, shard))
@@ -120,7 +105,11 @@ class GeographyApi:
         weights = owner.traffic.weights(core.env.now.monotonic_ms) if owner is not None else {}
         clients = weights or {core.env.region: 1.0}
         sites = core.topology.sites()
-        ranked, problem = self._ranked(sites, 1 + queue.shadow_factor, clients, preferences)
+        try:
+            ranked = placements(sites, 1 + queue.shadow_factor, core.topology, clients, preferences=preferences)
+            problem = ""
+        except NotEnoughRegionsError as error:
+            ranked, problem = [], str(error)
         current = self._current(sites, record, clients, preferences)
         rows = [
             _row(placement, rank, current=current is not None and _same(placement, current))
@@ -143,15 +132,6 @@ class GeographyApi:
             "candidates_in_all": len(ranked),
             "not_candidates": [{"node": site.node, "region": site.region, "why": why} for site, why in excluded],
         }
-
-    def _ranked(
-        self, sites: list[Site], count: int, clients: Mapping[str, float], preferences: Preferences
-    ) -> tuple[list[Placement], str]:
-        """Returns all possible replica sets, the best first, and "". If there is none, returns [] and the reason."""
-        try:
-            return placements(sites, count, self._core.topology, clients, preferences=preferences), ""
-        except NotEnoughRegionsError as error:
-            return [], str(error)
 
     def _current(
         self, sites: list[Site], record: ShardRecord, clients: Mapping[str, float], preferences: Preferences

@@ -69,6 +69,8 @@ class RefusedError(ShadowQError):
 
 
 class Nodes:
+    """``POST /admin/join``: a node announces itself. ``POST /admin/forget?node=NAME`` removes one."""
+
     def __init__(self, driver: ManagerDriver, coordination: Coordination, peers: PeerHttp, cluster: str) -> None:
         self._driver = driver
         self._directory = driver.core.directory
@@ -79,6 +81,20 @@ class Nodes:
         """For each node that this manager is configured with: set when the node says which store it has."""
         self._cluster_begun = False
         driver.on_greeted = self._note_greeting
+
+    @handles(routes.JOIN, _ERRORS)
+    async def _join(self, call: Call[Empty]) -> Empty:
+        try:
+            announcement = routes.JOIN.decode_body(call.body)
+        except ProtocolError as error:
+            raise RefusalError(400, f"invalid node registration: {error}") from error
+        await self.join(announcement)
+        return {}
+
+    @handles(routes.FORGET, _ERRORS)
+    async def _forget(self, call: Call[NodeQuery]) -> Empty:
+        await self.forget(call.query["node"])
+        return {}
 
     async def begin_cluster(self) -> None:
         """A cluster without nodes and managers is new, and works at the newest version (core/upgrade.py).
@@ -319,24 +335,3 @@ def _as_announced(known: NodeRecord | None, announcement: Announcement) -> bool:
         announcement.address,
         wanted.incarnation,
     )
-
-
-class NodesApi:
-    """``POST /admin/join``: a node announces itself. ``POST /admin/forget?node=NAME`` removes one."""
-
-    def __init__(self, registry: Nodes) -> None:
-        self._registry = registry
-
-    @handles(routes.JOIN, _ERRORS)
-    async def _join(self, call: Call[Empty]) -> Empty:
-        try:
-            announcement = routes.JOIN.decode_body(call.body)
-        except ProtocolError as error:
-            raise RefusalError(400, f"invalid node registration: {error}") from error
-        await self._registry.join(announcement)
-        return {}
-
-    @handles(routes.FORGET, _ERRORS)
-    async def _forget(self, call: Call[NodeQuery]) -> Empty:
-        await self._registry.forget(call.query["node"])
-        return {}

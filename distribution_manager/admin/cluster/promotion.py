@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import ShardRecord, shard_record_key
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.owner import ShardOwner
-from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.shards import named_shard
 from shadowq.admin import routes
 from shadowq.admin.placement import Promoted, PromoteQuery
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import ProtocolError
@@ -27,18 +26,11 @@ WAIT_SECONDS_MAX = 15.0
 """Longer than an owner tries to promote a replica, so that the answer has the outcome."""
 
 
-class PromotionApi:
-    def __init__(self, driver: ManagerDriver, peers: PeerHttp) -> None:
-        self._driver = driver
-        self._core = driver.core
-        self._peers = peers
-
+class PromotionApi(Handlers):
     @handles(routes.PROMOTE)
     async def handle(self, call: Call[PromoteQuery]) -> Promoted:
         name, region = call.query["queue"], call.query["to"]
-        queue = self._core.directory.queue(name)
-        if queue is None:
-            raise RefusalError(404, f"there is no queue {name!r}")
+        queue = self._known_queue(name)
         began = asyncio.get_running_loop().time()
         number = call.query.get("shard", "")
         shards = [named_shard(queue, number)] if number else queue.live_shards
@@ -47,15 +39,15 @@ class PromotionApi:
             reason = await self._promote(shard, region, call.query)
             if reason:
                 raise RefusalError(409, reason)
-        record, _ = self._core.directory.shards.get(shards[0], (ShardRecord(), 0))
+        record = self._shard_record(shards[0])
         took_ms = round((asyncio.get_running_loop().time() - began) * 1000)
         owner = record.owner.manager if record.owner else None
         return {"queue": name, "primary": record.primary, "owner": owner, "epoch": record.epoch, "took_ms": took_ms}
 
     async def _promote(self, shard: ShardKey, region: str, query: PromoteQuery) -> str:
         """Returns why the promotion is impossible, or "" after it is done."""
-        record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
-        regions = {replica.node: self._region(replica.node) for replica in record.replicas}
+        record = self._shard_record(shard)
+        regions = {replica.node: self._core.directory.region_of(replica.node) for replica in record.replicas}
         node = next((name for name, home in regions.items() if home == region), None)
         if node is None:
             return f"no replica is in {region!r}; there are some in {', '.join(sorted(regions.values()))}"
@@ -91,10 +83,6 @@ class PromotionApi:
         self._core.ownership.take(shard)
         return self._core.ownership.owners.get(shard)
 
-    def _region(self, node: str) -> str:
-        record = self._core.directory.nodes.get(node)
-        return "" if record is None else record.region
-
     async def _ask_owner(self, shard: ShardKey, record: ShardRecord, query: PromoteQuery) -> str:
         owner = self._core.directory.managers.get(record.owner.manager if record.owner else "")
         if owner is None or "asked" in query or owner.manager == self._core.config.manager:
@@ -112,7 +100,7 @@ class PromotionApi:
         try:
             async with asyncio.timeout(WAIT_SECONDS_MAX):
                 while True:
-                    record, _ = directory.shards.get(shard, (ShardRecord(), 0))
+                    record = self._shard_record(shard)
                     in_region = {name for name, item in directory.managers.items() if item.region == region}
                     owner_followed = not in_region or (record.owner is not None and record.owner.manager in in_region)
                     if record.primary == node and owner_followed:

@@ -8,10 +8,9 @@ from __future__ import annotations
 import asyncio
 import http
 
-from distribution_manager.admin.server import Call, handles
-from distribution_manager.admin.slow_answers import Slowly
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.server import Call, Slowly, handles
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.placement.placement import rank_primaries
 from distribution_manager.core.placement.primary_balance import Candidate, plan
 from distribution_manager.core.placement.promoter import FOLLOW_WEIGHT_MIN, SCORE_MARGIN_MS
@@ -19,7 +18,6 @@ from distribution_manager.core.placement.queue_preferences import preferences_of
 from shadowq.admin import routes
 from shadowq.admin.placement import Demands, Rebalance
 from shadowq.admin.route import Empty
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 from shadowq.runtime.slices import one_by_one
@@ -27,11 +25,7 @@ from shadowq.runtime.slices import one_by_one
 DEMAND_SECONDS_MAX = 5.0
 
 
-class BalanceApi:
-    def __init__(self, core: ManagerCore, peers: PeerHttp) -> None:
-        self._core = core
-        self._peers = peers
-
+class BalanceApi(Handlers):
     @handles(routes.DEMAND)
     async def _demand(self, _: Call[Empty]) -> Demands:
         return await self._own_demands()

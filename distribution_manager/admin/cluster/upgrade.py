@@ -10,10 +10,8 @@ from __future__ import annotations
 import asyncio
 import http
 
-from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.admin.slow_answers import Slowly
-from distribution_manager.driver import ManagerDriver
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.server import Call, RefusalError, Slowly, handles
 from shadowq.admin import routes
 from shadowq.admin.route import Empty
 from shadowq.admin.status import UpgradeState
@@ -24,12 +22,7 @@ SHARDS_AT_ONCE = 100
 """How many shards one request raises: the caller repeats it until none is behind."""
 
 
-class UpgradeApi:
-    def __init__(self, driver: ManagerDriver, inspector: Inspector) -> None:
-        self._driver = driver
-        self._core = driver.core
-        self._inspector = inspector
-
+class UpgradeApi(Handlers):
     @handles(routes.UPGRADE)
     async def _get(self, _: Call[Empty]) -> Slowly[UpgradeState]:
         return Slowly(self._state())

@@ -13,17 +13,15 @@ from aiohttp import web
 
 from distribution_manager.admin.backup_messages import LOG_BEGINS_LATER, Access, Catalog, Mark
 from distribution_manager.admin.disasters.recovery_survey import survey
-from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
+from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.records import SHARD_PATTERN, ReplicaId, ShardRecord, queue_id_of
+from distribution_manager.core.cluster.records import SHARD_PATTERN, ReplicaId, queue_id_of
 from distribution_manager.core.metadata.etcd_cache import Directory
-from distribution_manager.driver import ManagerDriver
 from shadowq.admin import routes
 from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery
 from shadowq.net.copy_stream import pack_log
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import encode
 from shadowq.runtime.slices import one_by_one
 
@@ -31,21 +29,14 @@ NODE_SILENCE_SECONDS_MAX = 20.0
 _SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/")
 
 
-class BackupApi:
-    def __init__(self, driver: ManagerDriver, etcd: Coordination, peers: PeerHttp, inspector: Inspector) -> None:
-        self._driver = driver
-        self._env = driver.core.env
-        self._etcd = etcd
-        self._peers = peers
-        self._inspector = inspector
-
+class BackupApi(Handlers):
     @handles(routes.BACKUP_CATALOG)
     async def _catalog(self, call: Call[CatalogQuery]) -> bytes:
         """From etcd itself: this manager's copy may lack a queue that has acknowledged messages."""
         self._driver.enter()
         if "survivors" in call.query:
             return encode(await self._catalog_of_survivors())
-        unix_ms, found = self._env.unix_ms(), Directory()
+        unix_ms, found = self._core.env.unix_ms(), Directory()
         try:
             items = (await self._etcd.list_prefix("")).items
         except CoordinationUnavailable as error:
@@ -58,18 +49,18 @@ class BackupApi:
         queues = sorted(found.queues.values(), key=lambda queue: queue.name)
         access = Access(list(found.access_keys.values()), found.operators)
         unreadable = [item.reason for item in found.unreadable.values()]
-        catalog = Catalog(unix_ms, self._env.version, queues, access, sorted(found.reservations), unreadable)
+        catalog = Catalog(unix_ms, self._core.env.version, queues, access, sorted(found.reservations), unreadable)
         return encode(catalog)
 
     async def _catalog_of_survivors(self) -> Catalog:
         """What this manager knows, and what a recovery would add to it."""
-        core, unix_ms = self._driver.core, self._env.unix_ms()
+        core, unix_ms = self._core, self._core.env.unix_ms()
         planned = (await survey(core, self._inspector, etcd_serves=False)).queues
         known, former = core.directory, core.recoveries.former
         queues = known.queues | {plan.queue.queue_id: plan.queue for plan in planned}
         return Catalog(
             unix_ms,
-            self._env.version,
+            self._core.env.version,
             sorted(queues.values(), key=lambda queue: queue.name),
             Access(list((former.access_keys | known.access_keys).values()), former.operators | known.operators),
             sorted(known.reservations),
@@ -83,13 +74,13 @@ class BackupApi:
 
     async def _mark_of_survivors(self, shard: str) -> bytes:
         answers = await self._inspector.inspect([shard])
-        if not answers or self._env.links.nodes.keys() - answers.keys():
+        if not answers or self._core.env.links.nodes.keys() - answers.keys():
             raise RefusalError(503, "a surviving node does not answer")
         logs = [(item.applied_seq, [node], item.messages) for node, one in answers.items() for item in one.shards]
-        return encode(Mark(self._env.unix_ms(), *max(logs, default=(0, [], 0))))
+        return encode(Mark(self._core.env.unix_ms(), *max(logs, default=(0, [], 0))))
 
     async def _mark_of_owner(self, shard: str) -> bytes:
-        env = self._env
+        env = self._core.env
         if env.directory.is_deleted(shard):
             return encode(Mark(env.unix_ms(), deleted=True))
         if shard not in env.directory.shards:
@@ -100,7 +91,7 @@ class BackupApi:
             return encode(Mark(env.unix_ms(), deleted=True))
         if summary is None:
             raise RefusalError(409, "no quorum of its replicas answers")
-        record, _ = env.directory.shards.get(shard, (ShardRecord(), 0))
+        record = self._shard_record(shard)
         nodes = [
             node
             for node, answer in (await self._inspector.inspect([shard])).items()
@@ -116,7 +107,7 @@ class BackupApi:
     async def _copy(self, call: Call[CopyQuery]) -> bytes | web.StreamResponse:
         """A node's snapshot; with ``after``, a part of its log. A stream that breaks lacks its end (copy_stream.py)."""
         shard, node, after = call.query["shard"], call.query["node"], call.query.get("after", "")
-        record = self._env.directory.nodes.get(node) or self._driver.core.recoveries.former.nodes.get(node)
+        record = self._core.env.directory.nodes.get(node) or self._core.recoveries.former.nodes.get(node)
         if record is None or not SHARD_PATTERN.fullmatch(shard):
             raise RefusalError(404, f"there is no shard {shard!r} on node {node!r}")
         path, response = f"/replica/{shard}/{'log' if after else 'snapshot'}", web.StreamResponse()

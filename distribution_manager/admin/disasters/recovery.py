@@ -21,9 +21,8 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from distribution_manager.admin.disasters.recovery_survey import Survey, missing_access, row_of_cuts, survey
-from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.admin.slow_answers import Slowly
+from distribution_manager.admin.handlers import AdminContext, Handlers
+from distribution_manager.admin.server import Call, Slowly, handles
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.records import (
     CUTS_PREFIX,
@@ -39,7 +38,6 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.core.recovery.quorum_loss_plan import QueuePlan
 from distribution_manager.core.shard.change_reasons import RECOVERED
-from distribution_manager.driver import ManagerDriver
 from shadowq.admin import routes
 from shadowq.admin.recovery import Attempt, History, Plan
 from shadowq.admin.rollbacks import WithoutQuery
@@ -67,12 +65,9 @@ class _DelayError(Exception):
     """Why the recovery is not finished."""
 
 
-class RecoveryApi:
-    def __init__(self, driver: ManagerDriver, etcd: Coordination, inspector: Inspector) -> None:
-        self._driver = driver
-        self._core = driver.core
-        self._etcd = etcd
-        self._inspector = inspector
+class RecoveryApi(Handlers):
+    def __init__(self, context: AdminContext) -> None:
+        super().__init__(context)
         self._running = asyncio.Lock()
         self._awaited: dict[str, int] = {}
         """Nodes that logs name and etcd lacks: until when they may still join, in monotonic time."""
@@ -97,12 +92,9 @@ class RecoveryApi:
 
         return Slowly(plan())
 
-    @handles(routes.RECOVERY_HISTORY)
+    @handles(routes.RECOVERY_HISTORY, {CoordinationUnavailable: (503, "etcd does not answer ({})")})
     async def _history(self, _: Call[Empty]) -> History:
-        try:
-            cuts = await read_cuts(self._etcd)
-        except CoordinationUnavailable as error:
-            raise RefusalError(503, f"etcd does not answer ({error})") from error
+        cuts = await read_cuts(self._etcd)
         rows = [
             row_of_cuts(queue, last)
             async for queue in one_by_one(sorted(self._core.directory.queues.values(), key=lambda one: one.name))

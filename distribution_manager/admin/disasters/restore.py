@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from distribution_manager.access.keys import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.backup_messages import Access, LoadAnswer, decode
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.server import Call, Errors, RefusalError, handles
 from distribution_manager.core.cluster import records
 from distribution_manager.core.cluster.quorum import quorum
@@ -37,13 +38,11 @@ from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outc
 from distribution_manager.core.placement.placement import NotEnoughRegionsError, placements
 from distribution_manager.core.placement.queue_preferences import preferences_of
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
-from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.admin import routes
 from shadowq.admin.backup import CheckQuery, LoadQuery
 from shadowq.admin.route import Empty, Named
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, Loaded, StepAnswer
@@ -54,11 +53,9 @@ _TAKEN = "there is a queue {} already: delete it, or restore under another name 
 _ERRORS: Errors = {ProtocolError: (400, "{}"), QueueUnavailableError: (503, "{}"), RejectedError: (409, "{}")}
 
 
-class RestoreApi:
-    def __init__(self, driver: ManagerDriver, peers: PeerHttp, cipher: SecretCipher | None) -> None:
-        self._driver = driver
-        self._core = driver.core
-        self._peers = peers
+class RestoreApi(Handlers):
+    def __init__(self, context: AdminContext, cipher: SecretCipher | None) -> None:
+        super().__init__(context)
         self._cipher = cipher
         self._placed: Counter[str] = Counter()
         """Reserved shards by node. Nodes do not report them yet, so all would go to the same ones."""

@@ -11,13 +11,12 @@ queues that were deleted may be among them.
 
 from __future__ import annotations
 
-from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
 from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import queue_key
 from distribution_manager.core.recovery.logged_queues import FoundQueue, found_queues
 from distribution_manager.core.recovery.rolled_back_shards import SetBackShard, set_back_shards
-from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.text_validation import is_queue_name
 from shadowq.admin import routes
 from shadowq.admin.rollbacks import (
@@ -34,11 +33,10 @@ from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
 
 
-class RestoredApi:
-    def __init__(self, driver: ManagerDriver, verdicts: Verdicts) -> None:
+class RestoredApi(Handlers):
+    def __init__(self, context: AdminContext, verdicts: Verdicts) -> None:
+        super().__init__(context)
         self._verdicts = verdicts
-        self._driver = driver
-        self._core = driver.core
 
     @handles(routes.ROLLED_BACK)
     async def _list(self, _: Call[Empty]) -> RolledBack:
@@ -77,12 +75,7 @@ class RestoredApi:
         return shard if queue is None else queue.name
 
 
-class UnlistedApi:
-    def __init__(self, driver: ManagerDriver, inspector: Inspector) -> None:
-        self._driver = driver
-        self._core = driver.core
-        self._inspector = inspector
-
+class UnlistedApi(Handlers):
     @handles(routes.UNLISTED)
     async def _list(self, _: Call[Empty]) -> UnlistedQueues:
         found = await self._find(self._core.unlisted.shards)

@@ -15,15 +15,14 @@ import msgspec
 from distribution_manager.admin.backup_messages import decode
 from distribution_manager.admin.cluster.node_registry import Nodes, RefusedError
 from distribution_manager.admin.disasters.recovery import read_cuts
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.queues.messages_api import shown_message
 from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
+from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.records import NodeRecord, decode_record, lost_node_key, queue_id_of
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.recovery.export_cuts import WHOLE, Cuts, cut_for
 from shadowq.admin import routes
 from shadowq.admin.recovery import ExportedMessage, ExportedShard, ExportPage, ExportQuery
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.salvage import SALVAGE_PATH, Cut, HeldShard, Place, Salvage, Salvaged
@@ -33,11 +32,9 @@ T = TypeVar("T")
 NODE_SECONDS_MAX = 15.0
 
 
-class SalvageApi:
-    def __init__(self, core: ManagerCore, etcd: Coordination, peers: PeerHttp, nodes: Nodes) -> None:
-        self._core = core
-        self._etcd = etcd
-        self._peers = peers
+class SalvageApi(Handlers):
+    def __init__(self, context: AdminContext, nodes: Nodes) -> None:
+        super().__init__(context)
         self._nodes = nodes
 
     @handles(routes.RECOVERY_EXPORT)

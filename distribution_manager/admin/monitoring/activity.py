@@ -10,7 +10,6 @@ grow with the number of queues.
 from __future__ import annotations
 
 import asyncio
-import http
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable
@@ -19,8 +18,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import asdict
 
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.server import Call, handles
-from distribution_manager.driver import ManagerDriver
 from distribution_manager.usage.counts import COUNTERS, ROWS_MAX, Counts, busiest
 from distribution_manager.usage.meter import Meter
 from shadowq.admin import routes
@@ -35,8 +34,6 @@ from shadowq.admin.traffic import (
     OwnActivity,
     QueueActivity,
 )
-from shadowq.net.peer_http import PeerHttp
-from shadowq.protocol.errors import ProtocolError
 from shadowq.runtime.slices import in_slices
 
 WINDOW_SECONDS: Final = 2.0
@@ -75,16 +72,12 @@ class _Window:
                 self.send_seconds[queue] += seconds
 
 
-class ActivityApi:
+class ActivityApi(Handlers):
     """``nodes``: returns the nodes as ``/admin/status`` has them."""
 
-    def __init__(
-        self, driver: ManagerDriver, meter: Meter, peers: PeerHttp, nodes: Callable[[], list[ProcessRow]]
-    ) -> None:
-        self._driver = driver
-        self._core = driver.core
+    def __init__(self, context: AdminContext, meter: Meter, nodes: Callable[[], list[ProcessRow]]) -> None:
+        super().__init__(context)
         self._meter = meter
-        self._peers = peers
         self._nodes = nodes
         self._watching: asyncio.Task[_Window] | None = None
         self._fullest: set[str] = set()
@@ -134,11 +127,7 @@ class ActivityApi:
         async def ask(name: str) -> T | None:
             if name == self._core.config.manager:
                 return await own()
-            try:
-                status, body = await self._peers.call(addresses[name], request, PEER_SECONDS_MAX)
-                return request.route.decode_answer(body) if status == http.HTTPStatus.OK else None
-            except (OSError, ProtocolError):
-                return None
+            return await self._ask_manager(addresses[name], request, PEER_SECONDS_MAX)
 
         reports = await asyncio.gather(*map(ask, addresses))
         return {name: report for name, report in zip(addresses, reports, strict=True) if report is not None}

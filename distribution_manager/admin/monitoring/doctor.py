@@ -21,19 +21,18 @@ from aiohttp import web
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.core.cluster.clock_offset import OffsetRange
 from distribution_manager.core.cluster.records import NodeRecord
-from distribution_manager.driver import ManagerDriver
 from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import RequestLog
 from distribution_manager.usage.recorder import Recorder
 from shadowq.admin import routes
 from shadowq.admin.checkup import Checkup, CheckupQuery, EtcdRoster, ManagerCheckup, NodeCheckup, RefusedClient, Vitals
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.errors import RejectedError
 from shadowq.version import VERSION
 
@@ -58,26 +57,23 @@ GAUGES: Final[dict[str, Literal["files_refused", "open_files", "open_files_max",
 """Metrics that a report has as they are, and their names there."""
 
 
-class CheckupApi:
+class CheckupApi(Handlers):
     def __init__(
         self,
-        driver: ManagerDriver,
+        context: AdminContext,
         metrics: Metrics,
-        peers: PeerHttp,
         etcd: EtcdCoordination,
         usage: Recorder,
         *,
         links: WebSocketLinks,
-        requests: RequestLog,
+        log: RequestLog,
     ) -> None:
+        super().__init__(context)
         self._usage = usage
-        self._driver = driver
-        self._core = driver.core
         self._metrics = metrics
-        self._peers = peers
-        self._etcd = etcd
+        self._etcd: EtcdCoordination = etcd
         self._links = links
-        self._requests = requests
+        self._requests = log
 
     @handles(routes.CHECKUP)
     async def handle(self, call: Call[CheckupQuery]) -> Checkup | EtcdRoster | web.Response:

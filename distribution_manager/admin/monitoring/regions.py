@@ -13,10 +13,10 @@ from collections.abc import Callable
 from heapq import heappushpop
 from typing import Final
 
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
 from distribution_manager.admin.server import Call, handles
 from distribution_manager.core.cluster.records import number_of
-from distribution_manager.core.manager import ManagerCore
 from shadowq.admin import routes
 from shadowq.admin.route import Empty
 from shadowq.admin.status import DrainRow, Processes, PromotionRow, Regions, ShardCounts
@@ -29,12 +29,12 @@ COUNT_WAIT_SECONDS_MAX: Final = 1.0
 """Then the answer has the former count. The console would take a slow manager for a frozen one."""
 
 
-class RegionsApi:
+class RegionsApi(Handlers):
     """``processes``: returns managers, nodes and etcd as ``/admin/status`` has them."""
 
-    def __init__(self, core: ManagerCore, processes: Callable[[], Processes], verdicts: Verdicts) -> None:
+    def __init__(self, context: AdminContext, processes: Callable[[], Processes], verdicts: Verdicts) -> None:
+        super().__init__(context)
         self._verdicts = verdicts
-        self._core = core
         self._processes = processes
         self._counting: asyncio.Task[None] | None = None
         self._counts: ShardCounts = {}

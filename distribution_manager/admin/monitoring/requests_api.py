@@ -11,12 +11,11 @@ import math
 from http import HTTPStatus
 from typing import Final, cast
 
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.server import Call, handles
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.request_log import RequestLog, RequestRecord
 from shadowq.admin import routes
 from shadowq.admin.traffic import RecentRequests, RequestFields, RequestRow, RequestsQuery
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.errors import ProtocolError
 from shadowq.runtime.slices import in_slices
 from shadowq.telemetry.logs import time_text
@@ -25,10 +24,9 @@ LISTED_MAX: Final = 1_000
 MANAGER_SECONDS_MAX: Final = 5.0
 
 
-class RequestsApi:
-    def __init__(self, core: ManagerCore, peers: PeerHttp, requests: RequestLog) -> None:
-        self._core = core
-        self._peers = peers
+class RequestsApi(Handlers):
+    def __init__(self, context: AdminContext, requests: RequestLog) -> None:
+        super().__init__(context)
         self._requests = requests
 
     @handles(routes.REQUESTS)

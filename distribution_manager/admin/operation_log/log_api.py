@@ -13,19 +13,19 @@ from typing import Any, TypeVar, cast
 import msgspec
 from aiohttp import web
 
+from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operation_log.log_reader import LogError, LogReader, MistakeError
 from distribution_manager.admin.operation_log.log_records import MessageHistory, records
-from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.shards import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import Line, LogLine, LogQuery, LogRange
-from shadowq.net.peer_http import PeerHttp
 
 L = TypeVar("L", bound=Line)
 Write = Callable[[L | None], Awaitable[None]]
 ENTRIES_PER_SIGN_OF_LIFE = 64
+LOG_ERRORS: Errors = {MistakeError: (400, "{}"), LogError: (503, "{}")}
 DIGITS_MAX = 18
 """The most digits of a seq or a time: nodes accept 63 bits."""
 
@@ -61,21 +61,12 @@ async def locate(reader: LogReader, query: LogRange) -> Range:
     )
 
 
-class LogApi:
-    def __init__(self, core: ManagerCore, peers: PeerHttp) -> None:
-        self._core = core
-        self._peers = peers
-
-    @handles(routes.LOG)
+class LogApi(Handlers):
+    @handles(routes.LOG, LOG_ERRORS)
     async def handle(self, call: Call[LogQuery]) -> web.StreamResponse:
-        queue = self._core.directory.queue(call.query["queue"])
-        if queue is None:
-            raise RefusalError(404, f"there is no queue {call.query['queue']!r}")
+        queue = self._known_queue(call.query["queue"])
         reader = LogReader(self._core, self._peers, named_shard(queue, call.query.get("shard", "")))
-        try:
-            wanted = await locate(reader, call.query)
-        except LogError as error:
-            raise RefusalError(error.http_status, str(error)) from error
+        wanted = await locate(reader, call.query)
         response = web.StreamResponse()
         response.content_type = "application/x-ndjson"
         await response.prepare(call.request)

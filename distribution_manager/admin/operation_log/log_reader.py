@@ -32,13 +32,9 @@ MISSING_SECONDS_MAX = 10.0
 class LogError(ShadowQError):
     """The log, or the rest of it, cannot be read. The message says why."""
 
-    http_status = 503
-
 
 class MistakeError(LogError):
     """A parameter is invalid."""
-
-    http_status = 400
 
 
 class LoggedEntry(msgspec.Struct, frozen=True):

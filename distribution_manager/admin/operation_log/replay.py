@@ -19,18 +19,17 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from distribution_manager.admin.operation_log.log_api import DIGITS_MAX, Write, line_writer, locate
-from distribution_manager.admin.operation_log.log_reader import LogError, LoggedEntry, LogReader
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.operation_log.log_api import DIGITS_MAX, LOG_ERRORS, Write, line_writer, locate
+from distribution_manager.admin.operation_log.log_reader import LogError, LoggedEntry, LogReader, MistakeError
 from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.errors import NoSuchQueueError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import ReplayLine, ReplayQuery
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Recur, Refused, Send, Sent
 from shadowq.protocol.limits import ENTRY_BYTES_MAX
 from shadowq.protocol.log_pages import Repeated, Taken
@@ -82,41 +81,26 @@ def arrivals(logged: LoggedEntry, counts: ReplayCounts) -> Iterator[ReplayedMess
                 yield number + place, moved.id_at_target(session, operation.counter, place), moved.content
 
 
-class ReplayApi:
-    def __init__(self, core: ManagerCore, queues: QueueService, peers: PeerHttp) -> None:
-        self._core = core
-        self._queues = queues
-        self._peers = peers
-
-    @handles(routes.REPLAY)
+class ReplayApi(Handlers):
+    @handles(routes.REPLAY, LOG_ERRORS)
     async def handle(self, call: Call[ReplayQuery]) -> web.StreamResponse:
         query = call.query
         source, target = (self._core.directory.queue(name) for name in (query["source"], query["into"]))
         rate, replay_id = query.get("rate", "0"), query.get("id", "") or secrets.token_hex(8)
-        mistakes = (
-            (source is None, f"there is no queue {query['source']!r}"),
-            (target is None, f"there is no queue {query['into']!r}: create it first"),
-            (source is target, "a queue cannot be replayed into itself: create another one and name that"),
-            (
-                source is not None and target is not None and source.fifo != target.fifo,
-                "both queues must be FIFO queues, or neither",
-            ),
-            (
-                not (rate.isascii() and rate.isdigit() and len(rate) <= DIGITS_MAX),
-                f"rate: {rate[:DIGITS_MAX]!r} is not a whole number of at most {DIGITS_MAX} digits",
-            ),
-            (not REPLAY_ID.fullmatch(replay_id), f"id: {replay_id!r} is not a replay id of 16 hexadecimal digits"),
-        )
-        for wrong, text in mistakes:
-            if wrong:
-                raise RefusalError(400, text)
-        assert source is not None
-        assert target is not None
+        if source is None:
+            raise MistakeError(f"there is no queue {query['source']!r}")
+        if target is None:
+            raise MistakeError(f"there is no queue {query['into']!r}: create it first")
+        if source is target:
+            raise MistakeError("a queue cannot be replayed into itself: create another one and name that")
+        if source.fifo != target.fifo:
+            raise MistakeError("both queues must be FIFO queues, or neither")
+        if not (rate.isascii() and rate.isdigit() and len(rate) <= DIGITS_MAX):
+            raise MistakeError(f"rate: {rate[:DIGITS_MAX]!r} is not a whole number of at most {DIGITS_MAX} digits")
+        if not REPLAY_ID.fullmatch(replay_id):
+            raise MistakeError(f"id: {replay_id!r} is not a replay id of 16 hexadecimal digits")
         reader = LogReader(self._core, self._peers, named_shard(source, query.get("shard", "")))
-        try:
-            wanted = await locate(reader, query)
-        except LogError as error:
-            raise RefusalError(error.http_status, str(error)) from error
+        wanted = await locate(reader, query)
         if wanted.incomplete:
             raise RefusalError(409, f"the log begins at {wanted.begins}: replay from there, or from later")
         response = web.StreamResponse()

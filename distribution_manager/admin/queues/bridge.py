@@ -14,16 +14,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.queues.sqs_bridge import SENDER_ID, Transfers, first_missing_dependency, refuse_reply_to
 from distribution_manager.admin.server import Call, Errors, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.queue_config.shard_layout import fixed_shards, places_by_shard
 from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
 from distribution_manager.queues.message_rules import Attribute, check_attributes, errors_of, pack_attributes
 from distribution_manager.queues.option_validation import check_dependencies, may_ask, with_options
-from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import named_shard, together
 from shadowq.admin import routes
 from shadowq.admin.queues import BridgedQueue, BridgeQuery
@@ -40,12 +39,7 @@ _ERRORS: Final[Errors] = {
 }
 
 
-class BridgeApi:
-    def __init__(self, core: ManagerCore, queues: QueueService) -> None:
-        self._core = core
-        self._queues = queues
-        self._transfers = Transfers(queues)
-
+class BridgeApi(Handlers):
     async def _queue(self, query: BridgeQuery, *, for_sqs: bool = False) -> QueueMetadata:
         if self._core.env.version < versions.BRIDGES:
             raise RefusalError(409, "a bridge needs cluster version 2: run shadowq upgrade --finish")
@@ -58,15 +52,15 @@ class BridgeApi:
 
     @handles(routes.BRIDGE_SEND, _ERRORS)
     async def _send(self, call: Call[BridgeQuery]) -> list[transfers.Outcome]:
-        return await self._transfers.send(await self._queue(call.query, for_sqs=True), call.body)
+        return await Transfers(self._queues).send(await self._queue(call.query, for_sqs=True), call.body)
 
     @handles(routes.BRIDGE_RECEIVE, _ERRORS)
     async def _receive(self, call: Call[BridgeQuery]) -> list[transfers.Message]:
-        return await self._transfers.receive(await self._queue(call.query, for_sqs=True), call.body)
+        return await Transfers(self._queues).receive(await self._queue(call.query, for_sqs=True), call.body)
 
     @handles(routes.BRIDGE_RECEIPTS, _ERRORS)
     async def _use_receipts(self, call: Call[BridgeQuery]) -> list[str]:
-        return await self._transfers.use_receipts(await self._queue(call.query, for_sqs=True), call.body)
+        return await Transfers(self._queues).use_receipts(await self._queue(call.query, for_sqs=True), call.body)
 
     @handles(routes.BRIDGE_QUEUE, _ERRORS)
     async def _describe(self, call: Call[BridgeQuery]) -> BridgedQueue:

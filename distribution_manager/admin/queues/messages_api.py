@@ -13,12 +13,12 @@ import msgspec
 
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.server import Call, Errors, handles
 from distribution_manager.core.queue_config.task_attributes import KEEP_ORIGINALS
 from distribution_manager.queues.browser import Job, MessageBrowser, Step
 from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
 from distribution_manager.queues.message_rules import Attribute, check_attributes, pack_attributes, unpack_attributes
-from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.messages import (
     PAGE_MESSAGES_MAX,
@@ -45,10 +45,10 @@ _MISTAKES = (msgspec.MsgspecError, ProtocolError, AccessDeniedError, InvalidMess
 _ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), **dict.fromkeys(_MISTAKES, (400, "{}"))}
 
 
-class MessagesApi:
-    def __init__(self, queues: QueueService, browser: MessageBrowser) -> None:
-        self._queues = queues
-        self._browser = browser
+class MessagesApi(Handlers):
+    def __init__(self, context: AdminContext) -> None:
+        super().__init__(context)
+        self._browser = MessageBrowser(self._core, self._queues, self._peers)
 
     @handles(routes.MESSAGES, _ERRORS)
     async def _page(self, call: Call[MessagesQuery]) -> MessagesPage:

@@ -14,12 +14,11 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.queue_config.schedules import running_schedules, schedules_of
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
 from distribution_manager.queues.errors import NoSuchQueueError
-from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.queues import QueueDetails, QueueQuery, ScheduleRow, SettingsQuery
 from shadowq.admin.route import Empty
@@ -29,11 +28,7 @@ SOURCES_MAX: Final = 10
 """Named in an answer. Thousands of queues may share a dead-letter queue."""
 
 
-class QueueSettingsApi:
-    def __init__(self, core: ManagerCore, queues: QueueService) -> None:
-        self._core = core
-        self._queues = queues
-
+class QueueSettingsApi(Handlers):
     @handles(routes.QUEUE_SETTINGS)
     async def _show(self, call: Call[SettingsQuery]) -> QueueDetails:
         name = call.query["queue"]

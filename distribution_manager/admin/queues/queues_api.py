@@ -9,15 +9,13 @@ from __future__ import annotations
 
 import msgspec
 
-from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityApi, named_queues
 from distribution_manager.admin.monitoring.availability_counts import shown_verdict
 from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
-from distribution_manager.core.manager import ManagerCore
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, redrive_policy
 from distribution_manager.queues.errors import TRY_AGAIN, AttributesDifferError, InvalidQueueNameError
-from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.queues import QueuesPage, QueuesQuery, QueueSummary
 from shadowq.admin.route import Named
@@ -26,12 +24,10 @@ from shadowq.protocol.errors import ProtocolError, RejectedError
 from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 
-class QueuesApi:
-    def __init__(self, core: ManagerCore, queues: QueueService, activity: ActivityApi, inspector: Inspector) -> None:
-        self._core = core
-        self._queues = queues
+class QueuesApi(Handlers):
+    def __init__(self, context: AdminContext, activity: ActivityApi) -> None:
+        super().__init__(context)
         self._activity = activity
-        self._inspector = inspector
 
     @handles(routes.QUEUES)
     async def _page(self, call: Call[QueuesQuery]) -> QueuesPage:
@@ -57,14 +53,14 @@ class QueuesApi:
         replicas = (one for answer in answers.values() for one in answer.shards if not one.quarantined)
         depths = {one.shard: one.messages for one in sorted(replicas, key=lambda one: one.applied_seq)}
         for shard in unowned:  # a queue that was never used has no replicas yet
-            record, _ = self._core.directory.shards.get(shard, (ShardRecord(), 0))
+            record = self._shard_record(shard)
             if record.epoch == 1 and shard not in stored and record.followers <= answers.keys():
                 depths[shard] = 0
         return [self._row(queue, depths, held.get(queue.name)) for queue in queues]
 
     def _row(self, queue: QueueMetadata, depths: dict[str, int], held: Contents | None) -> QueueSummary:
         """The role look may see this. So it lacks most attributes: those of schedules have bodies."""
-        record, _ = self._core.directory.shards.get(queue.shard(0), (ShardRecord(), 0))
+        record = self._shard_record(queue.shard(0))
         redrive = redrive_policy(queue.attributes.get("RedrivePolicy", ""))
         counts = [depths[shard] for shard in queue.shard_keys if shard in depths]
         row: QueueSummary = {

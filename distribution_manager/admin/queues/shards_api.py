@@ -6,26 +6,20 @@ import asyncio
 from contextlib import suppress
 
 from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.outages import HopelessError, unless
 from distribution_manager.admin.server import Call, Errors, handles
-from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import SHARD_SILENT_MS
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, SHARDS
 from distribution_manager.queues.errors import TRY_AGAIN, InvalidAttributeError, NoSuchQueueError
-from distribution_manager.queues.service import QueueService
 from shadowq.admin import routes
 from shadowq.admin.queues import QueueQuery, QueueShards, SetShardsQuery, ShardRow
 
 _ERRORS: Errors = {NoSuchQueueError: (404, "there is no queue {.args[0]!r}"), InvalidAttributeError: (400, "{}")}
 
 
-class ShardsApi:
-    def __init__(self, core: ManagerCore, queues: QueueService) -> None:
-        self._core = core
-        self._directory = core.directory
-        self._queues = queues
-
+class ShardsApi(Handlers):
     @handles(routes.SHARDS, _ERRORS)
     async def _show(self, call: Call[QueueQuery]) -> QueueShards:
         return await self._shards(call.query["queue"])
@@ -52,11 +46,11 @@ class ShardsApi:
         with suppress(TimeoutError, HopelessError, *TRY_AGAIN):
             async with asyncio.timeout(SHARD_SILENT_MS / 1000):
                 summary = await unless(lambda: self._stopped(shard), self._queues.summarize(queue, shard))
-        record, _ = self._directory.shards.get(shard, (ShardRecord(), 0))
+        record = self._shard_record(shard)
         return {
             "shard": number,
             "state": queue.layout[number].state if queue.layout else "open",
-            "region": self._directory.region_of(record.primary) or None,
+            "region": self._core.directory.region_of(record.primary) or None,
             "owner": record.owner.manager if record.owner else None,
             "primary": record.primary or None,
             "messages": summary.held + summary.outbox if summary else None,

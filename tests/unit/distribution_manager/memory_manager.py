@@ -7,6 +7,8 @@ import itertools
 import msgspec
 
 from distribution_manager.access.access_control import AccessControl
+from distribution_manager.admin.handlers import AdminContext
+from distribution_manager.admin.inspector import Inspector
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryWatch
 from distribution_manager.core.cluster.manager_messages import Verdict
@@ -21,7 +23,9 @@ from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from distribution_manager.queues.service import QueueService
 from shadow_nodes.core.machine.machine import Machine
+from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
+from shadowq.net.peer_http import PeerHttp
 from shadowq.now import Now
 from shadowq.protocol.commands import (
     Accept,
@@ -75,6 +79,9 @@ class MemoryManager(ManagerDriver):
                 self.core.directory.snapshot(item)
             else:
                 self.core.directory.changes(item)
+
+    def admin_context(self, peers: PeerHttp | None = None) -> AdminContext:
+        return AdminContext(self, self.queues, peers or PeerHttp(Resolver(), ClusterSecret(), None), Inspector(self))
 
     def find(self, name: str) -> QueueMetadata:
         queue = self.core.directory.queue(name)

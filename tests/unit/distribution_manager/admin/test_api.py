@@ -16,8 +16,6 @@ from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.core.cluster.records import encode_record, meta_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.net.cluster_secret import ClusterSecret
-from shadowq.net.name_resolution import Resolver
-from shadowq.net.peer_http import PeerHttp
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 SECRET = "secret"
@@ -39,15 +37,7 @@ async def client(manager: MemoryManager) -> AsyncIterator[Any]:
     app = web.Application()
     metrics = Metrics(manager)
     secret = ClusterSecret(SECRET)
-    AdminApi(
-        manager,
-        metrics,
-        secret,
-        lambda: {"state": "up"},
-        PeerHttp(Resolver(), secret, None),
-        queues=manager.queues,
-        health=ManagerHealth(manager.core),
-    ).mount(app)
+    AdminApi(manager.admin_context(), metrics, secret, lambda: {"state": "up"}, ManagerHealth(manager.core)).mount(app)
     async with TestClient(TestServer(app), headers={"Authorization": f"Bearer {SECRET}"}) as made:
         yield made
 
@@ -104,7 +94,7 @@ async def test_a_long_status_leaves_out_only_queues_that_are_like_others(
 ) -> None:
     monkeypatch.setattr("distribution_manager.admin.api.QUEUES_ALIKE_MAX", 1)
     monkeypatch.setattr("distribution_manager.admin.api.INSPECT_SHARDS_MAX", 1)
-    monkeypatch.setattr("distribution_manager.admin.slow_answers.SPACE_SECONDS", 0)
+    monkeypatch.setattr("distribution_manager.admin.server.SPACE_SECONDS", 0)
     queue = await manager.queues.create_queue("troubled", {}, {})
     policy = '{"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:gone", "maxReceiveCount": 1}'
     troubled = msgspec.structs.replace(queue, attributes={"RedrivePolicy": policy})

@@ -63,7 +63,7 @@ async def wire() -> AsyncIterator[Wire]:
     await manager.queues.create_queue("orders", {}, {})
     app, secret = web.Application(), ClusterSecret(SECRET)
     peers, health = PeerHttp(Resolver(), secret, None), ManagerHealth(manager.core)
-    admin = AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health)
+    admin = AdminApi(manager.admin_context(peers), Metrics(manager), secret, dict, health)
     admin.mount(app)
     add_routes(app, AccessKeysApi(manager, None))
     runner = link_listener.BoundedRunner(app, admin.operators.admit_connection)

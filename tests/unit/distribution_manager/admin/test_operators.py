@@ -57,7 +57,7 @@ async def shell(manager: MemoryManager, tmp_path: Path, capsys: pytest.CaptureFi
     secret = ClusterSecret(SECRET)
     peers = PeerHttp(Resolver(), secret, None)
     health = ManagerHealth(manager.core)
-    AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health).mount(app)
+    AdminApi(manager.admin_context(peers), Metrics(manager), secret, dict, health).mount(app)
     async with TestServer(app) as server:
         yield Shell(f"{server.host}:{server.port}", tmp_path, capsys)
 

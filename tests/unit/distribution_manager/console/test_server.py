@@ -67,7 +67,7 @@ async def site(tmp_path: Path) -> AsyncIterator[Site]:
     manager, secret, app = await start_memory_manager(), ClusterSecret(SECRET), web.Application()
     manager.start()
     peers, health = PeerHttp(Resolver(), secret, None), ManagerHealth(manager.core)
-    AdminApi(manager, Metrics(manager), secret, dict, peers, queues=manager.queues, health=health).mount(app)
+    AdminApi(manager.admin_context(peers), Metrics(manager), secret, dict, health).mount(app)
     make_certificate(tmp_path, "IP:127.0.0.1")
     files = {"console_tls_cert": tmp_path / "tls.crt", "console_tls_key": tmp_path / "tls.key"}
     console = Console(config(console_urls=(OTHER_CONSOLE,), **files), manager, secret, app)

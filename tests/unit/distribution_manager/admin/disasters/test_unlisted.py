@@ -48,7 +48,7 @@ async def manager() -> AsyncIterator[MemoryManager]:
 @pytest.fixture
 async def client(manager: MemoryManager) -> AsyncIterator[Any]:
     app = web.Application()
-    add_routes(app, UnlistedApi(manager, cast("Inspector", Nodes())))
+    add_routes(app, UnlistedApi(manager.admin_context()._replace(inspector=cast("Inspector", Nodes()))))
     async with TestClient(TestServer(app)) as made:
         yield made
 

@@ -69,7 +69,7 @@ async def test_a_task_is_refused_until_its_dependency_has_arrived(manager: Memor
         assert outcome.verdict == verdict
     asks = [("after", "build"), ("name", "test"), ("after", "test"), ("after", "later"), ("name", "later")]
     records = [Incoming(n, "x", texts={f"shadowq.{option}": name}) for n, (option, name) in enumerate(asks, 1)]
-    progress = await BridgeApi(manager.core, manager.queues)._import_run(queue, Run("kafka/t", 0, records))
+    progress = await BridgeApi(manager.admin_context())._import_run(queue, Run("kafka/t", 0, records))
     assert (progress.position, progress.refused) == (3, 4)
 
 

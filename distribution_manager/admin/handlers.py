@@ -1,0 +1,50 @@
+"""The base class of the admin API's handlers: the parts of the manager that they use, and their common steps."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import NamedTuple, TypeVar
+
+from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.server import RefusalError
+from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
+from distribution_manager.driver import ManagerDriver
+from distribution_manager.queues.service import QueueService
+from shadowq.admin.route import Request
+from shadowq.net.peer_http import PeerHttp
+from shadowq.protocol.errors import ProtocolError
+
+T = TypeVar("T")
+
+
+class AdminContext(NamedTuple):
+    driver: ManagerDriver
+    queues: QueueService
+    peers: PeerHttp
+    inspector: Inspector
+
+
+class Handlers:
+    def __init__(self, context: AdminContext) -> None:
+        self._driver, self._queues, self._peers, self._inspector = context
+        self._core = context.driver.core
+        self._etcd = context.driver.coordination
+
+    def _known_queue(self, name: str) -> QueueMetadata:
+        """From this manager's cache of etcd. Raises RefusalError."""
+        queue = self._core.directory.queue(name)
+        if queue is None:
+            raise RefusalError(404, f"there is no queue {name!r}")
+        return queue
+
+    def _shard_record(self, shard: str) -> ShardRecord:
+        """An empty one if the shard is unknown."""
+        return self._core.directory.shards.get(shard, (ShardRecord(), 0))[0]
+
+    async def _ask_manager(self, address: str, request: Request[T], timeout_s: float) -> T | None:
+        """None if it refuses, or does not answer."""
+        try:
+            status, body = await self._peers.call(address, request, timeout_s)
+            return request.route.decode_answer(body) if status == HTTPStatus.OK else None
+        except (OSError, ProtocolError):
+            return None
