@@ -155,7 +155,7 @@ class Manager:
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
         self.queues = QueueService(self.driver, self.coordination, access)
         self.metrics = Metrics(self.driver)
-        stale_names = lambda: resolver.stale + self.coordination.stale_names  # noqa: E731 - as short as it can be
+        stale_names = lambda: resolver.stale + self.coordination.resolver.stale  # noqa: E731 - as short as it can be
         self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
         self.metrics.add_gauge("shadowq_etcd_up", "1: etcd is reachable", lambda: self.coordination.healthy)
         self.metrics.add_gauge("shadowq_etcd_split", "1: a second etcd cluster is detected", self._sees_two_etcds)
@@ -391,10 +391,10 @@ class Manager:
         def load_certificates() -> None:
             client_tls(*map(str, files))  # a trial: gRPC takes broken files without a word
             self.certificates.loaded(*files[:2])
-            self.coordination.renew_connections()
+            self.coordination.connections.renew()
 
         def load_password() -> None:
-            self.coordination.use_password(config.etcd_password())
+            self.coordination.connections.use_password(config.etcd_password())
 
         if files:
             self.files.add("etcd-ca", load_certificates, *files)

@@ -42,7 +42,6 @@ from distribution_manager.core.cluster.transactions import (
     Snapshot,
     Transaction,
 )
-from shadowq.admin.checkup import EtcdMemberRow
 from shadowq.net.name_resolution import Resolver
 
 T = TypeVar("T")
@@ -68,65 +67,38 @@ class EtcdCoordination:
     ) -> None:
         self._settings = settings
         self._prefix = settings.prefix
-        self._counters = Counters()
-        self._names = EtcdNames(settings.endpoints, Resolver(settings.nameservers))
-        self._connections = EtcdConnections(settings, self._counters, self._names.suspect)
-        self._probe = EtcdProbe(self._connections, is_idle, is_outdated)
-        self._session = EtcdSession(self._connections)
+        self.counters = Counters()
+        self.resolver = Resolver(settings.nameservers)
+        self._names = EtcdNames(settings.endpoints, self.resolver)
+        self.connections = EtcdConnections(settings, self.counters, self._names.suspect)
+        self._probe = EtcdProbe(self.connections, is_idle, is_outdated)
+        self._session = EtcdSession(self.connections)
         self._closed = asyncio.Event()
 
     @property
     def healthy(self) -> bool:
-        return self._connections.healthy
-
-    @property
-    def counters(self) -> Counters:
-        return self._counters
+        return self.connections.healthy
 
     @property
     def session(self) -> int | None:
         return self._session.lease
 
     @property
-    def stale_names(self) -> int:
-        """How many DNS answers are used although they have expired."""
-        return self._names.stale
-
-    @property
     def foreign_endpoints(self) -> list[str]:
         """Those at which another cluster than the one in use answers."""
-        return [one.endpoint for one in self._connections.all if self._connections.foreign.get(one.endpoint)]
+        return [one.endpoint for one in self.connections.all if self.connections.foreign.get(one.endpoint)]
 
     def on_session(self, callback: Callable[[int], object]) -> None:
         self._session.on_session(callback)
 
-    def renew_connections(self) -> None:
-        """Call this when the files of the certificates have changed. They must be valid."""
-        self._connections.renew()
-
-    def use_password(self, password: str) -> None:
-        self._connections.use_password(password)
-
-    async def members(self) -> dict[str, bool]:
-        """Whether each endpoint answers and has a leader, which it has only with a quorum."""
-        return await self._connections.members()
-
-    async def roster(self) -> list[EtcdMemberRow]:
-        """etcd's members by its own account, and who leads them."""
-        return await self._connections.roster()
-
     async def database_bytes(self) -> int:
         """What counts against etcd's quota, at one member. Raises CoordinationUnavailable or another RejectedError."""
-        timeout_s = self._settings.call_timeout_s
-        ask = (lambda client: client.maintenancestub.Status), etcdrpc.StatusRequest(), timeout_s / 2
-        return int((await self._repeat(time.monotonic() + timeout_s, self._connections.read, *ask)).dbSize)
+        return int((await self._read(lambda client: client.maintenancestub.Status, etcdrpc.StatusRequest())).dbSize)
 
     async def is_full(self) -> bool:
         """Whether etcd has reached its quota, and takes no writes. Raises as ``database_bytes``."""
-        timeout_s = self._settings.call_timeout_s
         request = etcdrpc.AlarmRequest(action=etcdrpc.AlarmRequest.GET)
-        ask = (lambda client: client.maintenancestub.Alarm), request, timeout_s / 2
-        answer = await self._repeat(time.monotonic() + timeout_s, self._connections.read, *ask)
+        answer = await self._read(lambda client: client.maintenancestub.Alarm, request)
         return any(member.alarm == etcdrpc.NOSPACE for member in answer.alarms)
 
     def beside(self, name: str) -> EtcdCoordination:
@@ -139,7 +111,7 @@ class EtcdCoordination:
         return other
 
     async def start(self) -> None:
-        await self._names.start(self._connections)
+        await self._names.start(self.connections)
         self._probe.start()
         self._session.start()
 
@@ -150,7 +122,7 @@ class EtcdCoordination:
         await self._session.close()
         await self._probe.close()
         await self._names.close()
-        self._connections.close()
+        self.connections.close()
 
     async def transact(self, transaction: Transaction) -> Outcome:
         check_transaction(transaction)
@@ -158,9 +130,7 @@ class EtcdCoordination:
         return await self._repeat(deadline_s, self._transact_once, transaction, deadline_s)
 
     async def get(self, key: str) -> KeyValue | None:
-        deadline_s = time.monotonic() + self._settings.call_timeout_s
-        request = etcdrpc.RangeRequest(key=self._full(key))
-        response = await self._repeat(deadline_s, self._read, request)
+        response = await self._read(kv_range, etcdrpc.RangeRequest(key=self._full(key)))
         return self._key_value(response.kvs[0]) if response.kvs else None
 
     async def list_prefix(self, prefix: str) -> Snapshot:
@@ -173,7 +143,7 @@ class EtcdCoordination:
                     raise CoordinationUnavailable(f"etcd compacts faster than we can list: {error}") from error
 
     def watch(self) -> AsyncGenerator[Snapshot | list[Change], None]:
-        return EtcdWatch(self._connections, lambda: self.list_prefix(""), self._closed).run()
+        return EtcdWatch(self.connections, lambda: self.list_prefix(""), self._closed).run()
 
     # --- one request each -----------------------------------------------------------------------------------
 
@@ -183,7 +153,7 @@ class EtcdCoordination:
             lease = await self._session.wait_granted(deadline_s - time.monotonic())
         request = self._request(transaction, lease)
         try:
-            response = await self._connections.change(lambda client: client.kvstub.Txn, request, deadline_s)
+            response = await self.connections.change(lambda client: client.kvstub.Txn, request, deadline_s)
         except LeaseNotFoundError:
             self._session.report_lost(lease)
             raise
@@ -221,8 +191,7 @@ class EtcdCoordination:
         limit, timeout_s = PAGE_KEYS_MAX, max(self._settings.call_timeout_s, PAGE_TIMEOUT_S)
         while True:
             request = etcdrpc.RangeRequest(key=key, range_end=end, revision=revision, limit=limit)
-            deadline_s = time.monotonic() + timeout_s
-            page = await self._repeat(deadline_s, self._connections.read, kv_range, request, timeout_s / 2)
+            page = await self._read(kv_range, request, timeout_s)
             limit = PAGE_KEYS_MAX * LATER_PAGES_FACTOR
             revision = revision or int(page.header.revision)
             items.extend(self._key_value(kv) for kv in page.kvs)
@@ -230,9 +199,10 @@ class EtcdCoordination:
                 return Snapshot(revision, items)
             key = page.kvs[-1].key + b"\0"
 
-    async def _read(self, request: Any) -> Any:
-        """Takes at most half of a call's time, so that there is time left to try a second endpoint."""
-        return await self._connections.read(kv_range, request, self._settings.call_timeout_s / 2)
+    async def _read(self, method: Callable[[Any], Any], request: Any, timeout_s: float | None = None) -> Any:
+        """Each attempt takes at most half of the time, so that there is time left to try a second endpoint."""
+        timeout_s = timeout_s or self._settings.call_timeout_s
+        return await self._repeat(time.monotonic() + timeout_s, self.connections.read, method, request, timeout_s / 2)
 
     async def _repeat(self, deadline_s: float, call: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Repeats a call for as long as it raises CoordinationUnavailable: then it was not executed."""

@@ -15,6 +15,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -114,7 +115,7 @@ class EtcdConnections:
         """Whether the cluster in use is known to be the wrong one. Only then may a failover lead to another."""
         self._beginning = asyncio.Semaphore(CHANGES_BEGUN_MAX)
         self._on_suspect = on_suspect
-        self._all: list[EtcdConnection] = []
+        self.all: list[EtcdConnection] = []
         self._used: EtcdConnection | None = None
         self._retired: list[EtcdConnection] = []
         self._closed = False
@@ -128,11 +129,11 @@ class EtcdConnections:
         """
         if self._closed:
             return
-        known = {connection.target: connection for connection in self._all}
+        known = {connection.target: connection for connection in self.all}
         wanted = dict.fromkeys(targets)
-        self._all = [known.pop(target) if target in known else self._open(target) for target in wanted]
-        if self._used not in self._all:
-            self._use(min(self._all, key=lambda one: one.endpoint in self.foreign, default=None))
+        self.all = [known.pop(target) if target in known else self._open(target) for target in wanted]
+        if self._used not in self.all:
+            self._use(min(self.all, key=lambda one: one.endpoint in self.foreign, default=None))
             self.doubt(self._used)
         for connection in known.values():
             connection.end_streams()
@@ -141,12 +142,15 @@ class EtcdConnections:
             asyncio.get_running_loop().call_later(self.settings.call_timeout_s, self._close_retired, connection)
 
     def renew(self) -> None:
-        """Replaces all connections by new ones, which read the certificates again. Watches continue on them."""
+        """Replaces all connections by new ones, which read the certificates again. Those must be valid.
+
+        Watches continue on the new connections.
+        """
         used = self._used
-        targets = [connection.target for connection in self._all]
+        targets = [connection.target for connection in self.all]
         self.set_targets([])
         self.set_targets(targets)
-        self._used = next((item for item in self._all if used and item.target == used.target), self._used)
+        self._used = next((item for item in self.all if used and item.target == used.target), self._used)
 
     def use_password(self, password: str) -> None:
         """Takes effect when etcd asks for it: the present token stays in use until etcd refuses it."""
@@ -154,7 +158,7 @@ class EtcdConnections:
         self._forget_authentications()
 
     def _forget_authentications(self) -> None:
-        for connection in self._all:
+        for connection in self.all:
             connection.authentication = None
 
     def _close_retired(self, connection: EtcdConnection) -> None:
@@ -178,17 +182,13 @@ class EtcdConnections:
 
     def close(self) -> None:
         self._closed = True
-        for connection in [*self._all, *self._retired]:
+        for connection in [*self.all, *self._retired]:
             connection.end_streams()
             connection.client.close()
-        self._all.clear()
+        self.all.clear()
         self._retired.clear()
         self._used = None
         self.trusted.set()  # calls that wait end now
-
-    @property
-    def all(self) -> list[EtcdConnection]:
-        return self._all
 
     def current(self) -> EtcdConnection:
         """Raises CoordinationUnavailable."""
@@ -220,8 +220,8 @@ class EtcdConnections:
         """Call this when an answer did not come. Watches move to the next member, if there is one."""
         if connection is self._used:
             self.doubt(connection)
-            place = self._all.index(connection) + 1
-            self._leave(connection, next(filter(self._is_eligible, self._all[place:] + self._all[:place])))
+            place = self.all.index(connection) + 1
+            self._leave(connection, next(filter(self._is_eligible, self.all[place:] + self.all[:place])))
 
     def offer(self, connection: EtcdConnection) -> None:
         """The member has just answered a probe. It is used, unless another one is trusted."""
@@ -230,7 +230,7 @@ class EtcdConnections:
             self.answered(connection)
 
     def _is_eligible(self, connection: EtcdConnection) -> bool:
-        return connection in self._all and (connection.endpoint not in self.foreign or self.may_leave())
+        return connection in self.all and (connection.endpoint not in self.foreign or self.may_leave())
 
     def _use(self, connection: EtcdConnection | None) -> None:
         if connection is not None and connection.endpoint in self.foreign:
@@ -331,7 +331,7 @@ class EtcdConnections:
             except ValueError:  # the connection was closed meanwhile
                 return True
 
-        asked = list(self._all)
+        asked = list(self.all)
         answers = await asyncio.gather(*map(serves, asked))
         return {connection.endpoint: serving for connection, serving in zip(asked, answers, strict=True)}
 
@@ -350,7 +350,7 @@ class EtcdConnections:
             except (grpc.RpcError, ValueError):  # the latter: the connection was closed meanwhile
                 return None
 
-        answers = [one for one in await asyncio.gather(*(ask(each.client) for each in self._all)) if one]
+        answers = [one for one in await asyncio.gather(*(ask(each.client) for each in self.all)) if one]
         if not answers:
             return []
         serving = {status.header.member_id for status, _ in answers if status.leader}
@@ -466,6 +466,12 @@ def _result_of(call: Any) -> Any:
         return call.result(timeout=0)
     except grpc.FutureCancelledError as error:
         raise _Cancelled from error
+
+
+async def wait_at_most(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
 
 
 def log_some_retries(task: str) -> Callable[[RetryCallState], None]:

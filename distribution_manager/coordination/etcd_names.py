@@ -31,10 +31,6 @@ class EtcdNames:
         self._connections: EtcdConnections | None = None
         self._tasks: list[asyncio.Task[None]] = []
 
-    @property
-    def stale(self) -> int:
-        return self._resolver.stale
-
     async def start(self, connections: EtcdConnections) -> None:
         self._connections = connections
         for name in self._found:

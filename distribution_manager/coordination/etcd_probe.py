@@ -13,11 +13,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 
 from distribution_manager.coordination.etcd3_protobuf import etcdrpc
 from distribution_manager.coordination.etcd_comparison import keep_comparing
-from distribution_manager.coordination.etcd_connection import EtcdConnection, EtcdConnections, kv_range
+from distribution_manager.coordination.etcd_connection import EtcdConnection, EtcdConnections, kv_range, wait_at_most
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.records import RECOVERY_KEY, RecoveryRecord, decode_record
 from shadowq.protocol.errors import RejectedError
@@ -36,7 +35,7 @@ class EtcdProbe:
     """``is_outdated``: whether the member in use is known to be of the wrong etcd. All members are probed then."""
 
     def __init__(
-        self, connections: EtcdConnections, is_idle: Callable[[], bool], is_outdated: Callable[[], bool] = lambda: False
+        self, connections: EtcdConnections, is_idle: Callable[[], bool], is_outdated: Callable[[], bool]
     ) -> None:
         self._is_outdated = connections.may_leave = is_outdated
         self._recoveries: dict[str, tuple[int, int]] = {}
@@ -71,8 +70,8 @@ class EtcdProbe:
             while not connections.trusted.is_set():
                 for connection in connections.all:
                     self._probe(connection)
-                await _wait(connections.trusted, SEARCH_INTERVAL_S)
-            await _wait(connections.doubted, PROBE_INTERVAL_S)
+                await wait_at_most(connections.trusted, SEARCH_INTERVAL_S)
+            await wait_at_most(connections.doubted, PROBE_INTERVAL_S)
 
     def _probe(self, connection: EtcdConnection) -> asyncio.Task[None]:
         self._probes = {one: task for one, task in self._probes.items() if not task.done()}
@@ -100,9 +99,3 @@ class EtcdProbe:
             connections.suspect(used)
         if connection not in outdated:
             connections.offer(connection)
-
-
-async def _wait(event: asyncio.Event, timeout_s: float) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()

@@ -18,7 +18,7 @@ import grpc
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from distribution_manager.coordination.etcd3_protobuf import etcdrpc
-from distribution_manager.coordination.etcd_connection import EtcdConnections, log_some_retries
+from distribution_manager.coordination.etcd_connection import EtcdConnections, log_some_retries, wait_at_most
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from shadowq.protocol.errors import ShadowQError
 
@@ -98,42 +98,26 @@ class EtcdSession:
 
     async def _grant(self) -> tuple[int, float]:
         """The new lease and its time to live. If etcd's answer is lost, its unused lease expires by itself."""
-        settings = self._connections.settings
-        request = etcdrpc.LeaseGrantRequest(TTL=settings.session_ttl_s)
-        async for attempt in self._retrying():
-            with attempt:
-                response = await self._connections.read(
-                    lambda client: client.leasestub.LeaseGrant, request, settings.call_timeout_s / 2
-                )
-                return int(response.ID), float(response.TTL)
-        raise AssertionError("retrying never stops")
+        request = etcdrpc.LeaseGrantRequest(TTL=self._connections.settings.session_ttl_s)
+        response = await self._ask_until_answered(lambda client: client.leasestub.LeaseGrant, request)
+        return int(response.ID), float(response.TTL)
 
     async def _keep(self, lease: int, ttl_s: float) -> None:
         """Keeps the lease alive. Returns when etcd says that it has ended."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(ttl_s / 3):
-                    await self._lost.wait()
+            await wait_at_most(self._lost, ttl_s / 3)
             self._lost.clear()
-            async for attempt in self._retrying():
-                with attempt:
-                    remaining_s = await self._keep_alive(lease)
-            if remaining_s <= 0:
+            response = await self._ask_until_answered(_keep_alive_once, etcdrpc.LeaseKeepAliveRequest(ID=lease))
+            if response.TTL <= 0:
                 return
 
-    async def _keep_alive(self, lease: int) -> int:
-        """The lease's remaining time in seconds; 0 if there is no such lease."""
-        timeout_s = self._connections.settings.call_timeout_s / 2
-        request = etcdrpc.LeaseKeepAliveRequest(ID=lease)
-        response = await self._connections.read(_keep_alive_once, request, timeout_s)
-        return int(response.TTL)
-
-    def _retrying(self) -> AsyncRetrying:
-        return AsyncRetrying(
+    async def _ask_until_answered(self, method: Callable[[Any], Any], request: Any) -> Any:
+        retrying = AsyncRetrying(
             retry=retry_if_exception_type(ShadowQError),
             wait=wait_random_exponential(multiplier=0.05, max=RETRY_WAIT_MAX_S),
             before_sleep=log_some_retries("the session's lease in etcd"),
         )
+        return await retrying(self._connections.read, method, request, self._connections.settings.call_timeout_s / 2)
 
 
 def _keep_alive_once(client: Any) -> Any:

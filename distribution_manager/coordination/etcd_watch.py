@@ -13,13 +13,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import queue
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import grpc
-from tenacity import AsyncRetrying, RetryCallState, retry_if_exception_type, wait_random_exponential
+from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from distribution_manager.coordination.etcd3_protobuf import etcdrpc
 from distribution_manager.coordination.etcd_connection import (
@@ -28,6 +28,7 @@ from distribution_manager.coordination.etcd_connection import (
     key_text,
     kv_range,
     log_some_retries,
+    wait_at_most,
 )
 from distribution_manager.coordination.watch_cursor import HistoryDiffersError, WatchCursor
 from distribution_manager.core.cluster.transactions import Change, Snapshot
@@ -65,17 +66,13 @@ class WatchStream:
         self._requests.put(etcdrpc.WatchRequest(create_request=create))
         stub = etcdrpc.WatchStub(connection.client.channel)
         try:
-            self._call = stub.Watch(self._until_closed(), metadata=metadata)
+            # etcd closes the stream when its requests end: ``close`` puts None
+            self._call = stub.Watch(iter(self._requests.get, None), metadata=metadata)
         except ValueError as error:  # the channel is closed
             self._thread.shutdown(wait=False)
             raise StreamEndedError("coordination is closed") from error
         self._closed = False
         connection.streams.add(self.close)
-
-    def _until_closed(self) -> Iterator[Any]:
-        """The requests of the stream, which etcd closes when they end. ``close`` ends them."""
-        while (request := self._requests.get()) is not None:
-            yield request
 
     async def next(self) -> Any:
         """The next response. Raises StreamEndedError."""
@@ -137,7 +134,7 @@ class EtcdWatch:
                     if changes:
                         yield changes
                 self._detach()
-                await self._sleep(REATTACH_WAIT_S)
+                await wait_at_most(self._closed, REATTACH_WAIT_S)
         finally:
             self._detach()
 
@@ -157,15 +154,11 @@ class EtcdWatch:
 
     async def _attach_until_closed(self) -> tuple[WatchStream | None, Snapshot | None]:
         """Tries until it succeeds. (None, None) if coordination is closed meanwhile."""
-
-        def stop(_: RetryCallState) -> bool:
-            return self._closed.is_set()
-
         retrying = AsyncRetrying(
             retry=retry_if_exception_type((ShadowQError, HistoryDiffersError)),
             wait=wait_random_exponential(multiplier=0.05, max=RETRY_WAIT_MAX_S),
-            stop=stop,
-            sleep=self._sleep,
+            stop=lambda _: self._closed.is_set(),
+            sleep=partial(wait_at_most, self._closed),
             before_sleep=log_some_retries("the watch of etcd"),
             reraise=True,
         )
@@ -194,7 +187,6 @@ class EtcdWatch:
         if snapshot.revision < created.header.revision:
             raise HistoryDiffersError("the store's revision went back while it was read")
         cursor.begin(snapshot)
-        connections.counters.watch_snapshots += 1
         return stream, snapshot
 
     async def _created(self, stream: WatchStream, connection: EtcdConnection) -> Any:
@@ -224,11 +216,6 @@ class EtcdWatch:
         if self._stream is not None:
             self._stream.close()
             self._stream = None
-
-    async def _sleep(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._closed.wait()
 
 
 def prefix_end(prefix: bytes) -> bytes:

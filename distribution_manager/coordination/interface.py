@@ -35,7 +35,6 @@ class Counters:
     calls: int = 0
     errors: int = 0
     unknown_outcomes: int = 0
-    watch_snapshots: int = 0
     watch_resumptions: int = 0
     sessions: int = 0
     last_success_s: float | None = None

@@ -27,30 +27,18 @@ class MemoryCoordination:
 
     def __init__(self, cluster: MemoryCluster | None = None) -> None:
         self.cluster = cluster or MemoryCluster()
-        self._counters = Counters()
-        self._healthy = False
-        self._session: int | None = None
+        self.counters = Counters()
+        self.healthy = False
+        self.session: int | None = None
         self._callbacks: list[Callable[[int], object]] = []
         self._events: set[asyncio.Event] = set()
         self._started = False
         self._closed = False
 
-    @property
-    def healthy(self) -> bool:
-        return self._healthy
-
-    @property
-    def counters(self) -> Counters:
-        return self._counters
-
-    @property
-    def session(self) -> int | None:
-        return self._session
-
     def on_session(self, callback: Callable[[int], object]) -> None:
         self._callbacks.append(callback)
-        if self._session is not None:
-            callback(self._session)
+        if self.session is not None:
+            callback(self.session)
 
     async def start(self) -> None:
         self._started = True
@@ -63,14 +51,14 @@ class MemoryCoordination:
         self._closed = True
         if self._started:
             self.cluster.listeners.remove(self._on_event)
-        if self._session is not None:
+        if self.session is not None:
             with suppress(RejectedError):
-                self.cluster.revoke(self._session)
-        self._session = None
+                self.cluster.revoke(self.session)
+        self.session = None
         self._wake_watches()
 
     async def transact(self, transaction: Transaction) -> Outcome:
-        return await self._call(lambda: self.cluster.transact(transaction, self._session))
+        return await self._call(lambda: self.cluster.transact(transaction, self.session))
 
     async def get(self, key: str) -> KeyValue | None:
         return await self._call(lambda: self.cluster.get(key))
@@ -85,7 +73,6 @@ class MemoryCoordination:
             while not self._closed:
                 event.clear()
                 while (item := watch.step()) is not None:
-                    self._counters.watch_snapshots += isinstance(item, Snapshot)
                     yield item
                 if not self._closed:
                     await event.wait()
@@ -94,30 +81,30 @@ class MemoryCoordination:
 
     async def _call(self, call: Callable[[], T]) -> T:
         await asyncio.sleep(0)  # lets other tasks run, as a real call would
-        self._counters.calls += 1
+        self.counters.calls += 1
         try:
             if self._closed or not self._started:
                 raise CoordinationUnavailable("coordination is closed")
             answer = call()
         except (CoordinationUnavailable, OutcomeUnknownError) as error:
-            self._healthy = False
-            self._counters.errors += 1
-            self._counters.unknown_outcomes += isinstance(error, OutcomeUnknownError)
+            self.healthy = False
+            self.counters.errors += 1
+            self.counters.unknown_outcomes += isinstance(error, OutcomeUnknownError)
             raise
-        self._healthy = True
-        self._counters.last_success_s = time.monotonic()
+        self.healthy = True
+        self.counters.last_success_s = time.monotonic()
         return answer
 
     def _on_event(self) -> None:
         """After an event in the cluster: replaces a session that has ended, and wakes the watches."""
-        if self._session is not None and not self.cluster.has_lease(self._session):
-            self._session = None
-        if self._session is None and self.cluster.available and not self._closed:
-            self._session = self.cluster.grant(SESSION_TTL_MS, 0)
-            self._healthy = True
-            self._counters.sessions += 1
+        if self.session is not None and not self.cluster.has_lease(self.session):
+            self.session = None
+        if self.session is None and self.cluster.available and not self._closed:
+            self.session = self.cluster.grant(SESSION_TTL_MS, 0)
+            self.healthy = True
+            self.counters.sessions += 1
             for callback in self._callbacks:
-                asyncio.get_running_loop().call_soon(callback, self._session)
+                asyncio.get_running_loop().call_soon(callback, self.session)
         self._wake_watches()
 
     def _wake_watches(self) -> None:

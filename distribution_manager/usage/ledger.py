@@ -12,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import zlib
 from itertools import chain
-from typing import Final, Literal, NamedTuple, Protocol
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
+from distribution_manager.coordination.interface import Coordination
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Transaction
 from distribution_manager.usage.counts import COUNTERS, ROWS_MAX, Counts, Names, Table, folded, summed
 from shadowq.protocol.errors import RejectedError, UnreadableError
 
@@ -30,14 +31,6 @@ FOLD_MARGIN: Final = 0.95
 """A table that is too large is folded to this share of the rows that seem to fit."""
 
 assert HOURS_KEPT * HOUR_BYTES_MAX < 2**31 // 7, "a seventh of etcd's default quota"
-
-
-class Keys(Protocol):
-    """As in coordination/interface.py."""
-
-    async def get(self, key: str) -> KeyValue | None: ...
-
-    async def transact(self, transaction: Transaction) -> Outcome: ...
 
 
 class Batch(NamedTuple):
@@ -70,7 +63,7 @@ class _Stored(msgspec.Struct):
 class Ledger:
     """Methods raise the errors of coordination/interface.py."""
 
-    def __init__(self, keys: Keys) -> None:
+    def __init__(self, keys: Coordination) -> None:
         self._keys = keys
 
     async def add(self, batch: Batch) -> None:

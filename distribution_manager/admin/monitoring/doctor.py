@@ -78,7 +78,7 @@ class CheckupApi(Handlers):
     @handles(routes.CHECKUP)
     async def handle(self, call: Call[CheckupQuery]) -> Checkup | EtcdRoster | web.Response:
         if call.query.get("only") == "etcd":
-            return {"etcd_members": await self._etcd.roster()}
+            return {"etcd_members": await self._etcd.connections.roster()}
         name = call.query.get("manager", self._core.config.manager)
         if name == self._core.config.manager:
             return await self._report()
@@ -94,7 +94,7 @@ class CheckupApi(Handlers):
     async def _report(self) -> Checkup:
         core, directory = self._core, self._core.directory
         asked = asyncio.gather(*map(self._node, directory.nodes.values()))
-        etcd, etcd_full, nodes = await asyncio.gather(self._etcd.members(), self._etcd_is_full(), asked)
+        etcd, etcd_full, nodes = await asyncio.gather(self._etcd.connections.members(), self._etcd_is_full(), asked)
         self._driver.enter()
         now = core.env.now
         own_ms = now.clock_ms - now.monotonic_ms

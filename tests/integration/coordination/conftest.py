@@ -184,7 +184,7 @@ class Bench:
     async def until_serving(self, coordination: EtcdCoordination, *expected: bool) -> None:
         """Waits until ``members`` says this of each endpoint."""
         async with asyncio.timeout(15):
-            while list((await coordination.members()).values()) != list(expected):  # noqa: ASYNC110 - as in until
+            while list((await coordination.connections.members()).values()) != list(expected):  # noqa: ASYNC110 - as in until
                 await asyncio.sleep(0.1)
 
     async def put(self, coordination: Coordination, key: str) -> int:

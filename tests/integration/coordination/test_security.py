@@ -87,7 +87,7 @@ async def test_mutual_tls(bench: Bench) -> None:
     for pair, accepted in (("stranger", False), ("renewed", True)):
         for suffix in ("pem", "key"):
             shutil.copy(folder / f"{pair}.{suffix}", folder / f"client.{suffix}")
-        good.renew_connections()
+        good.connections.renew()
         if accepted:
             await good.transact(PUT)
         else:
@@ -155,7 +155,7 @@ async def test_passwords_and_expired_tokens(bench: Bench, monkeypatch: pytest.Mo
     await bench.until_serving(coordination, True)  # gRPC pauses for up to a second between attempts to connect
     await coordination.transact(PUT)
     # the new password is known here before it is set in etcd: no call fails
-    coordination.use_password("changed")
+    coordination.connections.use_password("changed")
     await coordination.transact(PUT)
     change_password(etcd.client_port, "secret", "changed")
     await coordination.transact(PUT)
@@ -180,7 +180,7 @@ async def test_authentication_is_turned_on_and_off_without_a_failed_call(bench: 
     coordination = await bench.connect(etcd.endpoint, session_ttl_s=30, call_timeout_s=10, **root, **tls)
     follower = await bench.follow(coordination)
     await coordination.transact(PUT)
-    auth = etcdrpc.AuthStub(coordination._connections.current().client.channel)
+    auth = etcdrpc.AuthStub(coordination.connections.current().client.channel)
     auth.UserAdd(etcdrpc.AuthUserAddRequest(name="root", password="secret"))
     auth.RoleAdd(etcdrpc.AuthRoleAddRequest(name="root"))
     auth.UserGrantRole(etcdrpc.AuthUserGrantRoleRequest(user="root", role="root"))
