@@ -307,8 +307,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         check_choice("log-requests", self.log_requests, WRITTEN)
         if not 0 <= self.trace_percent <= 100:
             raise ConfigError(f"trace-percent: {self.trace_percent:g} is not within 0 to 100")
-        if self.traces_per_second < 0:
-            raise ConfigError("traces-per-second: must not be negative")
+        self._check_at_least(0, "traces_per_second")
 
     @property
     def scheme(self) -> str:
@@ -383,16 +382,13 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
             raise ConfigError("etcd-ca: is required with etcd-cert and etcd-server-name")
         if (self.etcd_user is None) != (self.etcd_password_file is None):
             raise ConfigError("etcd-user: requires etcd-password-file: give both or neither")
-        if self.usage_etcd_bytes_max < 0:
-            raise ConfigError("usage-etcd-bytes-max: must not be negative")
+        self._check_at_least(0, "usage_etcd_bytes_max")
         if not LEASE_TTL_S_MIN <= self.lease_ttl_s <= LEASE_TTL_S_MAX:
             raise ConfigError(f"lease-ttl-s: {self.lease_ttl_s} is not within {LEASE_TTL_S_MIN} to {LEASE_TTL_S_MAX}")
-        for name in ("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file", "secret_file"):
-            self._check_file(name)
+        self._check_files("etcd_ca", "etcd_cert", "etcd_key", "etcd_password_file", "secret_file")
 
     def _check_access(self) -> None:
-        for name in ("link_tls_cert", "link_tls_key", "link_tls_ca", "keys_file", "key_encryption_file"):
-            self._check_file(name)
+        self._check_files("link_tls_cert", "link_tls_key", "link_tls_ca", "keys_file", "key_encryption_file")
         if len({self.link_tls_cert is None, self.link_tls_key is None, self.link_tls_ca is None}) > 1:
             raise ConfigError("link-tls-cert: requires link-tls-key and link-tls-ca: give all or none")
         check_mode(
@@ -408,19 +404,9 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
                 f"link-listen: {self.link_listen} is not loopback, and would be open to unauthenticated clients: "
                 "set secret-file or link-tls-cert, or allow-anonymous on a trusted network"
             )
-        for name in (
-            "key_requests_per_second",
-            "key_connections_max",
-            "name_reuse_s",
-            "heal_after_s",
-            "balance_after_s",
-            "stop_delay_s",
-        ):
-            if getattr(self, name) < 0:
-                raise ConfigError(f"{option_name(name)}: must not be negative")
-        for name in ("connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s"):
-            if getattr(self, name) < 1:
-                raise ConfigError(f"{option_name(name)}: must be at least 1")
+        self._check_at_least(0, "key_requests_per_second", "key_connections_max")
+        self._check_at_least(0, "name_reuse_s", "heal_after_s", "balance_after_s", "stop_delay_s")
+        self._check_at_least(1, "connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s")
         if self.request_bytes_max < REQUEST_BYTES_MAX_MIN:
             raise ConfigError(f"request-bytes-max: must be at least {REQUEST_BYTES_MAX_MIN}, for messages of 1 MiB")
         if self.unchecked_bytes_max < 2 * self.request_bytes_max:
@@ -428,14 +414,11 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
 
     def _check_promotion(self) -> None:
         for name in ("message_rate", "ack_latency_ms", "cpu_percent", "disk_free_percent", "cooldown_s"):
-            if getattr(self, f"promotion_{name}") < 0:
-                raise ConfigError(f"{option_name(f'promotion_{name}')}: must not be negative")
+            self._check_at_least(0, f"promotion_{name}")
         for name in ("promotion_cpu_percent", "promotion_disk_free_percent"):
             if getattr(self, name) > PERCENT_MAX:
                 raise ConfigError(f"{option_name(name)}: must be at most {PERCENT_MAX}")
-        for name in ("promotion_window_s", "promotion_after_s", "promotions_max", "failback_after_s"):
-            if getattr(self, name) < 1:
-                raise ConfigError(f"{option_name(name)}: must be at least 1")
+        self._check_at_least(1, "promotion_window_s", "promotion_after_s", "promotions_max", "failback_after_s")
         if self.promotion_horizon_s < self.promotion_window_s:
             raise ConfigError(
                 f"promotion-horizon-s: {self.promotion_horizon_s} is less than promotion-window-s, the forecast's step"
@@ -444,9 +427,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     def _check_clients(self) -> None:
         if (self.tls_cert is None) != (self.tls_key is None):
             raise ConfigError("tls-cert: requires tls-key: give both or neither")
-        self._check_file("tls_cert")
-        self._check_file("tls_key")
-        self._check_file("roles_file")
+        self._check_files("tls_cert", "tls_key", "roles_file")
         if self.roles_file and not (self.require_auth and self.secret_file):
             raise ConfigError("roles-file: needs require-auth, and secret-file, which signs the credentials")
         for name in ("listen", "grpc_listen", "websocket_listen"):
@@ -457,7 +438,14 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
                     "set require-auth, or allow-anonymous on a trusted network"
                 )
 
-    def _check_file(self, name: str) -> None:
-        path: Path | None = getattr(self, name)
-        if path is not None and not path.is_file():
-            raise ConfigError(f"{option_name(name)}: there is no file {path}")
+    def _check_at_least(self, least: int, *names: str) -> None:
+        rule = f"must be at least {least}" if least else "must not be negative"
+        for name in names:
+            if getattr(self, name) < least:
+                raise ConfigError(f"{option_name(name)}: {rule}")
+
+    def _check_files(self, *names: str) -> None:
+        for name in names:
+            path: Path | None = getattr(self, name)
+            if path is not None and not path.is_file():
+                raise ConfigError(f"{option_name(name)}: there is no file {path}")

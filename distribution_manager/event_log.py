@@ -90,15 +90,10 @@ def log_event(event: Event, key_prefix: str) -> None:  # noqa: PLR0912 (one case
             log.info("the shards of queue %s: %s", queue.name, ", ".join(shards))
         case ReadabilityChanged(key, found):
             _log_readability(key_prefix + key, found)
+        case ReachChanged(""):
+            log.info("this manager is no longer cut off")
         case ReachChanged(cut_off):
-            _log_reach(cut_off)
-
-
-def _log_reach(cut_off: str) -> None:
-    if cut_off:
-        log.warning("this manager is cut off: %s. It is not ready, and refuses what it cannot serve", cut_off)
-    else:
-        log.info("this manager is no longer cut off")
+            log.warning("this manager is cut off: %s. It is not ready, and refuses what it cannot serve", cut_off)
 
 
 def _log_move(move: PrimaryMove | ReplicaMove) -> None:

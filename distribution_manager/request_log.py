@@ -76,21 +76,17 @@ class RequestLog:
         self._writes_errors = written != "none"
 
     def add_all(self, records: list[RequestRecord]) -> None:
-        if any(map(attrgetter("code"), records)):
+        if self._writes_successes or any(map(attrgetter("code"), records)):
             for record in records:
                 self.add(record)
         else:
-            self.add_successes(records)
-
-    def add_successes(self, records: list[RequestRecord]) -> None:
-        self.successes += records
-        if self._writes_successes:
-            for record in records:
-                log.info("request", extra=record.fields())
+            self.successes += records
 
     def add(self, record: RequestRecord) -> None:
         if not record.code:
-            self.add_successes([record])
+            self.successes.append(record)
+            if self._writes_successes:
+                log.info("request", extra=record.fields())
             return
         (self.failures if record.our_fault else self.mistakes).append(record)
         if self._writes_errors:

@@ -96,7 +96,7 @@ class Browser(QueueService):
             cursor: Cursor | None = Cursor()
             while cursor is not None:
                 asked = Browse(0, cursor, Filter(), sys.maxsize, contents=False)
-                page = replica.machine.page(asked, replica.shard_ms(self._driver.now()))
+                page = replica.machine.page(asked, replica.shard_ms(self.driver.now()))
                 phases |= {message_id(*one.message.message_id): one.phase for one in page.found}
                 cursor = page.cursor
         return phases

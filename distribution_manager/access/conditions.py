@@ -13,6 +13,7 @@ import ipaddress
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from decimal import Decimal, InvalidOperation
+from operator import eq, ge, gt, le, lt
 from typing import Any, NamedTuple
 
 from distribution_manager.access.patterns import matcher
@@ -263,13 +264,7 @@ def _compared(convert: Callable[[str], Any], holds: Callable[[Any, Any], bool]) 
     return make
 
 
-_COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
-    "equals": lambda given, limit: bool(given == limit),
-    "lessthan": lambda given, limit: bool(given < limit),
-    "lessthanequals": lambda given, limit: bool(given <= limit),
-    "greaterthan": lambda given, limit: bool(given > limit),
-    "greaterthanequals": lambda given, limit: bool(given >= limit),
-}
+_COMPARISONS = {"equals": eq, "lessthan": lt, "lessthanequals": le, "greaterthan": gt, "greaterthanequals": ge}
 _OPERATORS: dict[str, Callable[[str], Test]] = {
     "stringequals": lambda value: value.__eq__,
     "stringequalsignorecase": _ignoring_case,

@@ -155,7 +155,7 @@ def read_policy(text: str) -> Policy:
         check_json_bounds(text)
         document = msgspec.json.decode(text)
     except (msgspec.DecodeError, ValueError):
-        raise PolicyError("The policy is not a valid JSON map.") from None
+        document = None
     if not isinstance(document, dict):
         raise PolicyError("The policy is not a valid JSON map.")
     unknown = sorted(document.keys() - {"Version", "Id", "Statement"})

@@ -20,27 +20,14 @@ from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.limits import MIB
 from shadowq.text.quoting import excerpt
 
+# the errors of the core that this module passes on
 __all__ = [
-    "TRY_AGAIN",
     "AttributesDifferError",
     "ChangedMeanwhileError",
-    "InvalidAttributeError",
-    "InvalidCharactersError",
-    "InvalidMessageError",
-    "InvalidQueueNameError",
-    "InvalidReceiveError",
-    "InvalidRedriveError",
-    "InvalidTagError",
     "NoSuchQueueError",
     "NoSuchRedriveError",
-    "OperationRefusedError",
-    "QueueUnavailableError",
     "RedriveRunningError",
-    "ShardNotNamedError",
-    "TooManyStatementsError",
     "UnreadableValueError",
-    "UnsupportedAttributeError",
-    "refusal_error",
 ]
 
 

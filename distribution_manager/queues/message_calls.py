@@ -42,7 +42,7 @@ from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
 from distribution_manager.queues.receipts import Handle, handles_by_shard, set_outcomes
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation, without
-from distribution_manager.queues.shards import references_by_shard, together
+from distribution_manager.queues.shards import batched, references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
@@ -74,6 +74,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, is_of_loan, message_id, message_ids
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import BORROWER, Status, WorkReport
 
 NO_CONDITIONS: Mapping[str, str] = {}
@@ -135,7 +136,7 @@ class MessageCalls(QueueFinder):
             return sent_messages(answer.session, answer.counter, len(messages), result, answer.shard, fifo=queue.fifo)
 
         command = self._send_command(Send, queue, messages, invocation)
-        return self._driver.submit(queue.home, command, principal.access_key_id).then(sent)
+        return self.driver.submit(queue.home, command, principal.access_key_id).then(sent)
 
     def _send_command(
         self, kind: type[Send], queue: QueueMetadata, messages: list[Content], invocation: Invocation
@@ -263,7 +264,7 @@ class MessageCalls(QueueFinder):
         wanted = 0 if only_again else max_messages
         command = Receive(wanted, visibility_timeout_ms, attempt_id, consumer=consumer, calls=call, attempt=attempt)
         if not self.access.enforced or principal is INTERNAL:
-            return self._receive(queue, command, wait_ms, principal.access_key_id, self._driver.receive)
+            return self._receive(queue, command, wait_ms, principal.access_key_id, self.driver.receive)
 
         def refusal() -> RejectedError | None:
             try:
@@ -276,7 +277,7 @@ class MessageCalls(QueueFinder):
             error = refusal()
             return messages if error is None else self._give_back(queue, messages, principal, error)
 
-        poll = partial(self._driver.receive, goes_on=lambda: refusal() is None) if wait_ms else self._driver.receive
+        poll = partial(self.driver.receive, goes_on=lambda: refusal() is None) if wait_ms else self.driver.receive
         return self._receive(queue, command, wait_ms, principal.access_key_id, poll).then(answer)
 
     async def _give_back(
@@ -327,7 +328,7 @@ class MessageCalls(QueueFinder):
             set_outcomes(outcomes, range(len(handles)), self._result(answer, queue))
             return outcomes
 
-        return self._driver.submit(shard, Delete(handles), principal.access_key_id).then(deleted)
+        return self.driver.submit(shard, Delete(handles), principal.access_key_id).then(deleted)
 
     def change_visibility(
         self,
@@ -407,13 +408,13 @@ class MessageCalls(QueueFinder):
 
         if len(found) == 1 and not any(outcomes):
             ((shard, part),) = found.items()
-            return self._driver.submit(shard, command(*part), key).then(used)
+            return self.driver.submit(shard, command(*part), key).then(used)
 
         async def ask_each_shard() -> list[RefusalReason | None]:
             nonlocal outcomes, found
             if any(outcomes):
                 outcomes, found = handles_by_shard(queue, receipts, await self._shards_of_receipts(queue, receipts))
-            for answer in [self._driver.submit(shard, command(*part), key) for shard, part in found.items()]:
+            for answer in [self.driver.submit(shard, command(*part), key) for shard, part in found.items()]:
                 used(await answer)
             return outcomes
 
@@ -459,7 +460,7 @@ class MessageCalls(QueueFinder):
 
     @property
     def unix_ms(self) -> int:
-        return self._driver.now().clock_ms
+        return self.driver.now().clock_ms
 
     def check_upgraded(self) -> None:
         if self._core.env.version < versions.TASKS:
@@ -506,6 +507,13 @@ class MessageCalls(QueueFinder):
             for place, status in zip(places, result.found, strict=True):
                 statuses[place] = statuses[place] or status
         return statuses
+
+    async def describe_many(
+        self, queue: QueueMetadata, references: list[tuple[str, str]], principal: Principal
+    ) -> list[Status | None]:
+        """As ``describe``, for more than one batch."""
+        found = await together(self.describe(queue, one, principal) for one in batched(references, BATCH_MESSAGES_MAX))
+        return [status for batch in found for status in batch]
 
     async def _refer(
         self,

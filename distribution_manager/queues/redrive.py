@@ -143,7 +143,8 @@ class _RedriveRun:
                 return
             if ended:
                 return
-            await self._write_count()
+            if self._moved != self._written and self._clock() - self._written_s >= RECORD_SECONDS:
+                await self._write("", "")
             pause_s = PAUSE_SECONDS_MIN if progressed else min(2 * pause_s, PAUSE_SECONDS_MAX)
             await asyncio.sleep(max(pause_s, self._rate_pause_s() if progressed else 0.0))
 
@@ -210,10 +211,6 @@ class _RedriveRun:
 
     def _rate_pause_s(self) -> float:
         return self._batch() / self._task.rate if self._task.rate else 0.0
-
-    async def _write_count(self) -> None:
-        if self._moved != self._written and self._clock() - self._written_s >= RECORD_SECONDS:
-            await self._write("", "")
 
     async def _end(self, status: str, failure: str = "") -> None:
         await self._write(status, failure)

@@ -98,9 +98,9 @@ class QueueService(MessageCalls):
         allowed_regions = region_names(wanted_attributes.get(ALLOWED_REGIONS, ""))
         factor = self._core.growth.first_factor(allowed_regions) if shadow_factor is None else shadow_factor
         check_placement(wanted_attributes, factor, self.regions())
-        now_ms = self._driver.now().clock_ms
+        now_ms = self.driver.now().clock_ms
         wanted = QueueMetadata(
-            queue_id=f"{self._driver.random_bits():016x}",
+            queue_id=f"{self.driver.random_bits():016x}",
             name=name,
             attributes=wanted_attributes,
             tags=dict(tags),
@@ -113,7 +113,7 @@ class QueueService(MessageCalls):
         await self._task_checks.attributes(name, {}, wanted_attributes, asker)
         await self._check_dead_letter_queue(name, wanted_attributes.get("RedrivePolicy", ""))
         best = self.first_placement(wanted)
-        attempt = self._driver.random_bits()
+        attempt = self.driver.random_bits()
         # an owner far from its primary would promote a nearer replica: see Results.next_primary
         owner = self._core.handoffs.first_owner(wanted.queue_id, best.sites[0].region) or self._core.env.me
         wanted, others = self._core.planner.new_queue(wanted, best.replicas, owner)
@@ -236,7 +236,7 @@ class QueueService(MessageCalls):
         )
         factor = changes.pop(SHADOW_FACTOR, None)
         shadow_factor = None if factor is None else int(factor)
-        now_ms = self._driver.now().clock_ms
+        now_ms = self.driver.now().clock_ms
         logged = await self._logged_version(queue)
 
         def check(before: QueueMetadata, after: QueueMetadata) -> None:
@@ -313,7 +313,7 @@ class QueueService(MessageCalls):
             await self._seal_further_shards(queue, principal)  # at once: etcd may be down
             queue = await self._read_again(queue)  # from now on, no other shard is opened
             await self._seal_further_shards(queue, principal)
-        now_ms = self._driver.now().clock_ms
+        now_ms = self.driver.now().clock_ms
         attempts = 0
 
         def delete() -> Procedure[None]:
@@ -346,13 +346,13 @@ class QueueService(MessageCalls):
         All attempts of a call give the task the same id, so it starts once.
         """
         summaries = await self.summarize_all(queue)
-        call, random_bits = invocation[0], self._driver.random_bits
+        call, random_bits = invocation[0], self.driver.random_bits
         bits = int.from_bytes((2 * call)[:16]) if call else random_bits() << 64 | random_bits()
         task = RedriveTask(
             task=str(UUID(int=bits, version=4)),
             destination=destination,
             rate=rate,
-            started_ms=self._driver.now().clock_ms,
+            started_ms=self.driver.now().clock_ms,
             to_move=sum(summary.held - summary.in_flight for summary in summaries.values()),
         )
         await self._etcd.run(lambda: redrive_tasks.start_redrive(queue.queue_id, task))

@@ -32,13 +32,9 @@ T = TypeVar("T")
 
 class ShardCalls:
     def __init__(self, driver: ManagerDriver, coordination: Coordination) -> None:
-        self._driver = driver
+        self.driver = driver
         self._directory = driver.core.directory
         self._etcd = Procedures(driver, coordination)
-
-    @property
-    def driver(self) -> ManagerDriver:
-        return self._driver
 
     async def read_queue(self, name: str) -> QueueMetadata | None:
         """The queue as etcd has it now, not as this manager remembers it. Costs a round trip."""
@@ -75,7 +71,7 @@ class ShardCalls:
 
         Raises OperationRefusedError where the shard refuses the whole command.
         """
-        answer = await self._driver.submit(shard, command, principal.access_key_id)
+        answer = await self.driver.submit(shard, command, principal.access_key_id)
         return answer.session, answer.counter, self._result(answer, queue)
 
     def _result(self, answer: Answer, queue: QueueMetadata) -> Result | None:
@@ -88,7 +84,7 @@ class ShardCalls:
 
     async def summarize(self, queue: QueueMetadata, shard: ShardKey) -> Summary:
         """What the shard holds, linearizably."""
-        answer = await self._driver.submit(shard, None)
+        answer = await self.driver.submit(shard, None)
         self._result(answer, queue)
         assert answer.summary is not None
         return answer.summary
@@ -97,9 +93,9 @@ class ShardCalls:
         if verdict is Verdict.GONE:
             raise NoSuchQueueError(queue.name)
         self._directory.check(shard_record_key(shard))
-        if outdated := self._driver.core.recoveries.outdated_etcd:
+        if outdated := self.driver.core.recoveries.outdated_etcd:
             raise NoQuorumError(outdated)
-        if (reach := self._driver.core.reach).refuses(shard):
+        if (reach := self.driver.core.reach).refuses(shard):
             raise NoQuorumError(f"queue {queue.name} is unreachable; this manager is cut off: {reach.cut_off}")
         raise NoQuorumError(f"no quorum of queue {queue.name} answered in time")
 
@@ -108,6 +104,10 @@ async def together(calls: Iterable[Awaitable[T]]) -> list[T]:
     """Makes the calls at the same time. A single one needs no task."""
     begun = list(calls)
     return [await begun[0]] if len(begun) == 1 else list(await asyncio.gather(*begun))
+
+
+def batched(items: list[T], size: int) -> list[list[T]]:
+    return [items[start : start + size] for start in range(0, len(items), size)]
 
 
 def references_by_shard(queue: QueueMetadata, references: list[tuple[str, str]]) -> dict[ShardKey, list[int]]:

@@ -25,7 +25,6 @@ from prometheus_client.samples import Exemplar
 
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
 from distribution_manager.admin.monitoring.queue_metrics import Family, QueueMetrics
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.deprecated.metrics import deprecated_families
 from distribution_manager.driver import ManagerDriver
 from shadowq.protocol.verdicts import STATES
@@ -54,7 +53,6 @@ class Metrics(Collector):
         self._batch = Histogram(_SIZES)
         self._quorum = Histogram(_SECONDS)
         ProcessCollector(registry=self.registry)
-        self.registry.register(_CoreCollector(driver.core))
         self.registry.register(self)
         driver.core.env.on_commit = self.observe_commit
 
@@ -83,7 +81,8 @@ class Metrics(Collector):
         self._quorum.observe_one(wait_ms / 1000)
 
     def collect(self) -> Iterator[Metric]:
-        """The metrics of requests and entries. They are counted here: counters of prometheus_client are slow."""
+        """Requests and entries are counted here: counters of prometheus_client are slow."""
+        yield from self._of_core()
         requests = CounterMetricFamily("shadowq_requests", "Client requests", labels=["operation", "code"])
         for (operation, code), count in list(self._requests.items()):
             requests.add_metric([operation or "unknown", code or "ok"], count)
@@ -121,12 +120,7 @@ class Metrics(Collector):
         encode: Callable[[CollectorRegistry], bytes] = generate_open_metrics if open_metrics else generate_latest
         return queues.encode() + encode(self.registry)
 
-
-class _CoreCollector(Collector):
-    def __init__(self, core: ManagerCore) -> None:
-        self._core = core
-
-    def collect(self) -> Iterator[Metric]:
+    def _of_core(self) -> Iterator[Metric]:
         core = self._core
         yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION})
         yield CounterMetricFamily("shadowq_takeovers", "Shard takeovers this manager started", core.ownership.takeovers)

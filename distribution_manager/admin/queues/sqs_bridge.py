@@ -8,8 +8,7 @@ Invariant: a message of a FIFO group is sent only with, or after, all that prece
 from __future__ import annotations
 
 from collections import defaultdict
-from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
@@ -20,7 +19,7 @@ from distribution_manager.queues.message_calls import SendOutcome
 from distribution_manager.queues.message_rules import check_attributes, pack_attributes, unpack_attributes
 from distribution_manager.queues.option_validation import invalid_option, may_ask
 from distribution_manager.queues.service import QueueService
-from distribution_manager.queues.shards import together
+from distribution_manager.queues.shards import batched, together
 from shadowq.admin import routes
 from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT, Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
@@ -42,7 +41,6 @@ RECEIVES_AT_ONCE: Final = (1, 3, 3, 3)
 """The rounds of a Poll. Each costs a commit, and each receive may bring ten of the largest messages."""
 _BEHIND: Final = Outcome("busy", "An earlier message of its group is not stored.")
 
-T = TypeVar("T")
 
 assert sum(RECEIVES_AT_ONCE) * BATCH_MESSAGES_MAX <= TRANSFER_MESSAGES_MAX
 
@@ -69,16 +67,12 @@ async def first_missing_dependency(
             if (name, content.group_id) not in named:
                 places.setdefault((name, content.group_id), place)
         named.add((options.name, content.group_id))
-    for some in _parts(list(places), DEPENDENCIES_MAX):  # statuses can be large
-        batches = await together(queues.describe(queue, part, INTERNAL) for part in _parts(some, BATCH_MESSAGES_MAX))
-        for (name, group_id), status in zip(some, chain.from_iterable(batches), strict=True):
+    for some in batched(list(places), DEPENDENCIES_MAX):  # statuses can be large
+        statuses = await queues.describe_many(queue, some, INTERNAL)
+        for (name, group_id), status in zip(some, statuses, strict=True):
             if status is None or status.group_id != group_id:
                 return places[name, group_id], f"It waits for the task {name}, which the queue does not know."
     return None
-
-
-def _parts(items: list[T], size: int) -> list[list[T]]:
-    return [items[start : start + size] for start in range(0, len(items), size)]
 
 
 class Transfers:
@@ -162,7 +156,7 @@ class Transfers:
     async def use_receipts(self, queue: QueueMetadata, body: bytes) -> list[str]:
         request = routes.BRIDGE_RECEIPTS.decode_body(body)
         receipts, seconds = request.receipts, request.visibility_s
-        parts = _parts(receipts, BATCH_MESSAGES_MAX)
+        parts = batched(receipts, BATCH_MESSAGES_MAX)
         answers = await together(
             self._queues.delete(queue, part, INTERNAL)
             if seconds is None

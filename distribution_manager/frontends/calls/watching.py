@@ -18,7 +18,7 @@ from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_rules import check_references
 from distribution_manager.queues.results import Counts
 from distribution_manager.request_log import shortened
-from shadowq.protocol.limits import BATCH_MESSAGES_MAX, ID_CHARACTERS_MAX
+from shadowq.protocol.limits import ID_CHARACTERS_MAX
 from shadowq.protocol.tasks import Phase, Status
 from shadowq.v1 import WATCHED_MAX
 
@@ -67,16 +67,9 @@ async def _statuses(caller: Caller, name: str, tasks: list[str], group: str) -> 
         queue = await _open_for_statuses(call, name)
         if STATUS_RETENTION not in queue.attributes:
             raise CallError(Code.FAILED_PRECONDITION, f"Queue {name} keeps no statuses: set its {STATUS_RETENTION}.")
-        found = await describe(caller, queue, [(task, group) for task in tasks])
+        found = await caller.gate.queues.describe_many(queue, [(task, group) for task in tasks], caller.principal)
         await _open_for_statuses(call, name)
         return found
-
-
-async def describe(caller: Caller, queue: QueueMetadata, named: list[tuple[str, str]]) -> list[Status | None]:
-    """``named``: (id or name, group) of up to WATCHED_MAX tasks."""
-    parts = (named[first : first + BATCH_MESSAGES_MAX] for first in range(0, len(named), BATCH_MESSAGES_MAX))
-    found = await asyncio.gather(*(caller.gate.queues.describe(queue, part, caller.principal) for part in parts))
-    return [status for part in found for status in part]
 
 
 async def _open_for_statuses(call: Call, name: str) -> QueueMetadata:

@@ -14,7 +14,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
 from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
 from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX
-from distribution_manager.queues.shards import together
+from distribution_manager.queues.shards import batched, together
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RETRY_WINDOW_MS
 from shadowq.protocol.tasks import NO_OPTIONS, Phase, Status
@@ -47,7 +47,7 @@ class Dependencies:
                 for name in options.after:
                     dependents[name, task.group_id].append(place)
         found: dict[int, str] = {}
-        for some in _parts(list(dependents), DEPENDENCIES_MAX):  # statuses can be large
+        for some in batched(list(dependents), DEPENDENCIES_MAX):  # statuses can be large
             statuses = own | await self._statuses([reference for reference in some if reference not in own])
             for reference in some:
                 for place in dependents[reference]:
@@ -56,7 +56,7 @@ class Dependencies:
         return found
 
     async def _statuses(self, references: list[Reference]) -> dict[Reference, Status | None]:
-        batches = await together(map(self.describe, _parts(references, BATCH_MESSAGES_MAX)))
+        batches = await together(map(self.describe, batched(references, BATCH_MESSAGES_MAX)))
         return dict(zip(references, (status for batch in batches for status in batch), strict=True))
 
     def _due_ms(self, task: Content) -> int:
@@ -88,7 +88,3 @@ class Dependencies:
                 f"seconds ({STATUS_RETENTION}), or have a shorter {RETENTION}."
             )
         return ""
-
-
-def _parts(references: list[Reference], size: int) -> list[list[Reference]]:
-    return [references[first : first + size] for first in range(0, len(references), size)]

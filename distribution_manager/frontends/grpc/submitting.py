@@ -34,7 +34,15 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
 
     async def send(call: Call, queue: QueueMetadata, batch: list[Content]) -> None:
         invocation = _invocation(caller, metadata, batch, len(request.tasks) - len(ids))
-        await _send(caller, call, queue, batch, ids, invocation=invocation)
+        outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions, invocation)
+        for content, outcome in zip(batch, outcomes, strict=True):
+            if isinstance(outcome, InvalidMessageError):
+                raise invalid_task(len(ids), outcome)
+            if isinstance(outcome, RefusalReason):
+                raise refused(outcome)
+            ids.append(outcome.message_id)
+            call.used.sent += 1
+            call.used.sent_bytes += content_bytes(content)
 
     try:
         with caller.call("SendMessage") as call:
@@ -100,17 +108,3 @@ def _invocation(caller: Caller, metadata: Mapping[str, str], batch: list[Content
         return NO_INVOCATION
     essence = encode([tasks_left, *((content.body, content.attributes, content.group_id) for content in batch)])
     return invocation_of(metadata, caller.principal.access_key_id, sha256(essence).hexdigest())
-
-
-async def _send(
-    caller: Caller, call: Call, queue: QueueMetadata, batch: list[Content], ids: list[str], *, invocation: Invocation
-) -> None:
-    outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions, invocation)
-    for content, outcome in zip(batch, outcomes, strict=True):
-        if isinstance(outcome, InvalidMessageError):
-            raise invalid_task(len(ids), outcome)
-        if isinstance(outcome, RefusalReason):
-            raise refused(outcome)
-        ids.append(outcome.message_id)
-        call.used.sent += 1
-        call.used.sent_bytes += content_bytes(content)

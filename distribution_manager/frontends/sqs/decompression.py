@@ -57,12 +57,8 @@ class Inflater:
 def decompressed(request: HttpRequest, bytes_max: int) -> bytes:
     """Only gzip is supported. Raises SqsError if the body is too long or damaged."""
     body = request.body
-    if body.startswith(_GZIP_MAGIC) and "gzip" in request.headers.get("content-encoding", "").lower():
-        return _decompress(body, bytes_max)
-    return body
-
-
-def _decompress(body: bytes, bytes_max: int) -> bytes:
+    if not (body.startswith(_GZIP_MAGIC) and "gzip" in request.headers.get("content-encoding", "").lower()):
+        return body
     decompressor = zlib.decompressobj(wbits=_GZIP_WBITS)
     try:
         plain = decompressor.decompress(body, bytes_max + 1)

@@ -52,7 +52,6 @@ INVALID_ATTRIBUTE_NAME = ErrorKind("InvalidAttributeName", "InvalidAttributeName
 INVALID_ATTRIBUTE_VALUE = ErrorKind("InvalidAttributeValue", "InvalidAttributeValue")
 INVALID_BATCH_ENTRY_ID = ErrorKind("InvalidBatchEntryId", _PREFIX + "InvalidBatchEntryId")
 INVALID_MESSAGE_CONTENTS = ErrorKind("InvalidMessageContents", "InvalidMessageContents")
-INVALID_SECURITY = ErrorKind("InvalidSecurity", "InvalidSecurity", 403)
 MESSAGE_NOT_IN_FLIGHT = ErrorKind("MessageNotInflight", _PREFIX + "MessageNotInflight")
 OVER_LIMIT = ErrorKind("OverLimit", "OverLimit", 403)
 PURGE_IN_PROGRESS = ErrorKind("PurgeQueueInProgress", _PREFIX + "PurgeQueueInProgress", 403)

@@ -79,7 +79,6 @@ class SqsEndpoint:
         self._authenticator = authenticator
         self._everyone = Principal(config.account)
         self._observe = observe
-        self._request_log = request_log
         self._traced = traced
         self._sts = sts
         self._request_prefix = str(uuid.uuid4())[:24]
@@ -125,7 +124,7 @@ class SqsEndpoint:
             trace = None if self._traced is None else self._traced.sample(call)
         except Exception as error:
             response = error_response(request, error, record)
-            self._end_without_call(record, began_s)
+            self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
         if operation.bundling is None or trace is not None or not operation.bundling.suits(asked):
@@ -143,12 +142,13 @@ class SqsEndpoint:
         except Exception as error:
             return error_response(request, error, record)
         finally:
-            self._end_without_call(record, began_s)
+            self._end_without_call(record, time.perf_counter() - began_s)
 
-    def _end_without_call(self, record: RequestRecord, began_s: float) -> None:
-        record.seconds = time.perf_counter() - began_s
-        self._log(record)
-        self._observe(record.operation, record.code, [record.seconds], "")
+    def _end_without_call(self, record: RequestRecord, seconds: float) -> None:
+        record.unix_s, record.seconds = time.time(), seconds
+        if self._shared.request_log is not None:
+            self._shared.request_log.add(record)
+        self._observe(record.operation, record.code, [seconds], "")
 
     def run_alone(self, call: Call, trace: Sampled | None = None) -> Later[None]:
         operation = OPERATIONS[call.record.operation]
@@ -180,8 +180,7 @@ class SqsEndpoint:
     def _refused(self, request: HttpRequest | None, error: Exception, client: str) -> HttpResponse:
         record = self._new_record(next(self._requests), request, client)
         response = error_response(request, error, record)
-        self._log(record)
-        self._observe("", record.code, [0.0], "")
+        self._end_without_call(record, 0.0)
         return response
 
     def _authenticate(self, request: HttpRequest) -> tuple[Principal, Mapping[str, str]]:
@@ -215,12 +214,6 @@ class SqsEndpoint:
             end = slice(-TEXT_CHARACTERS_MAX, None)  # a proxy adds its client there
             record.forwarded_for = printable(request.headers.getall("x-forwarded-for")[-1][end])[end]
         return record
-
-    def _log(self, record: RequestRecord) -> None:
-        """For a request that was refused before it became a Call."""
-        if self._request_log is not None:
-            record.unix_s = time.time()
-            self._request_log.add(record)
 
 
 def _check_size(operation: ApiOperation, body: bytes) -> None:

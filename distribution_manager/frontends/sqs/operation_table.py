@@ -52,36 +52,36 @@ def _on_queue(run: Callable[[Call, QueueMetadata, Any], Later[Any]]) -> Run:
     return begin
 
 
-_TABLE: dict[type[models.ApiRequest], list[tuple[str, Run]]] = {
-    models.AddPermissionRequest: [("AddPermission", tags_and_permissions.add_permission)],
-    models.CancelMessageMoveTaskRequest: [("CancelMessageMoveTask", message_move_tasks.cancel_message_move_task)],
-    models.ChangeMessageVisibilityBatchRequest: [
-        ("ChangeMessageVisibilityBatch", _on_queue(delete_and_visibility.change_message_visibility_batch))
-    ],
-    models.ChangeMessageVisibilityRequest: [
-        ("ChangeMessageVisibility", _on_queue(delete_and_visibility.change_message_visibility))
-    ],
-    models.CreateQueueRequest: [("CreateQueue", queues.create_queue)],
-    models.DeleteMessageBatchRequest: [("DeleteMessageBatch", _on_queue(delete_and_visibility.delete_message_batch))],
-    models.DeleteMessageRequest: [("DeleteMessage", _on_queue(delete_and_visibility.delete_message))],
-    models.GetQueueAttributesRequest: [("GetQueueAttributes", queues.get_queue_attributes)],
-    models.GetQueueUrlRequest: [("GetQueueUrl", queues.get_queue_url)],
-    models.ListDeadLetterSourceQueuesRequest: [("ListDeadLetterSourceQueues", queues.list_dead_letter_source_queues)],
-    models.ListMessageMoveTasksRequest: [("ListMessageMoveTasks", message_move_tasks.list_message_move_tasks)],
-    models.ListQueuesRequest: [("ListQueues", queues.list_queues)],
-    models.QueueRequest: [
-        ("DeleteQueue", queues.delete_queue),
-        ("ListQueueTags", tags_and_permissions.list_queue_tags),
-        ("PurgeQueue", delete_and_visibility.purge_queue),
-    ],
-    models.ReceiveMessageRequest: [("ReceiveMessage", _on_queue(receives.receive_message))],
-    models.RemovePermissionRequest: [("RemovePermission", tags_and_permissions.remove_permission)],
-    models.SendMessageBatchRequest: [("SendMessageBatch", _on_queue(sends.send_message_batch))],
-    models.SendMessageRequest: [("SendMessage", _on_queue(sends.send_message))],
-    models.SetQueueAttributesRequest: [("SetQueueAttributes", queues.set_queue_attributes)],
-    models.StartMessageMoveTaskRequest: [("StartMessageMoveTask", message_move_tasks.start_message_move_task)],
-    models.TagQueueRequest: [("TagQueue", tags_and_permissions.tag_queue)],
-    models.UntagQueueRequest: [("UntagQueue", tags_and_permissions.untag_queue)],
+_TABLE: dict[str, tuple[type[models.ApiRequest], Run]] = {
+    "AddPermission": (models.AddPermissionRequest, tags_and_permissions.add_permission),
+    "CancelMessageMoveTask": (models.CancelMessageMoveTaskRequest, message_move_tasks.cancel_message_move_task),
+    "ChangeMessageVisibility": (
+        models.ChangeMessageVisibilityRequest,
+        _on_queue(delete_and_visibility.change_message_visibility),
+    ),
+    "ChangeMessageVisibilityBatch": (
+        models.ChangeMessageVisibilityBatchRequest,
+        _on_queue(delete_and_visibility.change_message_visibility_batch),
+    ),
+    "CreateQueue": (models.CreateQueueRequest, queues.create_queue),
+    "DeleteMessage": (models.DeleteMessageRequest, _on_queue(delete_and_visibility.delete_message)),
+    "DeleteMessageBatch": (models.DeleteMessageBatchRequest, _on_queue(delete_and_visibility.delete_message_batch)),
+    "DeleteQueue": (models.QueueRequest, queues.delete_queue),
+    "GetQueueAttributes": (models.GetQueueAttributesRequest, queues.get_queue_attributes),
+    "GetQueueUrl": (models.GetQueueUrlRequest, queues.get_queue_url),
+    "ListDeadLetterSourceQueues": (models.ListDeadLetterSourceQueuesRequest, queues.list_dead_letter_source_queues),
+    "ListMessageMoveTasks": (models.ListMessageMoveTasksRequest, message_move_tasks.list_message_move_tasks),
+    "ListQueueTags": (models.QueueRequest, tags_and_permissions.list_queue_tags),
+    "ListQueues": (models.ListQueuesRequest, queues.list_queues),
+    "PurgeQueue": (models.QueueRequest, delete_and_visibility.purge_queue),
+    "ReceiveMessage": (models.ReceiveMessageRequest, _on_queue(receives.receive_message)),
+    "RemovePermission": (models.RemovePermissionRequest, tags_and_permissions.remove_permission),
+    "SendMessage": (models.SendMessageRequest, _on_queue(sends.send_message)),
+    "SendMessageBatch": (models.SendMessageBatchRequest, _on_queue(sends.send_message_batch)),
+    "SetQueueAttributes": (models.SetQueueAttributesRequest, queues.set_queue_attributes),
+    "StartMessageMoveTask": (models.StartMessageMoveTaskRequest, message_move_tasks.start_message_move_task),
+    "TagQueue": (models.TagQueueRequest, tags_and_permissions.tag_queue),
+    "UntagQueue": (models.UntagQueueRequest, tags_and_permissions.untag_queue),
 }
 
 _BUNDLINGS = {
@@ -94,21 +94,6 @@ OPERATIONS: dict[str, ApiOperation] = {
     name: ApiOperation(
         name, BATCHES.get(name, name), request, run, msgspec.json.Decoder(request).decode, _BUNDLINGS.get(name)
     )
-    for request, runs in _TABLE.items()
-    for name, run in runs
+    for name, (request, run) in _TABLE.items()
 }
 """By name."""
-
-WITHOUT_RESULT = frozenset(
-    {
-        "AddPermission",
-        "ChangeMessageVisibility",
-        "DeleteMessage",
-        "DeleteQueue",
-        "PurgeQueue",
-        "RemovePermission",
-        "SetQueueAttributes",
-        "TagQueue",
-        "UntagQueue",
-    }
-)

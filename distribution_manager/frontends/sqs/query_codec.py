@@ -19,7 +19,7 @@ import msgspec
 from distribution_manager.frontends.sqs import errors, models
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value
 from distribution_manager.frontends.sqs.forms import form_fields
-from distribution_manager.frontends.sqs.operation_table import OPERATIONS, WITHOUT_RESULT, ApiOperation
+from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.queues.text_validation import find_invalid_character, is_xml_text
 from shadowq.text.quoting import excerpt
 
@@ -190,10 +190,9 @@ MAP_ELEMENTS = {member: (element, key, value) for element, (member, key, value) 
 def encode_result(operation: ApiOperation, result: models.ApiResult | None, request_id: str) -> bytes:
     name = operation.name
     parts = [f'<?xml version="1.0"?><{name}Response xmlns="{NAMESPACE}">']
-    if name not in WITHOUT_RESULT:
+    if result is not None:
         members: list[str] = []
-        if result is not None:
-            _append_struct(members, result, name)
+        _append_struct(members, result, name)
         parts += [f"<{name}Result>", *members, f"</{name}Result>"] if members else [f"<{name}Result/>"]
     parts.append(f"<ResponseMetadata><RequestId>{request_id}</RequestId></ResponseMetadata></{name}Response>")
     return "".join(parts).encode()

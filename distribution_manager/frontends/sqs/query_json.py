@@ -14,7 +14,7 @@ import msgspec
 
 from distribution_manager.frontends.sqs import models
 from distribution_manager.frontends.sqs.errors import SqsError
-from distribution_manager.frontends.sqs.operation_table import WITHOUT_RESULT, ApiOperation
+from distribution_manager.frontends.sqs.operation_table import ApiOperation
 from distribution_manager.frontends.sqs.query_codec import MAP_ELEMENTS
 
 CONTENT_TYPE = "application/json"
@@ -33,8 +33,8 @@ def is_wanted(accept: str) -> bool:
 def encode_result(operation: ApiOperation, result: models.ApiResult | None, request_id: str) -> bytes:
     name = operation.name
     answer: dict[str, Any] = {"ResponseMetadata": {"RequestId": request_id}}
-    if name not in WITHOUT_RESULT:
-        answer[f"{name}Result"] = None if result is None else _plain("", result)
+    if result is not None:
+        answer[f"{name}Result"] = _plain("", result)
     return _encode({f"{name}Response": answer})
 
 

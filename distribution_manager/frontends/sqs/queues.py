@@ -48,7 +48,9 @@ async def create_queue(call: Call, request: CreateQueueRequest) -> QueueUrlResul
     if name is None:
         raise missing_parameter("QueueName")
     given = _texts(request.attributes or {})
-    _check_name(name, given)
+    wants_fifo = given.get("FifoQueue", "").lower() == "true"
+    if wants_fifo != name.endswith(".fifo") or not is_queue_name(name):
+        raise invalid_parameter(_FIFO_NAME_RULE if wants_fifo else _NAME_RULE)
     call.check_permission(name)
     tags = request.tags or request.capital_tags or {}
     if tags:
@@ -79,12 +81,6 @@ def _texts(attributes: Scalars) -> dict[str, str]:
         for name, value in attributes.items()
         if value is not None
     }
-
-
-def _check_name(name: str, given: dict[str, str]) -> None:
-    wants_fifo = given.get("FifoQueue", "").lower() == "true"
-    if wants_fifo != name.endswith(".fifo") or not is_queue_name(name):
-        raise invalid_parameter(_FIFO_NAME_RULE if wants_fifo else _NAME_RULE)
 
 
 async def get_queue_url(call: Call, request: GetQueueUrlRequest) -> QueueUrlResult:

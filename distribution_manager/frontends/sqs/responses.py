@@ -152,24 +152,17 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
     if refusal.kind is errors.INTERNAL_FAILURE:
         extra = {"request_id": request_id, "client": record.client}
         _log.error("request %s failed", request_id, exc_info=error, extra=extra)
+    more: dict[str, str] = {}
     if request is None:
-        headers = {"Content-Type": _PLAIN_TEXT, "x-amzn-RequestId": request_id}
-        return HttpResponse(f"{refusal}\n".encode(), headers, record.status)
-    return _query_error(request, refusal, request_id) if query else _json_error(refusal, request_id)
-
-
-def _json_error(refusal: SqsError, request_id: str) -> HttpResponse:
-    payload, more = json_codec.encode_error(refusal)
-    headers = {"Content-Type": json_codec.CONTENT_TYPE, "x-amzn-RequestId": request_id, **more}
-    return HttpResponse(payload, headers, refusal.kind.http_status)
+        payload, content_type = f"{refusal}\n".encode(), _PLAIN_TEXT
+    elif query:  # SQS gives an UNKNOWN_OPERATION in XML, whatever the client accepts
+        answers = query_codec if refusal.kind is errors.UNKNOWN_OPERATION else _query_answers(request)
+        payload, content_type = answers.encode_error(refusal, request_id), answers.CONTENT_TYPE
+    else:
+        payload, more = json_codec.encode_error(refusal)
+        content_type = json_codec.CONTENT_TYPE
+    return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id, **more}, record.status)
 
 
 def _query_answers(request: HttpRequest) -> _QueryAnswers:
     return query_json if query_json.is_wanted(request.headers.get("accept", "")) else query_codec
-
-
-def _query_error(request: HttpRequest, refusal: SqsError, request_id: str) -> HttpResponse:
-    """SQS gives an UNKNOWN_OPERATION in XML, whatever the client accepts."""
-    answers = query_codec if refusal.kind is errors.UNKNOWN_OPERATION else _query_answers(request)
-    headers = {"Content-Type": answers.CONTENT_TYPE, "x-amzn-RequestId": request_id}
-    return HttpResponse(answers.encode_error(refusal, request_id), headers, refusal.kind.http_status)

@@ -15,10 +15,11 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
-from typing import NamedTuple, NoReturn, Protocol, TypeVar
+from typing import NamedTuple, NoReturn, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from distribution_manager.access.signing_keys import TERMINATOR, SigningKeys
+from distribution_manager.frontends.http.messages import Headers
 from distribution_manager.frontends.http.reader import FIELDS_MAX
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError
@@ -53,14 +54,6 @@ _MISMATCH = (
 )
 
 
-class SignedHeaders(Protocol):
-    """Names are in lower case. ``getall`` raises KeyError if there is no such header."""
-
-    def get(self, name: str, /) -> str | None: ...
-
-    def getall(self, name: str, /) -> list[str]: ...
-
-
 class Terms(NamedTuple):
     """What all signatures of a client have in common on one day.
 
@@ -91,7 +84,7 @@ class SignedRequest(NamedTuple):
     method: str
     path: str
     query: str
-    headers: SignedHeaders
+    headers: Headers
     body: bytes
 
 
@@ -103,7 +96,7 @@ def _cached_if_short(read: Callable[[str], T]) -> Callable[[str], T]:
 # --- reading -------------------------------------------------------------------------------------------------------
 
 
-def read_claim(headers: SignedHeaders, query: str) -> Claim:
+def read_claim(headers: Headers, query: str) -> Claim:
     """Raises SqsError: MissingAuthenticationToken, IncompleteSignature."""
     authorization = headers.get("authorization")
     if authorization is not None:
@@ -115,12 +108,12 @@ def read_claim(headers: SignedHeaders, query: str) -> Claim:
     raise SqsError(errors.MISSING_AUTHENTICATION, "Request is missing Authentication Token")
 
 
-def read_session_token(headers: SignedHeaders, query: str) -> str:
+def read_session_token(headers: Headers, query: str) -> str:
     """Empty if there is none. Raises SqsError."""
     return headers.get("x-amz-security-token") or _decoded_query(query).get("X-Amz-Security-Token", "")
 
 
-def _from_header(headers: SignedHeaders, authorization: str) -> Claim:
+def _from_header(headers: Headers, authorization: str) -> Claim:
     before, _, signature = authorization.rpartition("Signature=")
     terms = _read_terms(before)
     timestamp = headers.get("x-amz-date") or _http_date(headers.get("date"))
@@ -256,7 +249,7 @@ def check(claim: Claim, keys: SigningKeys, message: SignedRequest) -> None:
         raise _mismatch()
 
 
-def _check_names(terms: Terms, headers: SignedHeaders, presigned: bool) -> None:
+def _check_names(terms: Terms, headers: Headers, presigned: bool) -> None:
     if "host" not in terms.names:
         raise _mismatch("'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.")
     for name in terms.unsigned:

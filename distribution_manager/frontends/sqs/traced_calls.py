@@ -74,10 +74,6 @@ def read_x_ray(header: str) -> Parent | None:
     return Parent(SpanContext(found.trace_id, found.span_id, True, TraceFlags(TraceFlags.SAMPLED)), found.sampled)
 
 
-def _x_ray_header(span: SpanContext) -> str:
-    return trace_parents.TraceParent(span.trace_id, span.span_id, sampled=True).x_ray
-
-
 def _read_w3c(headers: dict[str, str]) -> Parent | None:
     if not 0 < len(headers.get("traceparent", "")) <= trace_parents.TRACE_HEADER_CHARACTERS_MAX:
         return None
@@ -140,7 +136,7 @@ class TracedCalls:
         mine = span.get_span_context()
         call.record.trace_id = f"{mine.trace_id:032x}"
         if not (x_ray and x_ray.sampled and x_ray.span.trace_id == mine.trace_id):
-            call.trace_header = _x_ray_header(mine)
+            call.trace_header = trace_parents.TraceParent(mine.trace_id, mine.span_id, sampled=True).x_ray
         return self._traced(span, operation, call)
 
     def samples(self, wish: bool | None) -> bool:

@@ -7,11 +7,16 @@ https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/sqs-m
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
 
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value
-from distribution_manager.frontends.sqs.models import AttributeValue, AttributeValues
+from distribution_manager.frontends.sqs.models import (
+    AttributeValue,
+    AttributeValues,
+    ChangeEntry,
+    DeleteEntry,
+    SendEntry,
+)
 from distribution_manager.queues.message_rules import (
     USER_ATTRIBUTE,
     Attribute,
@@ -103,12 +108,7 @@ def _attribute(name: str, value: AttributeValue, kind: str) -> Attribute:
 # --- batches -------------------------------------------------------------------------------------------------------
 
 
-class BatchEntry(Protocol):
-    @property
-    def id(self) -> str | None: ...
-
-
-def check_batch(entries: Sequence[BatchEntry] | None, kind: str) -> None:
+def check_batch(entries: Sequence[SendEntry | DeleteEntry | ChangeEntry] | None, kind: str) -> None:
     """Raises SqsError if the whole batch must be refused. ``kind``: like SendMessageBatchRequestEntry."""
     if not entries:
         raise SqsError(errors.EMPTY_BATCH, f"There should be at least one {kind} in the request.")
