@@ -1,18 +1,28 @@
-"""Links from this manager to every other one. Both sides send a Greeting. Then this side sends requests, and the other
-side replies.
+"""Both ends of the links between managers. Each manager opens one to every other one.
+
+Model: both sides send a Greeting. Then the side that has opened the link sends requests, and the other side replies.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from aiohttp import web
+
 from distribution_manager.core.cluster.manager_messages import (
     Greeting,
     ManagerMessage,
+    ManagerPing,
     decode_manager_frame,
     encode_manager_frame,
 )
+from distribution_manager.core.environment import ConnectionId
 from distribution_manager.links.dialling import Dialler
+from distribution_manager.links.settings import PING_AFTER_S, LinkSettings
+from shadowq.net.link_socket import LinkSocket, accept_link
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.versions import check_peer
+from shadowq.protocol.frames import FrameWriter
+from shadowq.protocol.versions import OLDEST, check_peer
 
 
 class ManagerLinks(Dialler[ManagerMessage, ManagerMessage, Greeting, Greeting]):
@@ -39,3 +49,62 @@ def check_greeting(own: Greeting, message: ManagerMessage, cluster_version: int)
     if message.cluster != own.cluster:
         raise ProtocolError(f"manager {message.manager} belongs to cluster {message.cluster}, not {own.cluster}")
     return message
+
+
+class ManagerListener:
+    """Links that other managers opened. ``handle`` is the aiohttp handler of ``GET /link``.
+
+    Each connection has an id, under which replies are sent. All messages go to ``on_request``.
+    """
+
+    def __init__(
+        self,
+        greeting: Greeting,
+        settings: LinkSettings,
+        *,
+        on_request: Callable[[ConnectionId, list[ManagerMessage]], None],
+        on_end: Callable[[ConnectionId], None] = lambda _: None,
+        cluster_version: Callable[[], int] = lambda: OLDEST,
+    ) -> None:
+        self._greeting = greeting
+        self._settings = settings
+        self._on_request = on_request
+        self._on_end = on_end
+        self._cluster_version = cluster_version
+        self._links: dict[ConnectionId, FrameWriter[ManagerMessage]] = {}
+        self._last_id = 0
+
+    def reply(self, connection: ConnectionId, messages: list[ManagerMessage]) -> bool:
+        """Sends the messages as one frame. False if the connection has ended."""
+        link = self._links.get(connection)
+        if link is None or link.broken:
+            return False
+        link.send(messages)
+        return True
+
+    def close(self) -> None:
+        for link in self._links.values():
+            link.abort("this manager is stopping")
+
+    async def handle(self, request: web.Request) -> web.StreamResponse:
+        if not self._settings.secret.accepts(request.headers.get("Authorization", "")):
+            raise web.HTTPUnauthorized(text="the managers of this cluster have a secret, and the request lacks it\n")
+        return await accept_link(request, self._serve, ping_after_s=PING_AFTER_S)
+
+    async def _serve(self, socket: LinkSocket, greeting: bytes) -> None:
+        """Raises ProtocolError."""
+        messages = decode_manager_frame(greeting)
+        check_greeting(self._greeting, messages[0] if messages else ManagerPing(0), self._cluster_version())
+        link = FrameWriter(socket, encode_manager_frame, self._settings.waiting_bytes_max)
+        self._last_id += 1
+        connection = self._last_id
+        self._links[connection] = link
+        link.send([self._greeting])
+        try:
+            if messages[1:]:
+                self._on_request(connection, messages[1:])
+            socket.on_progress = lambda: self._on_request(connection, [])
+            await socket.read(lambda frame: self._on_request(connection, decode_manager_frame(frame)))
+        finally:
+            del self._links[connection]
+            self._on_end(connection)

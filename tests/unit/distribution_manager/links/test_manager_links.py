@@ -17,8 +17,7 @@ from distribution_manager.core.cluster.manager_messages import (
     Verdict,
     encode_manager_frame,
 )
-from distribution_manager.links.listener import ManagerListener
-from distribution_manager.links.manager_links import ManagerLinks
+from distribution_manager.links.manager_links import ManagerLinks, ManagerListener
 from distribution_manager.links.settings import LinkSettings
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.name_resolution import Resolver
