@@ -12,6 +12,7 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime
 
 from distribution_manager.access.conditions import Context, PolicyError, ValueTooLongError
@@ -38,24 +39,25 @@ class AccessDeniedError(RejectedError):
     """The principal may not do this. The message says which permission is missing."""
 
 
+@dataclass(eq=False)
 class AccessControl:
     """``region`` and ``account``: of the cluster's queues, as policies name them. ``now_s``: Unix time.
 
     ``enforced``: False lets everyone do everything, for managers that authenticate nobody.
     """
 
-    def __init__(
-        self, region: str, account: str, *, enforced: bool = True, now_s: Callable[[], float] = time.time
-    ) -> None:
-        self._region = region
-        self._account = account
-        self.enforced = enforced
+    region: str
+    account: str
+    _: KW_ONLY
+    enforced: bool = True
+    now_s: Callable[[], float] = time.time
+
+    def __post_init__(self) -> None:
         self._policies = KeptPolicies()
-        self._now_s = now_s
 
     def queue_arn(self, name: str) -> str:
         """The name by which policies call a queue."""
-        return f"arn:aws:sqs:{self._region}:{self._account}:{name}"
+        return f"arn:aws:sqs:{self.region}:{self.account}:{name}"
 
     def check(
         self,
@@ -80,7 +82,7 @@ class AccessControl:
             decision = self._decision(policy, principal, action, queue, conditions)
             if decision is Decision.DENY:
                 raise self._denied(principal, action, queue_name, "with an explicit deny in a resource-based policy")
-        if principal.account == self._account:
+        if principal.account == self.account:
             allowed = by_key or decision is Decision.ALLOW
         else:
             allowed = by_key and decision is not Decision.NOTHING
@@ -120,7 +122,7 @@ class AccessControl:
 
     def _context(self, principal: Principal, queue: QueueMetadata, conditions: Mapping[str, str]) -> Context:
         """All condition keys of the request, in lower case."""
-        now_s = self._now_s()
+        now_s = self.now_s()
         return {
             **conditions,
             "aws:currenttime": datetime.fromtimestamp(now_s, UTC).isoformat(),
@@ -128,8 +130,8 @@ class AccessControl:
             "aws:principalaccount": principal.account,
             "aws:principalarn": principal.arn,
             "aws:principalisawsservice": "false",
-            "aws:requestedregion": self._region,
-            "aws:resourceaccount": self._account,
+            "aws:requestedregion": self.region,
+            "aws:resourceaccount": self.account,
             **_identity_keys(principal),
             "aws:viaawsservice": "false",
             **{f"aws:resourcetag/{key.lower()}": value for key, value in queue.tags.items()},

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from pathlib import Path
 
@@ -78,35 +79,17 @@ def check_grant(grant: Grant) -> None:
             raise InvalidKeyError(f"grants: {action!r} is not an SQS action")
 
 
+@dataclass(eq=False, slots=True)
 class AccessKey:
     """An access key in use. ``signing_keys`` and ``tokens`` check signatures; ``principal``: who holds it."""
 
-    __slots__ = ("connections", "principal", "record", "requests", "secret", "signing_keys", "tokens")
-
-    def __init__(
-        self,
-        record: AccessKeyRecord,
-        secret: str,
-        account: str,
-        requests: TokenBucket,
-        connections: ConnectionLimit,
-        *,
-        look_up: Callable[[], Principal] | None = None,
-    ) -> None:
-        self.record = record
-        self.secret = secret
-        self.signing_keys = SigningKeys(secret)
-        self.tokens = TokenChecker(secret)
-        self.principal = Principal(
-            record.access_key_id,
-            record.access_key_id,
-            record.user,
-            record.account or account,
-            record.grants,
-            look_up=look_up,
-        )
-        self.requests = requests
-        self.connections = connections
+    record: AccessKeyRecord
+    secret: str
+    principal: Principal
+    signing_keys: SigningKeys
+    tokens: TokenChecker
+    requests: TokenBucket
+    connections: ConnectionLimit
 
     def __repr__(self) -> str:
         return f"AccessKey({self.record.access_key_id!r})"
@@ -130,6 +113,7 @@ class AccessKey:
             )
 
 
+@dataclass(eq=False)
 class KeyRing:
     """All access keys. ``find_record``: the current record of an access key id.
 
@@ -137,29 +121,22 @@ class KeyRing:
     ``cipher``: decrypts the secrets that are stored encrypted. ``now_s`` is monotonic.
     """
 
-    def __init__(
-        self,
-        find_record: Callable[[str], AccessKeyRecord | None],
-        account: str,
-        cipher: SecretCipher | None = None,
-        *,
-        requests_per_second: int = 0,
-        connections_max: int = 0,
-        now_s: Callable[[], float],
-    ) -> None:
-        self._find_record = find_record
-        self._account = account
-        self._cipher = cipher
-        self._requests_per_second = requests_per_second
-        self._connections_max = connections_max
-        self._now_s = now_s
+    find_record: Callable[[str], AccessKeyRecord | None]
+    account: str
+    cipher: SecretCipher | None = None
+    _: KW_ONLY
+    requests_per_second: int = 0
+    connections_max: int = 0
+    now_s: Callable[[], float]
+
+    def __post_init__(self) -> None:
         self._keys: dict[str, AccessKey] = {}
         self._logged: set[str] = set()
         """Ids of the keys that cannot be used, and of which the log says so."""
 
     def find(self, access_key_id: str) -> AccessKey | None:
         """None: there is no such key. Raises UnreadableValueError if there is one that this manager cannot read."""
-        record = self._find_record(access_key_id)
+        record = self.find_record(access_key_id)
         known = self._keys.get(access_key_id)
         if record is None:
             if known is not None:
@@ -178,17 +155,19 @@ class KeyRing:
                 self._logged.add(record.access_key_id)
                 _log.error("access key %s cannot be used: %s", record.access_key_id, error)
             raise UnreadableValueError(f"This manager cannot check access key {record.access_key_id}.") from error
-        rate = min(record.requests_per_second or self._requests_per_second, RATE_MAX)
-        limit = record.connections_max or self._connections_max
+        rate = min(record.requests_per_second or self.requests_per_second, RATE_MAX)
+        limit = record.connections_max or self.connections_max
         requests = known.requests if known is not None and known.requests.rate == rate else None
         connections = known.connections if known is not None and known.connections.limit == limit else None
+        key_id, account = record.access_key_id, record.account or self.account
         key = AccessKey(
             record,
             secret,
-            self._account,
-            requests or TokenBucket(rate, self._now_s()),
+            Principal(key_id, key_id, record.user, account, record.grants, partial(self._holder, key_id, secret)),
+            SigningKeys(secret),
+            TokenChecker(secret),
+            requests or TokenBucket(rate, self.now_s()),
             connections or ConnectionLimit(limit),
-            look_up=partial(self._holder, record.access_key_id, secret),
         )
         self._keys[record.access_key_id] = key
         self._logged.discard(record.access_key_id)
@@ -204,9 +183,9 @@ class KeyRing:
         """Raises SecretCipherError."""
         if not record.sealed:
             return record.secret
-        if self._cipher is None:
+        if self.cipher is None:
             raise SecretCipherError("its secret is encrypted, and this manager has no key-encryption-file")
-        return self._cipher.open(record.access_key_id, record.sealed)
+        return self.cipher.open(record.access_key_id, record.sealed)
 
 
 def read_keys_file(path: Path) -> Mapping[str, AccessKeyRecord]:

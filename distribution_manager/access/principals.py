@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 
-from distribution_manager.access.patterns import any_matcher
+from distribution_manager.access.patterns import Matcher, any_matcher
 from distribution_manager.core.cluster.records import Grant
 
 ALLOWED_CACHE_MAX = 10_000
@@ -13,6 +14,7 @@ NAME_CHARACTERS_MAX = 128
 """More than the name of any queue. Of a longer text only so much is matched, and nothing is kept."""
 
 
+@dataclass(eq=False, slots=True)
 class Principal:
     """``arn``, ``account`` and ``user``: what policies may name; "" for a client without a key.
 
@@ -20,39 +22,21 @@ class Principal:
     as its sender. ``look_up``: see ``latest``. ``session`` and ``issued_s``: name and Unix time of a role's session.
     """
 
-    __slots__ = (
-        "_allowed",
-        "_grants",
-        "_look_up",
-        "access_key_id",
-        "account",
-        "arn",
-        "issued_s",
-        "sender_id",
-        "session",
-        "user",
-    )
+    sender_id: str
+    access_key_id: str = ""
+    user: str = ""
+    account: str = ""
+    grants: Iterable[Grant] = ()
+    look_up: Callable[[], Principal] | None = None
+    session: str = ""
+    issued_s: int = 0
+    arn: str = field(init=False)
+    _matchers: list[tuple[Matcher, Matcher]] = field(init=False)
+    _allowed: dict[tuple[str, str], bool] = field(init=False, default_factory=dict)
 
-    def __init__(
-        self,
-        sender_id: str,
-        access_key_id: str = "",
-        user: str = "",
-        account: str = "",
-        grants: Iterable[Grant] = (),
-        *,
-        look_up: Callable[[], Principal] | None = None,
-    ) -> None:
-        self._look_up = look_up
-        self.sender_id = sender_id
-        self.access_key_id = access_key_id
-        self.user = user
-        self.account = account
-        self.session = ""
-        self.issued_s = 0
-        self.arn = f"arn:aws:iam::{account}:user/{user}" if user else ""
-        self._grants = [(any_matcher(grant.actions, ignore_case=True), any_matcher(grant.queues)) for grant in grants]
-        self._allowed: dict[tuple[str, str], bool] = {}
+    def __post_init__(self) -> None:
+        self.arn = f"arn:aws:iam::{self.account}:user/{self.user}" if self.user else ""
+        self._matchers = [(any_matcher(one.actions, ignore_case=True), any_matcher(one.queues)) for one in self.grants]
 
     def __repr__(self) -> str:
         return f"Principal({self.sender_id!r})"
@@ -60,7 +44,7 @@ class Principal:
     def as_role(self, look_up: Callable[[], Principal], name: str = "", issued_s: int = 0) -> Principal:
         """For a session of the role that is named as this user. All sessions share one cache of decisions."""
         session = copy.copy(self)
-        session.arn, session._look_up = f"arn:aws:iam::{self.account}:role/{self.user}", look_up
+        session.arn, session.look_up = f"arn:aws:iam::{self.account}:role/{self.user}", look_up
         session.session, session.issued_s = name, issued_s
         return session
 
@@ -73,7 +57,7 @@ class Principal:
 
         Raises UnauthenticatedError if the key is revoked or has another secret; UnreadableValueError.
         """
-        return self if self._look_up is None else self._look_up()
+        return self if self.look_up is None else self.look_up()
 
     def allows(self, action: str, queue_name: str) -> bool:
         """Whether the key's own grants allow the action on a queue of that name."""
@@ -81,7 +65,7 @@ class Principal:
         allowed = self._allowed.get(asked)
         if allowed is None:
             name = queue_name[:NAME_CHARACTERS_MAX]
-            allowed = any(actions(action) and queues(name) for actions, queues in self._grants)
+            allowed = any(actions(action) and queues(name) for actions, queues in self._matchers)
             if len(self._allowed) >= ALLOWED_CACHE_MAX:
                 self._allowed.clear()
             if name == queue_name:

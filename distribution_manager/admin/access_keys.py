@@ -11,6 +11,7 @@ another manager.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import msgspec
@@ -33,25 +34,21 @@ KEY_BYTES_MAX: Final = 64 * 1024
 _NO_ANSWER: Final = "etcd did not answer: retry the command"
 
 
+@dataclass(eq=False)
 class AccessKeysApi:
     """``cipher`` None: secrets are stored unencrypted. ``file``: the manager takes keys from it, and not from etcd.
 
     ``in_file``: whether that file has a key id.
     """
 
-    def __init__(
-        self,
-        driver: ManagerDriver,
-        cipher: SecretCipher | None,
-        *,
-        file: object = None,
-        in_file: Callable[[str], object] = lambda _: None,
-    ) -> None:
-        self._driver = driver
-        self._directory = driver.core.directory
-        self._cipher = cipher
-        self._file = file
-        self._in_file = in_file
+    driver: ManagerDriver
+    cipher: SecretCipher | None
+    _: KW_ONLY
+    file: object = None
+    in_file: Callable[[str], object] = lambda _: None
+
+    def __post_init__(self) -> None:
+        self._directory = self.driver.core.directory
 
     @handles(routes.KEYS)
     async def _list(self, _: Call[Empty]) -> KeyList:
@@ -63,33 +60,33 @@ class AccessKeysApi:
 
     @handles(routes.CREATE_KEY, {ProtocolError: (400, "{}"), InvalidKeyError: (400, "{}")})
     async def _create(self, call: Call[Empty]) -> CreatedKey:
-        if self._file is not None:
-            raise RefusalError(409, f"the managers take access keys from a file: add the key to {self._file}")
+        if self.file is not None:
+            raise RefusalError(409, f"the managers take access keys from a file: add the key to {self.file}")
         if len(call.body) > KEY_BYTES_MAX:
             raise RefusalError(400, f"an access key has at most {KEY_BYTES_MAX} bytes with its grants: use wildcards")
         record = decode_json(call.body, AccessKeyRecord)
         check_record(record)
         name, secret = record.access_key_id, record.secret
-        if self._cipher is not None:
-            sealed = self._cipher.seal(name, secret, self._driver.core.env.version)
+        if self.cipher is not None:
+            sealed = self.cipher.seal(name, secret, self.driver.core.env.version)
             record = msgspec.structs.replace(record, secret="", sealed=sealed)
         key = access_key_key(name)
-        outcome = await self._driver.transact(
+        outcome = await self.driver.transact(
             Transaction([Compare(key, ABSENT)], [Put(key, encode_record(record))], [key])
         )
         if outcome is None:
             raise RefusalError(503, _NO_ANSWER)
         if not outcome.succeeded and self._secret(name) != secret:
             raise RefusalError(409, f"another key has the id {name}: try again")
-        return {"encrypted": self._cipher is not None}
+        return {"encrypted": self.cipher is not None}
 
     def _secret(self, access_key_id: str) -> str:
         """ "" if this manager cannot read it."""
         record = self._directory.access_keys.get(access_key_id, AccessKeyRecord(access_key_id=access_key_id, user=""))
-        if self._cipher is None or not record.sealed:
+        if self.cipher is None or not record.sealed:
             return record.secret
         try:
-            return self._cipher.open(access_key_id, record.sealed)
+            return self.cipher.open(access_key_id, record.sealed)
         except SecretCipherError:
             return ""
 
@@ -98,10 +95,10 @@ class AccessKeysApi:
         access_key_id = call.query["id"]
         key = access_key_key(access_key_id)
         stored = access_key_id in self._directory.access_keys or key in self._directory.unreadable
-        if stored and await self._driver.transact(Transaction([], [Remove(key)])) is None:
+        if stored and await self.driver.transact(Transaction([], [Remove(key)])) is None:
             raise RefusalError(503, _NO_ANSWER)
-        if self._in_file(access_key_id):
-            raise RefusalError(409, f"the key still works: remove it from {self._file} on every manager")
+        if self.in_file(access_key_id):
+            raise RefusalError(409, f"the key still works: remove it from {self.file} on every manager")
         if not stored:
             raise RefusalError(404, "there is no such access key: see shadowq keys list")
         return {}

@@ -6,6 +6,7 @@ Model: both sides send a Greeting. Then the side that has opened the link sends 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 
 from aiohttp import web
 
@@ -51,26 +52,21 @@ def check_greeting(own: Greeting, message: ManagerMessage, cluster_version: int)
     return message
 
 
+@dataclass(eq=False)
 class ManagerListener:
     """Links that other managers opened. ``handle`` is the aiohttp handler of ``GET /link``.
 
     Each connection has an id, under which replies are sent. All messages go to ``on_request``.
     """
 
-    def __init__(
-        self,
-        greeting: Greeting,
-        settings: LinkSettings,
-        *,
-        on_request: Callable[[ConnectionId, list[ManagerMessage]], None],
-        on_end: Callable[[ConnectionId], None] = lambda _: None,
-        cluster_version: Callable[[], int] = lambda: OLDEST,
-    ) -> None:
-        self._greeting = greeting
-        self._settings = settings
-        self._on_request = on_request
-        self._on_end = on_end
-        self._cluster_version = cluster_version
+    greeting: Greeting
+    settings: LinkSettings
+    _: KW_ONLY
+    on_request: Callable[[ConnectionId, list[ManagerMessage]], None]
+    on_end: Callable[[ConnectionId], None] = lambda _: None
+    cluster_version: Callable[[], int] = lambda: OLDEST
+
+    def __post_init__(self) -> None:
         self._links: dict[ConnectionId, FrameWriter[ManagerMessage]] = {}
         self._last_id = 0
 
@@ -87,24 +83,24 @@ class ManagerListener:
             link.abort("this manager is stopping")
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
-        if not self._settings.secret.accepts(request.headers.get("Authorization", "")):
+        if not self.settings.secret.accepts(request.headers.get("Authorization", "")):
             raise web.HTTPUnauthorized(text="the managers of this cluster have a secret, and the request lacks it\n")
         return await accept_link(request, self._serve, ping_after_s=PING_AFTER_S)
 
     async def _serve(self, socket: LinkSocket, greeting: bytes) -> None:
         """Raises ProtocolError."""
         messages = decode_manager_frame(greeting)
-        check_greeting(self._greeting, messages[0] if messages else ManagerPing(0), self._cluster_version())
-        link = FrameWriter(socket, encode_manager_frame, self._settings.waiting_bytes_max)
+        check_greeting(self.greeting, messages[0] if messages else ManagerPing(0), self.cluster_version())
+        link = FrameWriter(socket, encode_manager_frame, self.settings.waiting_bytes_max)
         self._last_id += 1
         connection = self._last_id
         self._links[connection] = link
-        link.send([self._greeting])
+        link.send([self.greeting])
         try:
             if messages[1:]:
-                self._on_request(connection, messages[1:])
-            socket.on_progress = lambda: self._on_request(connection, [])
-            await socket.read(lambda frame: self._on_request(connection, decode_manager_frame(frame)))
+                self.on_request(connection, messages[1:])
+            socket.on_progress = lambda: self.on_request(connection, [])
+            await socket.read(lambda frame: self.on_request(connection, decode_manager_frame(frame)))
         finally:
             del self._links[connection]
-            self._on_end(connection)
+            self.on_end(connection)

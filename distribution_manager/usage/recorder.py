@@ -13,6 +13,7 @@ import itertools
 import logging
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from distribution_manager.usage.counts import Table
@@ -34,28 +35,23 @@ UNSAVED_HOURS_MAX: Final = 72
 log = logging.getLogger(__name__)
 
 
+@dataclass(eq=False)
 class Recorder:
     """``unix_ms``: the cluster's time. ``etcd_bytes``: asks for the size of etcd's database.
 
     ``problem``: why the last save failed; "" if it did not.
     """
 
-    def __init__(
-        self,
-        ledger: Ledger,
-        process_id: int,
-        unix_ms: Callable[[], int],
-        etcd_bytes: Callable[[], Awaitable[int]],
-        etcd_bytes_max: int,
-    ) -> None:
-        self.ledger = ledger
+    ledger: Ledger
+    process_id: int
+    unix_ms: Callable[[], int]
+    etcd_bytes: Callable[[], Awaitable[int]]
+    etcd_bytes_max: int
+
+    def __post_init__(self) -> None:
         self.meter = Meter()
         self.problem = ""
-        self.hour = unix_ms() // HOUR_MS
-        self._process_id = process_id
-        self._unix_ms = unix_ms
-        self._etcd_bytes = etcd_bytes
-        self._etcd_bytes_max = etcd_bytes_max
+        self.hour = self.unix_ms() // HOUR_MS
         self._open: dict[int, Table] = {self.hour: self.meter.table}
         self._batches: dict[int, Batch] = {}
         self._numbers = itertools.count(1)
@@ -63,7 +59,7 @@ class Recorder:
     async def follow_clock(self) -> None:
         """Runs until cancelled. So no request has to read the clock."""
         while True:
-            now_ms = self._unix_ms()
+            now_ms = self.unix_ms()
             hour = now_ms // HOUR_MS
             if abs(hour - self.hour) > 1 and hour not in self._open:
                 # the clock was corrected; in the ledger's ring, a wrong hour would replace a real one
@@ -112,21 +108,21 @@ class Recorder:
     async def _check_room(self) -> None:
         """An etcd at its quota would refuse takeovers, too. Raises RejectedError."""
         try:
-            size = await self._etcd_bytes()
+            size = await self.etcd_bytes()
         except RejectedError as error:
             raise RejectedError(f"etcd does not report its size: {error}") from error
-        if size > self._etcd_bytes_max:
+        if size > self.etcd_bytes_max:
             raise RejectedError(
                 f"etcd's database has {size / MIB:.1f} MiB, more than usage-etcd-bytes-max: compact and defragment it"
             )
 
     async def _save_hour(self, hour: int) -> None:
-        if self._etcd_bytes_max:
+        if self.etcd_bytes_max:
             await self._check_room()
         if hour in self._batches:
             await self._add(self._batches[hour])
         if self._open.get(hour):
-            batch = self._batches[hour] = Batch(hour, self._process_id, next(self._numbers), self._open.pop(hour))
+            batch = self._batches[hour] = Batch(hour, self.process_id, next(self._numbers), self._open.pop(hour))
             self.count_in(self.hour)
             await self._add(batch)
 

@@ -14,6 +14,7 @@ import re
 import secrets
 import time
 from collections.abc import Iterator
+from dataclasses import KW_ONLY, dataclass
 
 import msgspec
 from aiohttp import web
@@ -121,28 +122,23 @@ class ReplayApi(Handlers):
         return response
 
 
+@dataclass(eq=False)
 class _Replay:
-    def __init__(
-        self,
-        queues: QueueService,
-        target: QueueMetadata,
-        replay_id: str,
-        write: Write[ReplayLine],
-        *,
-        rate: int,
-        dry_run: bool,
-    ) -> None:
-        self._queues = queues
-        self._target = target
-        self._source = f"replay/{replay_id}"
-        self._rate = rate
-        self._dry_run = dry_run
-        self._write = write
+    queues: QueueService
+    target: QueueMetadata
+    replay_id: str
+    write: Write[ReplayLine]
+    _: KW_ONLY
+    rate: int
+    dry_run: bool
+
+    def __post_init__(self) -> None:
+        self._source = f"replay/{self.replay_id}"
         self._counts = ReplayCounts()
         self._began_s = self._reported_s = time.monotonic()
         self._waiting: list[OutboxMessage] = []
         self._waiting_bytes = 0
-        self._batch_max = min(MESSAGES_PER_ACCEPT_MAX, max(1, rate // 5)) if rate else MESSAGES_PER_ACCEPT_MAX
+        self._batch_max = min(MESSAGES_PER_ACCEPT_MAX, max(1, self.rate // 5)) if self.rate else MESSAGES_PER_ACCEPT_MAX
         self._next_seq = 0
         """Everything before this entry is in the target. Valid while messages wait."""
 
@@ -159,12 +155,12 @@ class _Replay:
             await self._send()
             self._next_seq = end
         except (LogError, NoSuchQueueError, OperationRefusedError, QueueUnavailableError) as error:
-            await self._write({"type": "failed", "text": str(error), "next": self._next_seq or end})
+            await self.write({"type": "failed", "text": str(error), "next": self._next_seq or end})
         else:
             if self._counts.purges:
                 text = f"{self._counts.purges} purges are in the range: the messages that they removed are replayed too"
-                await self._write({"type": "notice", "text": text})
-            await self._write(
+                await self.write({"type": "notice", "text": text})
+            await self.write(
                 {
                     "type": "end",
                     "next": self._next_seq,
@@ -176,7 +172,7 @@ class _Replay:
 
     async def _add(self, number: int, identity: tuple[int, int, int], content: Content) -> None:
         self._counts.messages += 1
-        if self._dry_run:
+        if self.dry_run:
             return
         content = replace(content, task=None)  # no second notice, and no deadline that has passed
         size_bytes = len(content.body) + len(content.attributes)
@@ -184,7 +180,7 @@ class _Replay:
             await self._send()
         if not self._waiting:
             self._next_seq = number >> 2 * PLACE_BITS
-        self._waiting.append(OutboxMessage(number, identity, content, time.time_ns() // 1_000_000, self._target.name))
+        self._waiting.append(OutboxMessage(number, identity, content, time.time_ns() // 1_000_000, self.target.name))
         self._waiting_bytes += size_bytes
 
     async def _send(self) -> None:
@@ -192,12 +188,12 @@ class _Replay:
         messages, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if not messages:
             return
-        if self._rate:
-            due_s = self._began_s + (self._counts.messages - len(messages)) / self._rate
+        if self.rate:
+            due_s = self._began_s + (self._counts.messages - len(messages)) / self.rate
             await asyncio.sleep(max(0.0, due_s - time.monotonic()))
         for number in range(1, TRIES_MAX + 1):
             try:
-                await self._queues.accept(self._target, self._source, messages)
+                await self.queues.accept(self.target, self._source, messages)
             except QueueUnavailableError:
                 if number == TRIES_MAX:
                     raise
@@ -210,4 +206,4 @@ class _Replay:
         if now_s - self._reported_s >= REPORT_SECONDS:
             self._reported_s = now_s
             done = self._next_seq if self._waiting else end
-            await self._write({"type": "progress", "seq": end - 1, "next": done, "messages": self._counts.messages})
+            await self.write({"type": "progress", "seq": end - 1, "next": done, "messages": self._counts.messages})

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from email.utils import formatdate
 
 from distribution_manager.frontends.http.application import Application, ConnectionBounds
@@ -19,30 +20,26 @@ from distribution_manager.frontends.http.messages import HttpRequest, HttpRespon
 _UNREAD_WARNING = "answers that clients have not read hold %d bytes: the oldest connections are closed"
 
 
+@dataclass(eq=False)
 class HttpServer:
     """A protocol factory, for ``loop.create_server``. Needs a running loop.
 
     ``not_ready``: why clients should use another server, or "". It is the answer to READY_PATH.
     """
 
-    def __init__(
-        self,
-        application: Application,
-        bounds: ConnectionBounds,
-        *,
-        behind_tls_proxy: bool = False,
-        not_ready: Callable[[], str] = lambda: "",
-    ) -> None:
-        self._not_ready = not_ready
-        self.behind_tls_proxy = behind_tls_proxy
-        self.application = application
-        self.bounds = bounds
+    application: Application
+    bounds: ConnectionBounds
+    _: KW_ONLY
+    behind_tls_proxy: bool = False
+    not_ready: Callable[[], str] = lambda: ""
+
+    def __post_init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.connections: set[HttpConnection] = set()
         self.refused = 0
         """Connections closed at once because there were too many."""
-        self.unchecked = ByteBudget(bounds.unchecked_bytes_max)
-        self.unread = ByteBudget(bounds.unread_bytes_max, _UNREAD_WARNING)
+        self.unchecked = ByteBudget(self.bounds.unchecked_bytes_max)
+        self.unread = ByteBudget(self.bounds.unread_bytes_max, _UNREAD_WARNING)
         self.ending = False
         self.turns_away = False
         """Whether an answer with status 503 ends its connection."""
@@ -82,7 +79,7 @@ class HttpServer:
 
     def readiness(self) -> HttpResponse:
         headers = {"Content-Type": "text/plain; charset=utf-8"}
-        if reason := self._not_ready():
+        if reason := self.not_ready():
             return HttpResponse(f"not ready: {reason}\n".encode(), headers, 503)
         return HttpResponse(b"ready\n", headers)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING
 
 from distribution_manager.access.keys import AccessKey, KeyRing
@@ -25,26 +26,19 @@ if TYPE_CHECKING:
     from distribution_manager.access.role_sessions import RoleSessions, SessionKey
 
 
+@dataclass(eq=False)
 class SignatureAuthenticator:
     """``regions``: the regions that signatures may name; empty for any.
 
     ``now_s``: Unix time. ``monotonic_s``: the clock of the limits. ``sessions``: None if there are no roles.
     """
 
-    def __init__(
-        self,
-        keys: KeyRing,
-        regions: frozenset[str] = frozenset(),
-        *,
-        sessions: RoleSessions | None = None,
-        now_s: Callable[[], float] = time.time,
-        monotonic_s: Callable[[], float] = time.monotonic,
-    ) -> None:
-        self._keys = keys
-        self._sessions = sessions
-        self._regions = regions
-        self._now_s = now_s
-        self._monotonic_s = monotonic_s
+    keys: KeyRing
+    regions: frozenset[str] = frozenset()
+    _: KW_ONLY
+    sessions: RoleSessions | None = None
+    now_s: Callable[[], float] = time.time
+    monotonic_s: Callable[[], float] = time.monotonic
 
     def check_head(self, request: HttpRequest) -> None:
         """Before the body has come: refuses requests that would be refused whatever the body is.
@@ -58,18 +52,18 @@ class SignatureAuthenticator:
         claim, key = self._identify(request)
         signed = SignedRequest(request.method, request.path, request.query, request.headers, request.body)
         check(claim, key.signing_keys, signed)
-        key.count_request(request.connection, self._monotonic_s())
+        key.count_request(request.connection, self.monotonic_s())
         return key.principal
 
     def _identify(self, request: HttpRequest) -> tuple[Claim, AccessKey | SessionKey]:
         """What the request says about its signature, and the access key that it names."""
         claim = read_claim(request.headers, request.query)
-        check_scope(claim, self._regions, SERVICE, self._now_s())
+        check_scope(claim, self.regions, SERVICE, self.now_s())
         key: AccessKey | SessionKey | None = None
-        if self._sessions is not None and (token := read_session_token(request.headers, request.query)):
-            key = self._sessions.find(claim.terms.access_key_id, token, self._now_s())
+        if self.sessions is not None and (token := read_session_token(request.headers, request.query)):
+            key = self.sessions.find(claim.terms.access_key_id, token, self.now_s())
         if key is None:  # after the sessions: without etcd, this raises for an id that it does not know
-            key = self._keys.find(claim.terms.access_key_id)
+            key = self.keys.find(claim.terms.access_key_id)
         if key is None:
             raise SqsError(errors.UNKNOWN_ACCESS_KEY, "The security token included in the request is invalid.")
         return claim, key

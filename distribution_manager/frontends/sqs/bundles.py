@@ -14,6 +14,7 @@ import asyncio
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable
+from dataclasses import dataclass
 from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeAlias
@@ -57,23 +58,19 @@ class Bundling(NamedTuple):
     suits: Callable[[Any], bool] = lambda request: True
 
 
+@dataclass(eq=False)
 class Bundles:
-    def __init__(
-        self,
-        driver: ManagerDriver,
-        request_prefix: str,
-        begin_alone: Callable[[Call], Later[None]],
-        answer_bundle: Callable[[list[Call], list[Outcome]], None],
-    ) -> None:
-        self._driver = driver
-        self._begin_alone = begin_alone
-        self._answer_bundle = answer_bundle
-        self._request_prefix = request_prefix
+    driver: ManagerDriver
+    request_prefix: str
+    begin_alone: Callable[[Call], Later[None]]
+    answer_bundle: Callable[[list[Call], list[Outcome]], None]
+
+    def __post_init__(self) -> None:
         self._waiting: dict[Hashable, tuple[Bundling, list[Call]]] = {}
         """By all that decides whether the calls are allowed, and what the operation log says of their caller."""
 
     def add(self, bundling: Bundling, call: Call) -> None:
-        self._driver.count_call()
+        self.driver.count_call()
         key: tuple[object, ...] = call.action, call.asked.queue_url, call.principal, call.request.remote
         if call.conditions:
             key += tuple(call.conditions.items())
@@ -81,7 +78,7 @@ class Bundles:
             found[1].append(call)
         else:
             self._waiting[key] = bundling, [call]
-            self._driver.at_end_of_turn(partial(self._close, key))
+            self.driver.at_end_of_turn(partial(self._close, key))
 
     def _close(self, key: Hashable) -> None:
         bundling, calls = self._waiting.pop(key)
@@ -116,7 +113,7 @@ class Bundles:
         for call in calls:
             call.queue_name = queue.name
         first, *others = [call.number for call in calls]
-        before = ORIGIN.set(Origin(calls[0].request.remote, self._request_prefix, first, bundled=tuple(others)))
+        before = ORIGIN.set(Origin(calls[0].request.remote, self.request_prefix, first, bundled=tuple(others)))
         try:
             work = bundling.run(calls, queue)
         except (SqsError, InvalidMessageError):
@@ -137,9 +134,9 @@ class Bundles:
                 drop_tracebacks(outcomes)
                 self._run_alone(calls)
             elif isinstance(outcomes, BaseException):
-                self._answer_bundle(calls, [outcomes] * len(calls))
+                self.answer_bundle(calls, [outcomes] * len(calls))
             else:
-                self._answer_bundle(calls[: len(outcomes)], outcomes)
+                self.answer_bundle(calls[: len(outcomes)], outcomes)
                 self._run_alone(calls[len(outcomes) :])
         except (Exception, asyncio.CancelledError) as error:
             _give_up(calls, error)
@@ -147,7 +144,7 @@ class Bundles:
     def _run_alone(self, calls: list[Call]) -> None:
         for call in calls:
             if not call.has_hung_up:
-                call.work_alone = self._begin_alone(call)
+                call.work_alone = self.begin_alone(call)
 
 
 def _split(calls: list[Call], calls_max: int) -> list[list[Call]]:

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from distribution_manager.access.rate_limits import ThrottledError
@@ -47,20 +48,15 @@ class _QueryAnswers(Protocol):
     def encode_error(self, error: SqsError, request_id: str, /) -> bytes: ...
 
 
+@dataclass(eq=False)
 class Responses:
-    def __init__(
-        self,
-        driver: ManagerDriver,
-        observe: Observe,
-        request_log: RequestLog | None,
-        traced: TracedCalls | None,
-        meter: Meter | None,
-    ) -> None:
-        self._driver = driver
-        self._observe = observe
-        self._request_log = request_log
-        self._traced = traced
-        self._meter = meter
+    driver: ManagerDriver
+    observe: Observe
+    request_log: RequestLog | None
+    traced: TracedCalls | None
+    meter: Meter | None
+
+    def __post_init__(self) -> None:
         self._ended: list[tuple[Call, Outcome]] = []
         """Calls without a bundle that wait for the end of the round."""
 
@@ -69,7 +65,7 @@ class Responses:
             call.record.fail(failed.code, f"entry {failed.id}: {failed.message}", sender=failed.sender_fault)
         self._ended.append((call, outcome))
         if len(self._ended) == 1:
-            self._driver.after_answers(self._answer_ended)
+            self.driver.after_answers(self._answer_ended)
 
     def _answer_ended(self) -> None:
         ended, self._ended = self._ended, []
@@ -81,9 +77,9 @@ class Responses:
         if succeeded := self._respond(zip(calls, outcomes, strict=True)):
             used = Counts.total([call.used for call in succeeded])
             self._count(succeeded[0], used, "", [call.record.seconds for call in succeeded])
-            if self._traced is not None:
+            if self.traced is not None:
                 for call in succeeded:
-                    self._traced.deliver(call, None)
+                    self.traced.deliver(call, None)
 
     def _respond(self, ended: Iterable[tuple[Call, Outcome]]) -> list[Call]:
         """Answers and logs the calls whose clients wait. Returns those that have succeeded, to be counted."""
@@ -103,8 +99,8 @@ class Responses:
             record.unix_s, record.seconds = unix_s, now_s - call.began_s
             call.respond(call.request, response)
             succeeded.append(call)
-        if self._request_log is not None:
-            self._request_log.add_all([call.record for call in succeeded])
+        if self.request_log is not None:
+            self.request_log.add_all([call.record for call in succeeded])
         return succeeded
 
     def _fail(self, call: Call, error: Exception | asyncio.CancelledError) -> None:
@@ -126,9 +122,9 @@ class Responses:
 
     def _count(self, call: Call, used: Counts, code: str, seconds: list[float]) -> None:
         """In the metrics and the usage: requests like this one. ``code``: of the error; "" for success."""
-        self._observe(call.record.operation, code, seconds, call.queue_name)
-        if self._meter is not None:
-            self._meter.count(call.queue_name, call.principal, used, sum(seconds))
+        self.observe(call.record.operation, code, seconds, call.queue_name)
+        if self.meter is not None:
+            self.meter.count(call.queue_name, call.principal, used, sum(seconds))
 
 
 def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:

@@ -105,7 +105,7 @@ async def test_a_link_uses_the_secret_that_its_file_has_when_it_connects(
     await until(lambda: journal.count("up") == 1)
     (tmp_path / "secret").write_text("a secret that is new")
     secret.load(tmp_path / "secret")
-    peer.manager_listener._settings.secret.load(tmp_path / "secret")
+    peer.manager_listener.settings.secret.load(tmp_path / "secret")
     assert links.is_up("b")
     links.drop("b", "a test")
     await until(lambda: journal.count("up") == 2)
@@ -149,7 +149,7 @@ async def test_another_manager_at_the_address_is_refused(
 
 
 async def test_a_manager_that_reads_no_replies_is_disconnected(peer: Peer) -> None:
-    peer.manager_listener._settings = LinkSettings(waiting_bytes_max=1 << 20)
+    peer.manager_listener.settings = LinkSettings(waiting_bytes_max=1 << 20)
     async with aiohttp.ClientSession() as session, session.ws_connect(f"ws://{peer.address}/link") as socket:
         await socket.send_bytes(encode_manager_frame([A]))
         await socket.receive(timeout=20)
