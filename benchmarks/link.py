@@ -182,7 +182,7 @@ class Bench:
                 lambda: self.append(SHARDS[next(turn) % len(SHARDS)])
             ),
         }
-        self.links._on_down = lambda node: None
+        self.links.on_down = lambda node: None
         await self.links.close()
         return results
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.config import ManagerConfig
-from distribution_manager.coordination.interface import Coordination
-from distribution_manager.core.manager import CoreConfig
-from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.spans import Spans
 from distribution_manager.frontends.sqs.traced_calls import TracedCalls
-from distribution_manager.links.interface import Links
 from distribution_manager.traced_driver import TracedDriver
 from shadowq.telemetry.tracing import Tracing
 
@@ -18,9 +16,7 @@ class ManagerTracing(Tracing):
     def __init__(self, endpoint: str, config: ManagerConfig) -> None:
         super().__init__(endpoint, "manager", name=config.name, region=config.region, cluster=config.cluster)
         self._config = config
-
-    def driver(self, config: CoreConfig, cluster: str, coordination: Coordination, links: Links) -> ManagerDriver:
-        return TracedDriver(config, cluster, coordination, links, self.tracer)
+        self.driver = partial(TracedDriver, tracer=self.tracer)
 
     def calls(self, metrics: Metrics) -> tuple[TracedCalls, Spans]:
         """For SQS, and for the other front ends. They share one budget."""

@@ -14,7 +14,7 @@ import logging
 import random
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from http import HTTPStatus
 from typing import Generic, TypeVar
 
@@ -92,31 +92,24 @@ async def _abort(handshake: aiohttp.ClientWebSocketResponse) -> None:
     await handshake.close()
 
 
+@dataclass(eq=False)
 class Dialler(Generic[Out, In, Own, Welcome]):
     """Subclasses make our first message of the greeting ``own``, and check the peer's."""
 
-    _encode: Callable[[list[Out]], bytes]
-    _decode: Callable[[bytes], list[In]]
+    _encode: Callable[[list[Out]], bytes] = field(init=False)
+    _decode: Callable[[bytes], list[In]] = field(init=False)
     """Raises ProtocolError."""
 
-    def __init__(
-        self,
-        own: Own,
-        resolver: Resolver,
-        settings: LinkSettings,
-        *,
-        on_up: Callable[[str, Welcome], None],
-        on_messages: Callable[[str, list[In]], None],
-        on_down: Callable[[str], None],
-        cluster_version: Callable[[], int] = lambda: OLDEST,
-    ) -> None:
-        self._own = own
-        self._cluster_version = cluster_version
-        self._resolver = resolver
-        self._settings = settings
-        self._on_up = on_up
-        self._on_messages = on_messages
-        self._on_down = on_down
+    own: Own
+    resolver: Resolver
+    settings: LinkSettings
+    _: KW_ONLY
+    on_up: Callable[[str, Welcome], None]
+    on_messages: Callable[[str, list[In]], None]
+    on_down: Callable[[str], None]
+    cluster_version: Callable[[], int] = lambda: OLDEST
+
+    def __post_init__(self) -> None:
         self._targets: dict[str, str] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._ending: set[asyncio.Task[None]] = set()
@@ -170,11 +163,6 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         since_s = asyncio.get_running_loop().time() - within_s
         return sum(name == peer and ended_s >= since_s for name, ended_s in self._breaks)
 
-    def waiting_bytes(self, peer: str) -> int:
-        """Bytes that wait to be sent. Check this before you send much: above a bound, the link is dropped."""
-        link = self._links.get(peer)
-        return 0 if link is None else link.waiting_bytes
-
     def drop(self, peer: str, reason: str) -> None:
         """Breaks the link and opens another. For a peer that sends invalid messages, and for tests."""
         link = self._links.get(peer)
@@ -198,7 +186,8 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         while True:
             lasted = 0.0
             try:
-                dialled: _Dialled[In, Welcome] | None = await self._dial(peer, address)
+                endpoints = await self.resolver.resolve(address)
+                dialled: _Dialled[In, Welcome] | None = await self._dial_any(peer, address, endpoints)
                 while dialled is not None:
                     watch = _AddressWatch[In, Welcome]()
                     try:
@@ -228,7 +217,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         loop = asyncio.get_running_loop()
         start_s = loop.time()
         socket = dialled.socket
-        link = FrameWriter(socket, self._encode, self._settings.waiting_bytes_max)
+        link = FrameWriter(socket, self._encode, self.settings.waiting_bytes_max)
         self._links[peer] = link
         self._last_warnings.pop(peer, None)
         self.wrong_releases.pop(peer, None)
@@ -236,11 +225,11 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         if not is_fixed(address):
             watch.task = asyncio.create_task(self._follow_name(peer, address, dialled.endpoint, link, watch))
         try:
-            self._on_up(peer, dialled.welcome)
+            self.on_up(peer, dialled.welcome)
             if dialled.more_messages:
-                self._on_messages(peer, dialled.more_messages)
-            socket.on_progress = lambda: self._on_messages(peer, [])
-            await socket.read(lambda frame: self._on_messages(peer, self._decode(frame)))
+                self.on_messages(peer, dialled.more_messages)
+            socket.on_progress = lambda: self.on_messages(peer, [])
+            await socket.read(lambda frame: self.on_messages(peer, self._decode(frame)))
             log.warning("link to %s is down: %s", peer, link.broken or socket.ended)
         finally:
             if self._links.get(peer) is link:
@@ -249,7 +238,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
             if peer not in self._dropped:
                 self._breaks.append((peer, loop.time()))
             self._dropped.discard(peer)
-            self._on_down(peer)
+            self.on_down(peer)
             await dialled.handshake.close()
         return loop.time() - start_s
 
@@ -264,7 +253,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         """Waits until the name has other addresses than the link's. Then opens a new link, and breaks the old one."""
         while True:
             try:
-                endpoints = await self._resolver.resolve_after_expiry(address)
+                endpoints = await self.resolver.resolve_after_expiry(address)
                 if endpoint in endpoints:
                     continue
                 watch.new_link = await self._dial_any(peer, address, endpoints)
@@ -276,10 +265,6 @@ class Dialler(Generic[Out, In, Own, Welcome]):
                 link.abort(f"{address} has moved")
                 return
 
-    async def _dial(self, peer: str, address: str) -> _Dialled[In, Welcome]:
-        """Tries all addresses of the name. Raises an error as ``_dial_any``."""
-        return await self._dial_any(peer, address, await self._resolver.resolve(address))
-
     async def _dial_any(self, peer: str, address: str, endpoints: list[Endpoint]) -> _Dialled[In, Welcome]:
         """Raises the error of the first endpoint that was reached, or of the first one if none was."""
         errors: list[Exception] = []
@@ -289,11 +274,11 @@ class Dialler(Generic[Out, In, Own, Welcome]):
                     dialled = await self._greet(peer, endpoint)
             except _DIAL_ERRORS as error:
                 errors.append(error)
-                self._resolver.failed(endpoint)
+                self.resolver.failed(endpoint)
             else:
-                self._resolver.answered(endpoint)
+                self.resolver.answered(endpoint)
                 return dialled
-        self._resolver.forget(address)
+        self.resolver.forget(address)
         if not errors:
             raise ProtocolError(f"{address} has no address in DNS")
         raise max(errors, key=lambda error: isinstance(error, _REFUSALS))
@@ -303,10 +288,10 @@ class Dialler(Generic[Out, In, Own, Welcome]):
             connector = aiohttp.TCPConnector(limit=0, force_close=True)
             self._session = aiohttp.ClientSession(connector=connector)
         handshake = await self._session.ws_connect(
-            endpoint.url(self._settings.scheme, "/link"),
-            headers=self._settings.secret.headers,
-            ssl=self._settings.client_tls or True,
-            server_hostname=endpoint.name if self._settings.client_tls else None,
+            endpoint.url(self.settings.scheme, "/link"),
+            headers=self.settings.secret.headers,
+            ssl=self.settings.client_tls or True,
+            server_hostname=endpoint.name if self.settings.client_tls else None,
         )
         try:
             socket = LinkSocket(_transport(handshake), dialled=True, ping_after_s=PING_AFTER_S)

@@ -33,10 +33,10 @@ class ManagerLinks(Dialler[ManagerMessage, ManagerMessage, Greeting, Greeting]):
     _decode = staticmethod(decode_manager_frame)
 
     def _first_message(self) -> ManagerMessage:
-        return self._own
+        return self.own
 
     def _check_welcome(self, peer: str, message: ManagerMessage) -> Greeting:
-        greeting = check_greeting(self._own, message, self._cluster_version())
+        greeting = check_greeting(self.own, message, self.cluster_version())
         if greeting.manager != peer:
             raise ProtocolError(f"manager {greeting.manager} is at this address")
         return greeting

@@ -17,12 +17,12 @@ class NodeLinks(Dialler[ToNode, ToManager, Hello, Welcome]):
     _decode = staticmethod(decode_to_manager)
 
     def _first_message(self) -> Hello:
-        return msgspec.structs.replace(self._own, cluster_version=self._cluster_version())
+        return msgspec.structs.replace(self.own, cluster_version=self.cluster_version())
 
     def _check_welcome(self, peer: str, message: ToManager) -> Welcome:
         if not isinstance(message, Welcome):
             raise ProtocolError(f"it answered Hello with {type(message).__name__}, not Welcome")
-        check_peer(f"node {message.node}", message.version, message.newest, self._cluster_version())
-        if (message.cluster, message.node) != (self._own.cluster, peer):
+        check_peer(f"node {message.node}", message.version, message.newest, self.cluster_version())
+        if (message.cluster, message.node) != (self.own.cluster, peer):
             raise ProtocolError(f"node {message.node} of cluster {message.cluster} is at this address")
         return message

@@ -117,7 +117,7 @@ class LogReader:
             raise LogError("the queue has been deleted, or etcd's record of it cannot be read: see shadowq status")
         late: LogPage | None = None
         for node in self._nodes():
-            page = await self._ask(node, seq, 0)
+            page = _page(await self._answer(node, seq, 0))
             if page is None or not page.entries:
                 continue
             if page.after_seq <= seq:
@@ -132,9 +132,6 @@ class LogReader:
         known = self._core.directory.shards.get(self._shard)
         nodes = [] if known is None else [replica.node for replica in known[0].replicas]
         return sorted(nodes, key=lambda node: (node != self._preferred, self._core.env.distance_ms(node)))
-
-    async def _ask(self, node: str, after_seq: int, since_ms: int) -> LogPage | None:
-        return _page(await self._answer(node, after_seq, since_ms))
 
     async def _answer(self, node: str, after_seq: int, since_ms: int) -> tuple[int, bytes] | None:
         """(HTTP status, body); None if the node does not answer."""

@@ -15,7 +15,6 @@ from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.signature_v4 import (
     SERVICE,
     Claim,
-    SignedRequest,
     check,
     check_scope,
     read_claim,
@@ -50,8 +49,7 @@ class SignatureAuthenticator:
     def authenticate(self, request: HttpRequest) -> Principal:
         """Raises SqsError; UnauthenticatedError; ThrottledError; UnreadableValueError."""
         claim, key = self._identify(request)
-        signed = SignedRequest(request.method, request.path, request.query, request.headers, request.body)
-        check(claim, key.signing_keys, signed)
+        check(claim, key.signing_keys, request)
         key.count_request(request.connection, self.monotonic_s())
         return key.principal
 

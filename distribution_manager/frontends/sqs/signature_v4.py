@@ -19,7 +19,7 @@ from typing import NamedTuple, NoReturn, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from distribution_manager.access.signing_keys import TERMINATOR, SigningKeys
-from distribution_manager.frontends.http.messages import Headers
+from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.http.reader import FIELDS_MAX
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError
@@ -76,16 +76,6 @@ class Claim(NamedTuple):
     signature: str
     timestamp: str
     expires_s: int | None
-
-
-class SignedRequest(NamedTuple):
-    """A request as it was sent: ``path`` and ``query`` still percent-encoded, ``body`` still compressed."""
-
-    method: str
-    path: str
-    query: str
-    headers: Headers
-    body: bytes
 
 
 def _cached_if_short(read: Callable[[str], T]) -> Callable[[str], T]:
@@ -234,7 +224,7 @@ def _stamp(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 
-def check(claim: Claim, keys: SigningKeys, message: SignedRequest) -> None:
+def check(claim: Claim, keys: SigningKeys, message: HttpRequest) -> None:
     """Raises SqsError unless the holder of ``keys`` signed the request."""
     headers, presigned = message.headers, claim.expires_s is not None
     _check_names(claim.terms, headers, presigned)
@@ -268,7 +258,7 @@ def sign(key: bytes, claim: Claim, canonical: str) -> bytes:
 # --- the canonical request -----------------------------------------------------------------------------------------
 
 
-def canonical_request(message: SignedRequest, names: tuple[str, ...], digest: str, presigned: bool = False) -> str:
+def canonical_request(message: HttpRequest, names: tuple[str, ...], digest: str, presigned: bool = False) -> str:
     """``names``: the signed headers, lower case, as the client ordered them. ``digest``: the body's, in hex."""
     getall = message.headers.getall
     try:

@@ -124,7 +124,7 @@ async def test_a_slow_node_is_disconnected_when_too_many_bytes_wait(
     while links.send("n1", [BIG]):
         sent += 1
         await asyncio.sleep(0)
-        assert links.waiting_bytes("n1") < 6 << 20
+        assert all(link.waiting_bytes < 6 << 20 for link in links._links.values())
     assert 4 < sent < 50
     await until(lambda: journal.count("up") == 2)
     assert journal.kinds == ["up", "down", "up"]
@@ -165,7 +165,7 @@ async def test_an_error_in_a_callback_breaks_only_its_link(
 ) -> None:
     links.set_targets({"n1": node.address})
     await until(lambda: journal.count("up") == 1)
-    links._on_messages = lambda peer, messages: 1 / 0  # type: ignore[assignment, func-returns-value]
+    links.on_messages = lambda peer, messages: 1 / 0  # type: ignore[assignment, func-returns-value]
     await node.sockets[0].send_bytes(encode_frame([SIGHTINGS]))
     await until(lambda: journal.count("up") == 2)
     assert any(record.exc_info for record in caplog.records)
@@ -191,7 +191,7 @@ async def test_a_node_of_an_old_release_is_named_until_the_new_one_runs_there(
     links: NodeLinks, node: FakeNode, journal: Journal
 ) -> None:
     """For ``shadowq upgrade``."""
-    links._cluster_version = lambda: 2
+    links.cluster_version = lambda: 2
     links.set_targets({"n1": node.address})
     await until(lambda: links.wrong_releases)
     assert links.wrong_releases["n1"].startswith("node n1 runs an old release: start the new release there")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import datetime
-from typing import Any
+from typing import Any, NamedTuple
 from unittest import mock
 from urllib.parse import urlsplit
 
@@ -19,7 +19,6 @@ from distribution_manager.access.signing_keys import SIGNING_KEYS_MAX, SigningKe
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.signature_v4 import (
     Claim,
-    SignedRequest,
     canonical_path,
     canonical_query,
     check,
@@ -31,6 +30,16 @@ KEY_ID, SECRET = "AKIDEXAMPLE", "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY"
 THEN = datetime.datetime(2015, 8, 30, 12, 36, tzinfo=datetime.UTC)
 NOW_S = THEN.timestamp()
 ANY: frozenset[str] = frozenset()
+
+
+class SignedRequest(NamedTuple):
+    """The parts of an HttpRequest that a signature covers, so that a test can replace each."""
+
+    method: str
+    path: str
+    query: str
+    headers: CIMultiDict[str]
+    body: bytes
 
 
 def refused(
