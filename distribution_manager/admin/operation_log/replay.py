@@ -14,23 +14,23 @@ import re
 import secrets
 import time
 from collections.abc import Iterator
+from dataclasses import KW_ONLY, dataclass
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
-from distribution_manager.admin.operation_log.log_api import DIGITS_MAX, Write, line_writer, locate
-from distribution_manager.admin.operation_log.log_reader import LogError, LoggedEntry, LogReader
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.operation_log.log_api import DIGITS_MAX, LOG_ERRORS, Write, line_writer, locate
+from distribution_manager.admin.operation_log.log_reader import LogError, LoggedEntry, LogReader, MistakeError
 from distribution_manager.admin.server import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
-from distribution_manager.core.manager import ManagerCore
 from distribution_manager.queues.errors import NoSuchQueueError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shards import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import ReplayLine, ReplayQuery
-from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Recur, Refused, Send, Sent
 from shadowq.protocol.limits import ENTRY_BYTES_MAX
 from shadowq.protocol.log_pages import Repeated, Taken
@@ -82,41 +82,26 @@ def arrivals(logged: LoggedEntry, counts: ReplayCounts) -> Iterator[ReplayedMess
                 yield number + place, moved.id_at_target(session, operation.counter, place), moved.content
 
 
-class ReplayApi:
-    def __init__(self, core: ManagerCore, queues: QueueService, peers: PeerHttp) -> None:
-        self._core = core
-        self._queues = queues
-        self._peers = peers
-
-    @handles(routes.REPLAY)
+class ReplayApi(Handlers):
+    @handles(routes.REPLAY, LOG_ERRORS)
     async def handle(self, call: Call[ReplayQuery]) -> web.StreamResponse:
         query = call.query
         source, target = (self._core.directory.queue(name) for name in (query["source"], query["into"]))
         rate, replay_id = query.get("rate", "0"), query.get("id", "") or secrets.token_hex(8)
-        mistakes = (
-            (source is None, f"there is no queue {query['source']!r}"),
-            (target is None, f"there is no queue {query['into']!r}: create it first"),
-            (source is target, "a queue cannot be replayed into itself: create another one and name that"),
-            (
-                source is not None and target is not None and source.fifo != target.fifo,
-                "both queues must be FIFO queues, or neither",
-            ),
-            (
-                not (rate.isascii() and rate.isdigit() and len(rate) <= DIGITS_MAX),
-                f"rate: {rate[:DIGITS_MAX]!r} is not a whole number of at most {DIGITS_MAX} digits",
-            ),
-            (not REPLAY_ID.fullmatch(replay_id), f"id: {replay_id!r} is not a replay id of 16 hexadecimal digits"),
-        )
-        for wrong, text in mistakes:
-            if wrong:
-                raise RefusalError(400, text)
-        assert source is not None
-        assert target is not None
+        if source is None:
+            raise MistakeError(f"there is no queue {query['source']!r}")
+        if target is None:
+            raise MistakeError(f"there is no queue {query['into']!r}: create it first")
+        if source is target:
+            raise MistakeError("a queue cannot be replayed into itself: create another one and name that")
+        if source.fifo != target.fifo:
+            raise MistakeError("both queues must be FIFO queues, or neither")
+        if not (rate.isascii() and rate.isdigit() and len(rate) <= DIGITS_MAX):
+            raise MistakeError(f"rate: {rate[:DIGITS_MAX]!r} is not a whole number of at most {DIGITS_MAX} digits")
+        if not REPLAY_ID.fullmatch(replay_id):
+            raise MistakeError(f"id: {replay_id!r} is not a replay id of 16 hexadecimal digits")
         reader = LogReader(self._core, self._peers, named_shard(source, query.get("shard", "")))
-        try:
-            wanted = await locate(reader, query)
-        except LogError as error:
-            raise RefusalError(error.http_status, str(error)) from error
+        wanted = await locate(reader, query)
         if wanted.incomplete:
             raise RefusalError(409, f"the log begins at {wanted.begins}: replay from there, or from later")
         response = web.StreamResponse()
@@ -137,28 +122,23 @@ class ReplayApi:
         return response
 
 
+@dataclass(eq=False)
 class _Replay:
-    def __init__(
-        self,
-        queues: QueueService,
-        target: QueueMetadata,
-        replay_id: str,
-        write: Write[ReplayLine],
-        *,
-        rate: int,
-        dry_run: bool,
-    ) -> None:
-        self._queues = queues
-        self._target = target
-        self._source = f"replay/{replay_id}"
-        self._rate = rate
-        self._dry_run = dry_run
-        self._write = write
+    queues: QueueService
+    target: QueueMetadata
+    replay_id: str
+    write: Write[ReplayLine]
+    _: KW_ONLY
+    rate: int
+    dry_run: bool
+
+    def __post_init__(self) -> None:
+        self._source = f"replay/{self.replay_id}"
         self._counts = ReplayCounts()
         self._began_s = self._reported_s = time.monotonic()
         self._waiting: list[OutboxMessage] = []
         self._waiting_bytes = 0
-        self._batch_max = min(MESSAGES_PER_ACCEPT_MAX, max(1, rate // 5)) if rate else MESSAGES_PER_ACCEPT_MAX
+        self._batch_max = min(MESSAGES_PER_ACCEPT_MAX, max(1, self.rate // 5)) if self.rate else MESSAGES_PER_ACCEPT_MAX
         self._next_seq = 0
         """Everything before this entry is in the target. Valid while messages wait."""
 
@@ -175,12 +155,12 @@ class _Replay:
             await self._send()
             self._next_seq = end
         except (LogError, NoSuchQueueError, OperationRefusedError, QueueUnavailableError) as error:
-            await self._write({"type": "failed", "text": str(error), "next": self._next_seq or end})
+            await self.write({"type": "failed", "text": str(error), "next": self._next_seq or end})
         else:
             if self._counts.purges:
                 text = f"{self._counts.purges} purges are in the range: the messages that they removed are replayed too"
-                await self._write({"type": "notice", "text": text})
-            await self._write(
+                await self.write({"type": "notice", "text": text})
+            await self.write(
                 {
                     "type": "end",
                     "next": self._next_seq,
@@ -192,7 +172,7 @@ class _Replay:
 
     async def _add(self, number: int, identity: tuple[int, int, int], content: Content) -> None:
         self._counts.messages += 1
-        if self._dry_run:
+        if self.dry_run:
             return
         content = replace(content, task=None)  # no second notice, and no deadline that has passed
         size_bytes = len(content.body) + len(content.attributes)
@@ -200,7 +180,7 @@ class _Replay:
             await self._send()
         if not self._waiting:
             self._next_seq = number >> 2 * PLACE_BITS
-        self._waiting.append(OutboxMessage(number, identity, content, time.time_ns() // 1_000_000, self._target.name))
+        self._waiting.append(OutboxMessage(number, identity, content, time.time_ns() // 1_000_000, self.target.name))
         self._waiting_bytes += size_bytes
 
     async def _send(self) -> None:
@@ -208,12 +188,12 @@ class _Replay:
         messages, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if not messages:
             return
-        if self._rate:
-            due_s = self._began_s + (self._counts.messages - len(messages)) / self._rate
+        if self.rate:
+            due_s = self._began_s + (self._counts.messages - len(messages)) / self.rate
             await asyncio.sleep(max(0.0, due_s - time.monotonic()))
         for number in range(1, TRIES_MAX + 1):
             try:
-                await self._queues.accept(self._target, self._source, messages)
+                await self.queues.accept(self.target, self._source, messages)
             except QueueUnavailableError:
                 if number == TRIES_MAX:
                     raise
@@ -226,4 +206,4 @@ class _Replay:
         if now_s - self._reported_s >= REPORT_SECONDS:
             self._reported_s = now_s
             done = self._next_seq if self._waiting else end
-            await self._write({"type": "progress", "seq": end - 1, "next": done, "messages": self._counts.messages})
+            await self.write({"type": "progress", "seq": end - 1, "next": done, "messages": self._counts.messages})

@@ -15,10 +15,11 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
 from hashlib import sha256
-from typing import NamedTuple, NoReturn, Protocol, TypeVar
+from typing import NamedTuple, NoReturn, TypeVar
 from urllib.parse import quote, unquote_to_bytes
 
 from distribution_manager.access.signing_keys import TERMINATOR, SigningKeys
+from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.http.reader import FIELDS_MAX
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.errors import SqsError
@@ -53,14 +54,6 @@ _MISMATCH = (
 )
 
 
-class SignedHeaders(Protocol):
-    """Names are in lower case. ``getall`` raises KeyError if there is no such header."""
-
-    def get(self, name: str, /) -> str | None: ...
-
-    def getall(self, name: str, /) -> list[str]: ...
-
-
 class Terms(NamedTuple):
     """What all signatures of a client have in common on one day.
 
@@ -85,16 +78,6 @@ class Claim(NamedTuple):
     expires_s: int | None
 
 
-class SignedRequest(NamedTuple):
-    """A request as it was sent: ``path`` and ``query`` still percent-encoded, ``body`` still compressed."""
-
-    method: str
-    path: str
-    query: str
-    headers: SignedHeaders
-    body: bytes
-
-
 def _cached_if_short(read: Callable[[str], T]) -> Callable[[str], T]:
     cached = lru_cache(CACHED_TEXTS_MAX)(read)
     return lambda text: cached(text) if len(text) <= CACHED_CHARACTERS_MAX and text.isascii() else read(text)
@@ -103,7 +86,7 @@ def _cached_if_short(read: Callable[[str], T]) -> Callable[[str], T]:
 # --- reading -------------------------------------------------------------------------------------------------------
 
 
-def read_claim(headers: SignedHeaders, query: str) -> Claim:
+def read_claim(headers: Headers, query: str) -> Claim:
     """Raises SqsError: MissingAuthenticationToken, IncompleteSignature."""
     authorization = headers.get("authorization")
     if authorization is not None:
@@ -115,12 +98,12 @@ def read_claim(headers: SignedHeaders, query: str) -> Claim:
     raise SqsError(errors.MISSING_AUTHENTICATION, "Request is missing Authentication Token")
 
 
-def read_session_token(headers: SignedHeaders, query: str) -> str:
+def read_session_token(headers: Headers, query: str) -> str:
     """Empty if there is none. Raises SqsError."""
     return headers.get("x-amz-security-token") or _decoded_query(query).get("X-Amz-Security-Token", "")
 
 
-def _from_header(headers: SignedHeaders, authorization: str) -> Claim:
+def _from_header(headers: Headers, authorization: str) -> Claim:
     before, _, signature = authorization.rpartition("Signature=")
     terms = _read_terms(before)
     timestamp = headers.get("x-amz-date") or _http_date(headers.get("date"))
@@ -241,7 +224,7 @@ def _stamp(seconds: float) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 
-def check(claim: Claim, keys: SigningKeys, message: SignedRequest) -> None:
+def check(claim: Claim, keys: SigningKeys, message: HttpRequest) -> None:
     """Raises SqsError unless the holder of ``keys`` signed the request."""
     headers, presigned = message.headers, claim.expires_s is not None
     _check_names(claim.terms, headers, presigned)
@@ -256,7 +239,7 @@ def check(claim: Claim, keys: SigningKeys, message: SignedRequest) -> None:
         raise _mismatch()
 
 
-def _check_names(terms: Terms, headers: SignedHeaders, presigned: bool) -> None:
+def _check_names(terms: Terms, headers: Headers, presigned: bool) -> None:
     if "host" not in terms.names:
         raise _mismatch("'Host' or ':authority' must be a 'SignedHeader' in the AWS Authorization.")
     for name in terms.unsigned:
@@ -275,7 +258,7 @@ def sign(key: bytes, claim: Claim, canonical: str) -> bytes:
 # --- the canonical request -----------------------------------------------------------------------------------------
 
 
-def canonical_request(message: SignedRequest, names: tuple[str, ...], digest: str, presigned: bool = False) -> str:
+def canonical_request(message: HttpRequest, names: tuple[str, ...], digest: str, presigned: bool = False) -> str:
     """``names``: the signed headers, lower case, as the client ordered them. ``digest``: the body's, in hex."""
     getall = message.headers.getall
     try:
