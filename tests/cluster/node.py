@@ -14,10 +14,10 @@ from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
 from shadow_nodes.core.pending import Outgoing
 from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import LogEntry, Row
-from shadow_nodes.storage.memory import MemoryStore, Ticket
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Load, Position
 from tests.cluster.environment import Environment
+from tests.cluster.faulty_store import FaultyStore, Ticket
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import Process
 
@@ -47,9 +47,9 @@ class Node(Process):
     def incarnation(self) -> str:
         return self.store.identity.incarnation
 
-    def new_store(self) -> MemoryStore:
+    def new_store(self) -> FaultyStore:
         self.stores += 1
-        return MemoryStore(f"{self.name}{self.stores}")
+        return FaultyStore(f"{self.name}{self.stores}")
 
     # --- lives -----------------------------------------------------------------------------------------------------
 

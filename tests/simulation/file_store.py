@@ -1,4 +1,4 @@
-"""The store of production, in real files, for the profile ``files``. The simulation uses it like a MemoryStore.
+"""The store of production, in real files, for the profile ``files``. The simulation uses it like a FaultyStore.
 
 Model: a write reaches the files when the simulation finishes it. A crash leaves a copy of the files as they are, and
 the node opens that copy. A write that was under way is whole in it, missing, or torn.
@@ -19,9 +19,9 @@ from shadow_nodes.core.store_interface import ReplicaRecord, ShardWrite, StoreId
 from shadow_nodes.storage.data_directory import SEGMENT_MARK
 from shadow_nodes.storage.log.log_part import offset_of
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.memory import Ticket
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Position
+from tests.cluster.faulty_store import Ticket
 from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 
 IN_MEMORY = Path("/dev/shm")

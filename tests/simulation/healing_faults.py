@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, queue_id_of
 from distribution_manager.core.metadata import queue_transactions
 from distribution_manager.core.shard.logged_members import as_logged, corrected
-from shadow_nodes.storage.memory import MemoryStore
+from tests.cluster.faulty_store import FaultyStore
 from tests.cluster.loop import SECOND
 from tests.simulation.fault_base import FaultBase
 from tests.simulation.manager_process import ManagerProcess
@@ -77,7 +77,7 @@ class HealingFaults(FaultBase):
         self.world.loop.later(SET_BACK_US + fault.lasts_us, self._put_back, node, copy)
         return None
 
-    def _put_back(self, node: NodeProcess, copy: MemoryStore) -> None:
+    def _put_back(self, node: NodeProcess, copy: FaultyStore) -> None:
         if not self.world.working or not node.alive or node.incarnation != copy.identity.incarnation:
             return
         if self.can_lose(node):

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
 from shadow_nodes.core.pending import Outgoing
-from shadow_nodes.storage.memory import MemoryStore, Ticket
 from shadowq.protocol.errors import CorruptError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
+from tests.cluster.faulty_store import FaultyStore, Ticket
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.node import Node
 from tests.simulation.file_store import FileStore
@@ -53,7 +53,7 @@ class NodeProcess(Node):
         """Whether its new store will lose its vote once: by the node's clock, it is older than the former store."""
         return (self.store.identity.written_ms or self.now().clock_ms) < self._replaced_written_ms
 
-    def set_back(self, store: MemoryStore) -> None:
+    def set_back(self, store: FaultyStore) -> None:
         """Starts with an older state of its own store."""
         self.store = store
         self.forgetful = store.identity.incarnation
@@ -61,14 +61,14 @@ class NodeProcess(Node):
         self.lost = False
         self.start()
 
-    def new_store(self) -> MemoryStore:
+    def new_store(self) -> FaultyStore:
         if self.stores:
             self._replaced_written_ms = self.store.identity.written_ms
         self.stores += 1
         incarnation = f"{self.name}.{self.stores}"
         if self.world.plan.files:
-            return cast("MemoryStore", FileStore(incarnation, self.world.leftovers))
-        return MemoryStore(incarnation)
+            return cast("FaultyStore", FileStore(incarnation, self.world.leftovers))
+        return FaultyStore(incarnation)
 
     # --- lives -----------------------------------------------------------------------------------------------------
 

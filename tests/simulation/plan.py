@@ -101,7 +101,7 @@ BUNDLE_PROFILES = ("all", "all", "deep", "tasks", "tasks", "shards", "calm-shard
 FILE_PROFILES = ("all", "nodes", "disks", "deep", "deep", "tails", "healing", "relearn", "tasks", "shards", "bundles")
 """The profile ``files`` is one of these, on the store of production."""
 MODELLED_KINDS = frozenset({"node_corrupt", "node_damage"})
-"""Only a MemoryStore knows how to have these faults."""
+"""Only a FaultyStore knows how to have these faults."""
 RECEIVE_HOPS = 6
 """There and back: to the owner, to a quorum of replicas, and to the one that applies the entry."""
 RECEIVE_WRITES = 4

@@ -5,8 +5,8 @@ from __future__ import annotations
 import inspect
 from collections import deque
 
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import Content, OutboxMessage
+from tests.cluster.faulty_store import FaultyStore
 from tests.simulation.faults import Faults
 from tests.simulation.flows.payloads import BODY_BYTES, payload_bytes
 from tests.simulation.mutations import MUTATIONS, check
@@ -29,7 +29,7 @@ def test_shrinking_finds_the_two_faults_that_matter() -> None:
 
 def test_each_payload_counts_once_wherever_it_is_held_except_in_a_store() -> None:
     first, second, stored = (Content(letter * BODY_BYTES) for letter in "abc")
-    store = MemoryStore(stored.body)
+    store = FaultyStore(stored.body)
     outbox = deque([OutboxMessage(1, (1, 1, 0), first, 0, "target")])
     assert payload_bytes([outbox, {1: first, 2: (second.body.encode(), "short")}, store]) == 2 * BODY_BYTES
 

@@ -47,7 +47,6 @@ from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.replica import EntryResults, Replica
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import (
     Accept,
     Command,
@@ -78,6 +77,7 @@ from shadowq.protocol.node_messages import (
     Unsettled,
 )
 from shadowq.protocol.versions import OLDEST
+from tests.cluster.faulty_store import FaultyStore
 from tests.simulation.shards import sizes
 from tests.simulation.tasks.verdict import Applied
 
@@ -172,7 +172,7 @@ class Watch:
         if replica.quarantined:
             self.check_quarantine(replica)
             return
-        if isinstance(replica._store, MemoryStore) and replica._store.damaged:
+        if isinstance(replica._store, FaultyStore) and replica._store.damaged:
             return  # a digest reads everything, so it would find damage earlier than a real node does
         if replica.machine.messages() > DIGEST_MESSAGES_MAX and replica.committed.seq % DIGEST_EVERY:
             return

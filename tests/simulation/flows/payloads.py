@@ -15,8 +15,8 @@ from unittest.mock import patch
 import msgspec
 
 from shadow_nodes.config import MEMORY_MAX_MIN
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.limits import KIB, MIB
+from tests.cluster.faulty_store import FaultyStore
 from tests.simulation.node_memory import NodeMemory
 
 SCALE = 128
@@ -55,7 +55,7 @@ def payload_bytes(root: object) -> int:
             seen.add(id(part))
             if isinstance(part, (str, bytes, bytearray)):
                 size_bytes += len(part) if len(part) >= BODY_BYTES // 2 else 0
-            elif not isinstance(part, (type, ModuleType, FunctionType, MemoryStore)):
+            elif not isinstance(part, (type, ModuleType, FunctionType, FaultyStore)):
                 waiting.append(part)
     return size_bytes
 

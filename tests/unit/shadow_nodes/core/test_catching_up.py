@@ -8,7 +8,6 @@ from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.store_interface import LogEntry
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.now import Now
 from shadowq.protocol.commands import Content, Entry, Operation, Send, Session, encode, shard_key
 from shadowq.protocol.limits import LOG_RETAINED_BYTES_DEFAULT
@@ -30,6 +29,7 @@ from shadowq.protocol.node_messages import (
     ToNode,
 )
 from shadowq.protocol.versions import OLDEST
+from tests.cluster.faulty_store import FaultyStore
 
 SHARD = shard_key(7, 0)
 LINK = 1
@@ -46,7 +46,7 @@ class Node:
     """A node's core on a store in memory. ``write`` does what the driver does."""
 
     def __init__(self, name: str) -> None:
-        self.store = MemoryStore(name)
+        self.store = FaultyStore(name)
         self.core = NodeCore(NodeConfig(name, name, "test", LOG_RETAINED_BYTES_DEFAULT), self.store)
         self.core.connected(LINK, Hello(OLDEST, "test", "m1", 5, "r1"), NOW)
 

@@ -9,7 +9,6 @@ from shadow_nodes.core.machine.checkpoints.rows import Kind
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.replica import SHORT_LOG_BYTES_MAX
 from shadow_nodes.core.store_interface import ShardWrite
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.now import Now
 from shadowq.protocol.commands import (
     Command,
@@ -27,6 +26,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.limits import LOG_RETAINED_BYTES_DEFAULT
 from shadowq.protocol.node_messages import LOG_START, Append, Fence, Hello, Learn, Load, NoRoom, Position, Token
 from shadowq.protocol.versions import NEWEST, OLDEST
+from tests.cluster.faulty_store import FaultyStore
 
 SHARD, OTHER = shard_key(7, 0), shard_key(8, 0)
 TOKEN = Token(1, 1)
@@ -34,7 +34,7 @@ NOW = Now(1_000, 1_700_000_000_000)
 BODY = "x" * (SHORT_LOG_BYTES_MAX // 4)
 
 
-class Store(MemoryStore):
+class Store(FaultyStore):
     """A store whose ``has_space_to_reclaim`` is set by the test."""
 
     has_space_to_reclaim = False

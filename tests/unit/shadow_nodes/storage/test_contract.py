@@ -30,9 +30,9 @@ from shadow_nodes.core.store_interface import (
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.tables import StoredShard, seal, unseal_shard
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.node_messages import LOG_START, Position, Token
 from shadowq.protocol.recovery import Recovery, Standing
+from tests.cluster.faulty_store import FaultyStore
 from tests.unit.shadow_nodes.storage.postgres.site import Site
 from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
 
@@ -49,7 +49,7 @@ class Restartable:
         self.site = Site(request.getfixturevalue("postgres"), path_dir) if kind == "postgres" else None
         self.lives = 0
         self.path_dir = path_dir
-        self.store: Store = MemoryStore("one") if kind == "memory" else self._open()
+        self.store: Store = FaultyStore("one") if kind == "memory" else self._open()
 
     def _open(self) -> Store:
         if self.site is not None:
@@ -59,7 +59,7 @@ class Restartable:
 
     def restart(self, cleanly: bool) -> None:
         incarnation = self.store.identity.incarnation
-        if isinstance(self.store, MemoryStore):
+        if isinstance(self.store, FaultyStore):
             self.store = self.store.crash()
         elif self.site is not None:
             self.store.close()  # it writes nothing to the database

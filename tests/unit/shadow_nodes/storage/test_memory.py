@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.errors import CorruptError
 from shadowq.protocol.node_messages import Position
+from tests.cluster.faulty_store import FaultyStore
 
 A = "00000000000000aa/0"
 
@@ -18,7 +18,7 @@ def entry(seq: int) -> ShardWrite:
 
 @pytest.mark.parametrize("survived", [0, 1, 2])
 def test_a_crash_keeps_finished_writes_and_a_prefix_of_the_others(survived: int) -> None:
-    store = MemoryStore("one")
+    store = FaultyStore("one")
     store.write([entry(1)])
     store.begin([entry(2)])
     store.begin([entry(3)])
@@ -31,14 +31,14 @@ def test_a_crash_keeps_finished_writes_and_a_prefix_of_the_others(survived: int)
 
 
 def test_finished_writes_can_be_read_and_survive() -> None:
-    store = MemoryStore("one")
+    store = FaultyStore("one")
     ticket = store.begin([entry(1)])
     store.finish(ticket)
     assert len(store.crash().read_log(A, 0, 9, 99)) == 1
 
 
 def test_damage_is_noticed_before_and_after_a_crash() -> None:
-    store = MemoryStore("one")
+    store = FaultyStore("one")
     store.write([entry(1)])
     store.corrupt("flipped")
     with pytest.raises(CorruptError, match="flipped"):
@@ -47,9 +47,9 @@ def test_damage_is_noticed_before_and_after_a_crash() -> None:
         store.crash().read_records()
 
 
-def checkpointed() -> MemoryStore:
+def checkpointed() -> FaultyStore:
     """A store with three entries. Its checkpoint, after the second, has the rows (1, 1) and (1, 2), and outcomes."""
-    store = MemoryStore("one")
+    store = FaultyStore("one")
     changes = RowChanges(puts=[(1, 1, b"a"), (1, 2, b"b")])
     checkpoint = Checkpoint(Position(1, 2, 0), changes, [(2, b"outcomes")])
     store.write([entry(1)])

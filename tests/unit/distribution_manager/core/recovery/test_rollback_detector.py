@@ -17,12 +17,12 @@ from distribution_manager.core.events import StoreSetBack
 from distribution_manager.core.limits import SET_LOGGED_TIMEOUT_MS
 from distribution_manager.core.recovery.rolled_back_shards import SetBackShard, set_back_shards
 from shadow_nodes.core.store_interface import StoreIdentity
-from shadow_nodes.storage.memory import MemoryStore
 from shadowq.protocol.commands import Batch, Content, Delete, Receive, Send
 from shadowq.protocol.limits import STORE_AGE_INTERVAL_MS
 from shadowq.protocol.node_messages import Load, Pong
 from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.cluster import SHARD
+from tests.cluster.faulty_store import FaultyStore
 from tests.cluster.virtual_cluster import World
 
 MINUTE_MS = 60_000
@@ -41,7 +41,7 @@ def send_for(world: World, duration_ms: int) -> list[str]:
     return bodies
 
 
-def backup(world: World, node: str) -> MemoryStore:
+def backup(world: World, node: str) -> FaultyStore:
     return copy.deepcopy(world.nodes[node].store)
 
 
@@ -139,7 +139,7 @@ def test_an_upgrade_that_was_taken_back_once_is_no_step_back() -> None:
     send_for(world, 17_000)
     for name, node in world.nodes.items():
         world.crash(name)
-        node.store._identity = StoreIdentity(node.incarnation)  # all that release 0.1 writes
+        node.store.identity = StoreIdentity(node.incarnation)  # all that release 0.1 writes
         world.start(name)
         world.run(1_000)
     world.write_key(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=NEWEST)))

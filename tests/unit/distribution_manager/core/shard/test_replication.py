@@ -102,7 +102,7 @@ def test_a_replica_with_another_history_does_not_vote() -> None:
     world.run(1_000)
     world.crash("c")
     world.crash("a")
-    backup._identity = world.nodes["c"].store.identity  # it was set back by seconds, which its age does not show
+    backup.identity = world.nodes["c"].store.identity  # it was set back by seconds, which its age does not show
     world.nodes["c"].store = backup
     world.start("b")
     world.start("c")
