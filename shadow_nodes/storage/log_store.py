@@ -38,9 +38,9 @@ from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.log.entry_locations import LogPlaces, Run
 from shadow_nodes.storage.log.log_part import PART_BYTES_MIN, LogPart, Place, as_parts
 from shadow_nodes.storage.log.segment_use import SegmentUse
-from shadow_nodes.storage.log.segments import BLOCK_BYTES, Commit, SegmentLog, data_place, place_after
+from shadow_nodes.storage.log.segments import BLOCK_BYTES, SegmentLog, data_place, place_after
 from shadow_nodes.storage.transitions import after_write, check_erase
-from shadow_nodes.storage.write_buffer import Unfolded
+from shadow_nodes.storage.write_buffer import Projection, Unfolded
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import MIB
@@ -128,7 +128,7 @@ class LogStore:
         self._more_to_remove = False
         """Whether another segment may go."""
         self._folded_segment = 0
-        self._identity = self._database.identity
+        self.identity = self._database.identity
         try:
             with self._database.guarding("opening the log"):
                 self._log = SegmentLog(Path(path_dir), self.reserve.give_up)
@@ -143,10 +143,10 @@ class LogStore:
 
     def _load(self) -> None:
         """Replays the log: all commits say where entries are, and those after the last fold what has changed."""
-        folded, unfinished = self._database.commit, 0
+        folded, unfinished = self._database.meta.commit, 0
         for record in self._database.read_records():
             self._shards[record.shard] = _Shard(record)
-        for commit in self._log.commits(folded + 1, self._database.log_segments):
+        for commit in self._log.commits(folded + 1, self._database.meta.log_segments):
             head = _decode(commit.head)
             if commit.number > folded and any(item.change is _Change.BEGUN for item in head.shards):
                 unfinished = commit.number
@@ -154,7 +154,7 @@ class LogStore:
             elif unfinished:
                 raise UnreadableError(f"the database lacks commit {unfinished} of the log")
             else:
-                self._replay(commit, head, is_new=commit.number > folded)
+                self._replay(commit.place, head, is_new=commit.number > folded)
         for shard in self._shards.values():
             shard.places.cut(shard.record.last.seq)
             shard.places.trim(shard.record.log_start.seq)
@@ -167,10 +167,9 @@ class LogStore:
             runs = self._shards[key].places.runs if key in self._shards else []
             self._entries.count(key, [(run.segment, run.size_bytes) for run in runs])
 
-    def _replay(self, commit: Commit, head: _CommitHead, *, is_new: bool) -> None:
-        place = commit.place
+    def _replay(self, place: Place, head: _CommitHead, *, is_new: bool) -> None:
         if is_new and head.identity is not None:
-            self._identity = head.identity
+            self.identity = head.identity
         for item in head.shards:
             shard = self._shards.get(item.shard)
             if shard is None and is_new:
@@ -207,10 +206,6 @@ class LogStore:
 
     # --- writing ---------------------------------------------------------------------------------------------------
 
-    @property
-    def identity(self) -> StoreIdentity:
-        return self._identity
-
     def write(self, writes: list[ShardWrite], identity: StoreIdentity | None = None) -> None:
         """As SqliteStore's, but only an erase may come before another write of the same shard."""
         if not writes and identity is None:
@@ -227,7 +222,7 @@ class LogStore:
             head = _encode(_CommitHead(self._heads(writes, after), identity))
             place = self._append(head, [entry.data for entry in entries])
             before = self._before(writes) if folds_at_once else None
-            self._identity = identity or self._identity
+            self.identity = identity or self.identity
             for write in writes:
                 place = self._adopt(write, after[write.shard], place)
             if before is not None:
@@ -240,13 +235,13 @@ class LogStore:
     def _before(self, writes: list[ShardWrite]) -> _Before:
         found = {write.shard: self._shards.get(write.shard) for write in writes}
         shards = {key: None if shard is None else (shard.record, shard.places.runs) for key, shard in found.items()}
-        return _Before(self._identity, shards)
+        return _Before(self.identity, shards)
 
     def _take_back(self, before: _Before) -> None:
         """Undoes a write for which the database has no room. Everything before it is folded."""
         with self._database.guarding("writing the log"):
             self._log.take_back()
-        self._identity = before.identity
+        self.identity = before.identity
         self._unfolded, self._unfolded_bytes, self._fold_soon = {}, 0, False
         for key, state in before.shards.items():
             self._shards.pop(key, None)
@@ -361,8 +356,8 @@ class LogStore:
         changes = []
         for key, unfolded in self._unfolded.items():
             shard = self._shards.get(key)
-            changes.append(unfolded.projection(key, None if shard is None else shard.record))
-        self._database.project(changes, self._identity, self._log.last_commit, log_segments)
+            changes.append(Projection(key, None if shard is None else shard.record, unfolded))
+        self._database.project(changes, self.identity, self._log.last_commit, log_segments)
         self._unfolded, self._unfolded_bytes, self._fold_soon = {}, 0, False
         self._remove_segments()
         self._folded_segment = self._log.newest_segment
@@ -424,14 +419,8 @@ class LogStore:
             )
             for key, run in moved
         ]
-        place = self._log.append(_encode(_CommitHead(heads, None)), data)
-        for head in heads:
-            added = LogPlaces()
-            for epoch, seq, attempt, data_bytes in head.entries:
-                added.add(Position(epoch, seq, attempt), place, data_bytes)
-                place = place_after(place, data_bytes)
-            for run in added.runs:
-                self._shards[head.shard].places.put(run)
+        head = _CommitHead(heads, None)
+        self._replay(self._log.append(_encode(head), data), head, is_new=False)
         self._count_entries(keys)
 
     @property

@@ -7,9 +7,13 @@ Invariant: a log has no gaps from ``log_start`` to ``last``. A write that would 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypeVar
 
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite
 from shadowq.protocol.node_messages import Position
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 def after_write(
@@ -64,3 +68,12 @@ def check_erase(write: ShardWrite) -> None:
     """Raises ValueError if an erase has other changes."""
     if write != ShardWrite(write.shard, erase=True):
         raise ValueError(f"{write.shard}: an erase cannot have other changes")
+
+
+def apply_changes(items: dict[K, V], changes: dict[K, V | None]) -> None:
+    """A store takes over what a transaction has changed. None removes an item."""
+    for key, value in changes.items():
+        if value is None:
+            items.pop(key, None)
+        else:
+            items[key] = value

@@ -5,9 +5,10 @@ Model: checkpoints are added one after the other. What a later one deletes again
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from shadow_nodes.core.store_interface import Checkpoint, LateRow, ReplicaRecord
-from shadow_nodes.storage.chunks import RowsByKind, keys_by_kind
-from shadow_nodes.storage.database.transaction import Projection
+from shadow_nodes.storage.chunks import KeysByKind, RowsByKind, keys_by_kind
 from shadowq.protocol.commands import ShardKey
 
 CHANGE_BYTES = 200
@@ -19,9 +20,10 @@ class Unfolded:
 
     __slots__ = ("deletes", "drops", "erased", "has_checkpoint", "install", "late", "outcomes", "puts")
 
-    def __init__(self, *, erased: bool = False, install: int | None = None) -> None:
+    def __init__(self, *, erased: bool = False) -> None:
         self.erased = erased
-        self.install = install
+        """Everything is new since the shard was erased."""
+        self.install: int | None = None
         self.has_checkpoint = False
         self.puts: RowsByKind = {}
         self.late: list[LateRow] = []
@@ -61,7 +63,14 @@ class Unfolded:
     def _changed_rows(self) -> int:
         return sum(map(len, [*self.puts.values(), *self.deletes.values()]))
 
-    def projection(self, shard: ShardKey, record: ReplicaRecord | None) -> Projection:
-        deletes = {kind: list(keys.difference(self.puts.get(kind, ()))) for kind, keys in self.deletes.items()}
-        drop = list(self.drops.items())
-        return Projection(shard, record, self.erased, self.install, self.puts, deletes, drop, self.outcomes, self.late)
+    def lasting_deletes(self) -> KeysByKind:
+        """Without the rows that were put again."""
+        return {kind: list(keys.difference(self.puts.get(kind, ()))) for kind, keys in self.deletes.items()}
+
+
+class Projection(NamedTuple):
+    """How one shard has changed, for a database whose log is elsewhere. ``record``: None if the shard is gone."""
+
+    shard: ShardKey
+    record: ReplicaRecord | None
+    rows: Unfolded

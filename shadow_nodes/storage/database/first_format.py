@@ -22,7 +22,7 @@ from shadow_nodes.core.store_interface import LogEntry, Row
 from shadow_nodes.storage.data_directory import DATABASE
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.sqlite_files import format_of
-from shadow_nodes.storage.database.tables import FIRST_FORMAT_VERSION, Layout, StoredShard, StoredSpan, unseal
+from shadow_nodes.storage.database.tables import FIRST_FORMAT_VERSION, Layout, Span, StoredShard, unseal
 from shadowq.protocol.commands import Accept, OutboxMessage, Sent, ShardKey, decode_entry, outbox_name
 from shadowq.protocol.log_pages import EntryOutcomes, Given
 from shadowq.protocol.prerelease import ATTEMPT, same_id
@@ -46,10 +46,10 @@ def _unseal_shard(space: int, sealed: bytes) -> StoredShard:
     return msgspec.convert(fields, StoredShard)
 
 
-def _unseal_span(space: int, first_seq: int, sealed: bytes) -> StoredSpan:
+def _unseal_span(space: int, first_seq: int, sealed: bytes) -> Span:
     body = unseal(f"spans {space}", first_seq, sealed)
     epoch, size_bytes = _SPAN.unpack_from(body)
-    return StoredSpan(epoch, ATTEMPT, size_bytes, array("q", body[_SPAN.size :]))
+    return Span(first_seq, epoch, ATTEMPT, size_bytes, array("q", body[_SPAN.size :]))
 
 
 class FirstFormatStore(SqliteStore):

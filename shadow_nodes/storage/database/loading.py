@@ -11,8 +11,8 @@ from __future__ import annotations
 import sqlite3
 from array import array
 
-from shadow_nodes.storage.database.shard_state import ShardState, Span
-from shadow_nodes.storage.database.tables import Layout, StoredShard, intact, log_crc, unseal, unseal_meta
+from shadow_nodes.storage.database.shard_state import ShardState
+from shadow_nodes.storage.database.tables import Layout, Span, StoredShard, intact, log_crc, unseal, unseal_meta
 from shadow_nodes.storage.database.transaction import Contents, Leftovers
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, UnreadableError
@@ -63,7 +63,7 @@ def _load_shard(
     covered_seq = 0
     found = connection.execute("SELECT first_seq, body FROM spans WHERE space = ? ORDER BY first_seq", (space,))
     for first_seq, body in found.fetchall():
-        span = Span(first_seq, *layout.unseal_span(space, first_seq, body))
+        span = layout.unseal_span(space, first_seq, body)
         covered_seq = span.end_seq
         if span.end_seq <= record.log_start.seq:
             leftovers.spans.append((space, span))

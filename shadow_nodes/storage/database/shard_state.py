@@ -7,46 +7,16 @@ Invariant: spans and tail have no gaps. Together they reach from ``log_start``, 
 
 from __future__ import annotations
 
-from array import array
 from bisect import bisect_left
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import NamedTuple
 
 import msgspec
 
 from shadow_nodes.core.store_interface import ReplicaRecord
-from shadow_nodes.storage.database.tables import SPAN_BYTES_MAX, SPAN_ENTRIES_MAX, References, StoredShard, StoredSpan
+from shadow_nodes.storage.database.tables import References, Span, StoredShard
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.node_messages import Position
-
-
-class Span(NamedTuple):
-    """Consecutive log entries of one shard and one token. ``ids`` are their rows in the log table."""
-
-    first_seq: int
-    epoch: int
-    attempt: int
-    size_bytes: int
-    ids: array[int]
-
-    @property
-    def end_seq(self) -> int:
-        return self.first_seq + len(self.ids) - 1
-
-    @property
-    def full(self) -> bool:
-        return len(self.ids) >= SPAN_ENTRIES_MAX or self.size_bytes >= SPAN_BYTES_MAX
-
-    def stored(self) -> StoredSpan:
-        return StoredSpan(self.epoch, self.attempt, self.size_bytes, self.ids)
-
-    def cut(self, after_seq: int) -> Span:
-        """The span without the entries after a seq. ``size_bytes`` stays: it only has to be an upper bound."""
-        return self._replace(ids=self.ids[: after_seq - self.first_seq + 1])
-
-    def position(self, seq: int) -> Position:
-        return Position(self.epoch, seq, self.attempt)
 
 
 class ShardState(msgspec.Struct, frozen=True, gc=False):

@@ -42,6 +42,7 @@ from shadow_nodes.storage.database.tables import (
     PAGE_BYTES,
     SEPARATE_LOG_VERSION,
     Layout,
+    Meta,
     StoredShard,
     checked_value,
     intact,
@@ -53,10 +54,11 @@ from shadow_nodes.storage.database.tables import (
     rows_in,
     sqlite_errors,
 )
-from shadow_nodes.storage.database.transaction import Projection, StoreTransaction
+from shadow_nodes.storage.database.transaction import StoreTransaction
 from shadow_nodes.storage.database.wal_mark import LogState, MarkValue
 from shadow_nodes.storage.disk_reserve import Reserve
 from shadow_nodes.storage.log.log_part import LogPart
+from shadow_nodes.storage.write_buffer import Projection
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
 from shadowq.protocol.node_messages import Position
@@ -166,6 +168,10 @@ class SqliteStore:
             self._writing = True
 
     @property
+    def meta(self) -> Meta:
+        return self._contents.meta
+
+    @property
     def identity(self) -> StoreIdentity:
         return self._contents.meta.identity
 
@@ -176,56 +182,42 @@ class SqliteStore:
     # --- writing
 
     def write(self, writes: list[ShardWrite], identity: StoreIdentity | None = None) -> None:
-        if writes or identity is not None:
-            self._write_with_reserve(lambda: self._write(writes, identity))
-
-    def _write(self, writes: list[ShardWrite], identity: StoreIdentity | None) -> None:
-        spills = any(write.has_late_rows for write in writes)
-        with self._transaction(spills=spills) as transaction:
+        def change(transaction: StoreTransaction) -> None:
             if identity is not None:
                 transaction.identify(identity)
             for write in writes:
                 transaction.add(write)
             transaction.finish(1)
 
+        if writes or identity is not None:
+            self._write_with_reserve(change, spills=any(write.has_late_rows for write in writes))
+
     def project(self, changes: list[Projection], identity: StoreIdentity, commit: int, log_segments: list[int]) -> None:
         """Takes over the state after a commit of the separate log. ``log_segments``: see Meta."""
-        self._write_with_reserve(lambda: self._project(changes, identity, commit, log_segments))
 
-    def _project(
-        self, changes: list[Projection], identity: StoreIdentity, commit: int, log_segments: list[int]
-    ) -> None:
-        with self._transaction(spills=any(change.late for change in changes)) as transaction:
+        def change(transaction: StoreTransaction) -> None:
             transaction.identify(identity)
             transaction.meta = msgspec.structs.replace(transaction.meta, commit=commit, log_segments=log_segments)
             began = time.monotonic()
-            for change in changes:
-                transaction.project(change)
+            for projection in changes:
+                transaction.project(*projection)
             self._reclaim(transaction, (time.monotonic() - began) * RECLAIM_SHARE)
+
+        self._write_with_reserve(change, spills=any(projection.rows.late for projection in changes))
 
     def take_in(self, segment: int, read: Callable[[LogPart], bytes]) -> None:
         """Copies values that are in this segment of the separate log into the database, so that it can go."""
-        self._write_with_reserve(lambda: self._take_in(segment, read))
 
-    def _take_in(self, segment: int, read: Callable[[LogPart], bytes]) -> None:
-        with self._transaction() as transaction:
+        def change(transaction: StoreTransaction) -> None:
             for shard in self._contents.referred.shards_in(segment):
                 transaction.take_in(shard, segment, read)
             transaction.finish(0)
 
+        self._write_with_reserve(change)
+
     def referred_bytes(self) -> dict[int, int]:
         """By segment of the separate log: the bytes of values that rows have there."""
         return dict(self._contents.referred.size_bytes)
-
-    @property
-    def log_segments(self) -> list[int]:
-        """See Meta."""
-        return self._contents.meta.log_segments
-
-    @property
-    def commit(self) -> int:
-        """The database is the state after this commit of the separate log."""
-        return self._contents.meta.commit
 
     def has_shard(self, shard: ShardKey) -> bool:
         return shard in self._contents.shards
@@ -247,12 +239,8 @@ class SqliteStore:
     def reclaim_space(self) -> bool:
         if self.reclaiming_waits:
             return False
-        self._write_with_reserve(self._reclaim_space)
+        self._write_with_reserve(self._reclaim)
         return True
-
-    def _reclaim_space(self) -> None:
-        with self._transaction() as transaction:
-            self._reclaim(transaction)
 
     def _reclaim(self, transaction: StoreTransaction, more_seconds: float = 0.0) -> None:
         until = time.monotonic() + RECLAIM_SECONDS + more_seconds
@@ -266,14 +254,16 @@ class SqliteStore:
             if not self._spare_pages:
                 self._checkpoint_at_frames = self._frames = 0  # the file shrinks when the log is folded into it
 
-    def _write_with_reserve(self, write: Callable[[], None]) -> None:
-        """Runs a write; if the disk is full, gives up the reserve and tries again."""
+    def _write_with_reserve(self, change: Callable[[StoreTransaction], None], *, spills: bool = False) -> None:
+        """Runs a transaction; if the disk is full, gives up the reserve and tries again."""
         try:
-            write()
+            with self._transaction(spills=spills) as transaction:
+                change(transaction)
         except NoRoomError:
             if not self.reserve.give_up():
                 raise
-            write()
+            with self._transaction(spills=spills) as transaction:
+                change(transaction)
 
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
         with self._write_lock, self.reserve.spared(), self._transaction() as transaction:
@@ -326,10 +316,7 @@ class SqliteStore:
 
     def _index_end(self) -> tuple[int, int, int, bytes]:
         """The log's number of frames, the checksum of the last one (two numbers), and the salts."""
-        end: tuple[int, int, int, bytes] = _INDEX_END.unpack_from(
-            os.pread(self._index_descriptor, _INDEX_HEADER_BYTES, 0)
-        )
-        return end
+        return _INDEX_END.unpack_from(os.pread(self._index_descriptor, _INDEX_HEADER_BYTES, 0))
 
     def _committed(self, transaction: StoreTransaction) -> None:
         frames, first, second, salts = self._index_end()
@@ -571,7 +558,11 @@ class SqliteStore:
 
     def size_bytes(self) -> int:
         """The bytes of the database and its log."""
-        return sqlite_files.file_sizes(self.path_dir)
+        total = 0
+        for name in (DATABASE, WAL):
+            with suppress(FileNotFoundError):
+                total += os.stat(self.path_dir / name).st_size
+        return total
 
     def reusable_bytes(self) -> int:
         self.check_usable()

@@ -111,8 +111,7 @@ def create(path_dir: Path, format_version: int) -> None:
     for leftover in path_dir.glob(f"{CREATING}*"):
         leftover.unlink()
     creating.touch(FILE_MODE)  # SQLite gives its other files the same mode
-    connection = connect(creating, writing=True, shrinks=format_version == SEPARATE_LOG_VERSION)
-    try:
+    with closing(connect(creating, writing=True, shrinks=format_version == SEPARATE_LOG_VERSION)) as connection:
         connection.execute("BEGIN")
         connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
         connection.execute(f"PRAGMA user_version = {format_version}")
@@ -120,8 +119,6 @@ def create(path_dir: Path, format_version: int) -> None:
             connection.execute(definition)
         connection.execute("INSERT INTO meta VALUES (1, ?)", (seal_meta(Meta(secrets.token_hex(8), 0, 1)),))
         connection.execute("COMMIT")
-    finally:
-        connection.close()
     write_durably(path_dir / MARK, encode_mark(MarkValue(LogState.EMPTY)))
     creating.rename(path_dir / DATABASE)
     sync_directory(path_dir)
@@ -185,10 +182,8 @@ def open_writer(
     if value.state is LogState.FOLDING and scan.frames:
         value = value._replace(state=LogState.WRITTEN)  # a crash interrupted the folding
     with ExitStack() as on_failure:
-        connection = connect(path_dir / DATABASE, writing=True)
-        on_failure.callback(connection.close)
-        mark = WalMark(path_dir / MARK)
-        on_failure.callback(mark.close)
+        connection = on_failure.enter_context(closing(connect(path_dir / DATABASE, writing=True)))
+        mark = on_failure.enter_context(closing(WalMark(path_dir / MARK)))
         try:
             if not fold(path_dir, connection, mark, value, end, make_room=make_room):
                 raise OSError(EBUSY, f"another program reads {DATABASE}")
@@ -337,14 +332,3 @@ def spare_pages(connection: sqlite3.Connection) -> int:
     """How many free pages the database should give back. Raises sqlite3.Error."""
     spare: int = connection.execute("PRAGMA freelist_count").fetchone()[0] - FREE_PAGES_KEPT
     return spare if spare > 0 and connection.execute("PRAGMA auto_vacuum").fetchone()[0] else 0
-
-
-def file_sizes(path_dir: Path) -> int:
-    """The bytes of the database and its log."""
-    total = 0
-    for name in (DATABASE, WAL):
-        try:
-            total += os.stat(path_dir / name).st_size
-        except FileNotFoundError:
-            continue
-    return total

@@ -160,11 +160,29 @@ class Staged(msgspec.Struct, array_like=True, frozen=True):
     checkpoint: Position
 
 
-class StoredSpan(NamedTuple):
+class Span(NamedTuple):
+    """Consecutive log entries of one shard and one token. ``ids`` are their rows in the log table."""
+
+    first_seq: int
     epoch: int
     attempt: int
     size_bytes: int
     ids: array[int]
+
+    @property
+    def end_seq(self) -> int:
+        return self.first_seq + len(self.ids) - 1
+
+    @property
+    def full(self) -> bool:
+        return len(self.ids) >= SPAN_ENTRIES_MAX or self.size_bytes >= SPAN_BYTES_MAX
+
+    def cut(self, after_seq: int) -> Span:
+        """The span without the entries after a seq. ``size_bytes`` stays: it only has to be an upper bound."""
+        return self._replace(ids=self.ids[: after_seq - self.first_seq + 1])
+
+    def position(self, seq: int) -> Position:
+        return Position(self.epoch, seq, self.attempt)
 
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -208,14 +226,14 @@ def seal_staged(space: int, staged: Staged) -> bytes:
     return seal("staged", space, _pack(staged))
 
 
-def seal_span(space: int, first_seq: int, span: StoredSpan) -> bytes:
-    return seal(f"spans {space}", first_seq, _SPAN.pack(*span[:3]) + span.ids.tobytes())
+def seal_span(space: int, span: Span) -> bytes:
+    return seal(f"spans {space}", span.first_seq, _SPAN.pack(*span[1:4]) + span.ids.tobytes())
 
 
-def unseal_span(space: int, first_seq: int, sealed: bytes) -> StoredSpan:
+def unseal_span(space: int, first_seq: int, sealed: bytes) -> Span:
     body = unseal(f"spans {space}", first_seq, sealed)
     epoch, attempt, size_bytes = _SPAN.unpack_from(body)
-    return StoredSpan(epoch, attempt, size_bytes, array("q", body[_SPAN.size :]))
+    return Span(first_seq, epoch, attempt, size_bytes, array("q", body[_SPAN.size :]))
 
 
 class Layout(NamedTuple):
@@ -223,7 +241,7 @@ class Layout(NamedTuple):
 
     version: int = FORMAT_VERSION
     unseal_shard: Callable[[int, bytes], StoredShard] = unseal_shard
-    unseal_span: Callable[[int, int, bytes], StoredSpan] = unseal_span
+    unseal_span: Callable[[int, int, bytes], Span] = unseal_span
 
 
 def log_crc(key: tuple[int, int, int, int, int], data: bytes) -> int:

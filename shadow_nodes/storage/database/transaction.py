@@ -12,7 +12,7 @@ import sqlite3
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import cache
@@ -36,7 +36,7 @@ from shadow_nodes.core.store_interface import (
 from shadow_nodes.storage.chunks import KeysByKind, RowsByKind, by_kind, keys_by_kind, made_in_chunks
 from shadow_nodes.storage.database.packs import OpenPack, Pack, packed
 from shadow_nodes.storage.database.pieces import WASTEFUL_BYTES, cut
-from shadow_nodes.storage.database.shard_state import ShardState, Span
+from shadow_nodes.storage.database.shard_state import ShardState
 from shadow_nodes.storage.database.tables import (
     IN_LOG,
     PACKS_MARK,
@@ -46,6 +46,7 @@ from shadow_nodes.storage.database.tables import (
     SPAN_ENTRIES_MAX,
     Meta,
     References,
+    Span,
     Staged,
     checked_value,
     outcome_crc,
@@ -62,7 +63,8 @@ from shadow_nodes.storage.database.tables import (
 )
 from shadow_nodes.storage.log.log_part import LogPart, runs_of
 from shadow_nodes.storage.log.segment_use import SegmentUse
-from shadow_nodes.storage.transitions import after_write, check_erase
+from shadow_nodes.storage.transitions import after_write, apply_changes, check_erase
+from shadow_nodes.storage.write_buffer import Unfolded
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
@@ -87,7 +89,7 @@ class Leftovers:
         self.spans: deque[tuple[int, Span]] = deque()
         self.spaces: deque[int] = deque()
         self.dropping: deque[ShardKey] = deque()
-        self._undo: list[Callable[[], None]] = []
+        self._undo: list[Callable[[], object]] = []
         """Undoes the present transaction's changes of this object. They are in the order in which they were made."""
 
     def __bool__(self) -> bool:
@@ -95,7 +97,7 @@ class Leftovers:
 
     def add(self, queue: deque[T], item: T) -> None:
         queue.append(item)
-        self._undo.append(lambda: _drop_last(queue))
+        self._undo.append(queue.pop)
 
     def take(self, queue: deque[T]) -> T:
         item = queue.popleft()
@@ -110,10 +112,6 @@ class Leftovers:
         """The transaction was rolled back: restores the state before it."""
         while self._undo:
             self._undo.pop()()
-
-
-def _drop_last(queue: deque[T]) -> None:
-    queue.pop()
 
 
 class Copy(NamedTuple):
@@ -165,35 +163,10 @@ class Contents:
         self.leftovers.settle()
         self.meta, self.next_id, self.has_pieces = transaction.meta, transaction.next_id, transaction.has_pieces
         self.abandoned = []
-        _update(self.shards, transaction.shards)
-        _update(self.staged, transaction.staged)
+        apply_changes(self.shards, transaction.shards)
+        apply_changes(self.staged, transaction.staged)
         for shard in (*transaction.shards, *transaction.staged):
             self._count_references(shard)
-
-
-def _update(present: dict[ShardKey, T], changes: Mapping[ShardKey, T | None]) -> None:
-    for shard, changed in changes.items():
-        if changed is None:
-            present.pop(shard, None)
-        else:
-            present[shard] = changed
-
-
-class Projection(msgspec.Struct):
-    """How one shard has changed, for a database whose log is elsewhere.
-
-    ``record``: None if the shard is gone. ``erased``: everything is new since then. ``install``: as in ShardWrite.
-    """
-
-    shard: ShardKey
-    record: ReplicaRecord | None
-    erased: bool = False
-    install: int | None = None
-    puts: RowsByKind = {}
-    deletes: KeysByKind = {}
-    drop: list[RowKey] = []
-    outcomes: list[tuple[int, bytes]] = []
-    late: list[LateRow] = []
 
 
 class StoreTransaction:
@@ -246,22 +219,22 @@ class StoreTransaction:
             )
         self.shards[write.shard] = ShardState(state.space, record, spans, tail, state.rows, state.drops)
 
-    def project(self, change: Projection) -> None:
+    def project(self, shard: ShardKey, record: ReplicaRecord | None, change: Unfolded) -> None:
         if change.erased:
-            self._erase(change.shard)
-        if change.record is None:
+            self._erase(shard)
+        if record is None:
             return
-        state = self._state(change.shard) or self._create(change.shard)
-        copy = self._copy(change.shard)
+        state = self._state(shard) or self._create(shard)
+        copy = self._copy(shard)
         if change.install is not None and copy is not None:
             state = self._install(state, copy)
-        state = self._change_rows(state, change.puts, change.deletes, change.drop)
+        state = self._change_rows(state, change.puts, change.lasting_deletes(), list(change.drops.items()))
         state = self._put_late(state, change.late)
         self._insert_outcomes(state.space, change.outcomes)
-        log_start = change.record.log_start.seq
+        log_start = record.log_start.seq
         if log_start > state.record.log_start.seq:
             self._connection.execute("DELETE FROM outcomes WHERE space = ? AND seq <= ?", (state.space, log_start))
-        self.shards[change.shard] = replace(state, record=change.record)
+        self.shards[shard] = replace(state, record=record)
 
     def identify(self, identity: StoreIdentity) -> None:
         self.meta = replace(self.meta, **msgspec.structs.asdict(identity))
@@ -358,7 +331,7 @@ class StoreTransaction:
 
     def _close(self, space: int, tail: Span) -> None:
         self._spans_closed += 1
-        self._spans += (space, tail.first_seq, seal_span(space, tail.first_seq, tail.stored()))
+        self._spans += (space, tail.first_seq, seal_span(space, tail))
 
     def _trim(self, space: int, start_seq: int, spans: list[Span], tail: Span | None) -> tuple[list[Span], Span | None]:
         trimmed = 0
@@ -612,22 +585,21 @@ class StoreTransaction:
     def reclaim_space(self) -> None:
         """Erases some of the leftovers. There must be some."""
         if self._leftovers.spans:
-            space, span = self._leftovers.take(self._leftovers.spans)
-            self._erase_span(space, span.first_seq, span.ids)
+            self._erase_span(*self._leftovers.take(self._leftovers.spans))
         elif self._leftovers.dropping:
             self._drop_some(self._leftovers.dropping[0])
         elif self._erase_some(self._leftovers.spaces[0]):
             space = self._leftovers.take(self._leftovers.spaces)
             self._connection.execute("DELETE FROM garbage WHERE space = ?", (space,))
 
-    def _erase_span(self, space: int, first_seq: int, ids: Iterable[int]) -> None:
-        ids = list(ids)
+    def _erase_span(self, space: int, span: Span) -> None:
+        ids = list(span.ids)
         if ids[-1] - ids[0] + 1 == len(ids):
             self._connection.execute("DELETE FROM log WHERE id BETWEEN ? AND ?", (ids[0], ids[-1]))
         else:
             placeholders = ",".join("?" * len(ids))
             self._connection.execute(f"DELETE FROM log WHERE id IN ({placeholders})", ids)
-        self._connection.execute("DELETE FROM spans WHERE space = ? AND first_seq = ?", (space, first_seq))
+        self._connection.execute("DELETE FROM spans WHERE space = ? AND first_seq = ?", (space, span.first_seq))
 
     def _erase_some(self, space: int) -> bool:
         """Erases some rows of a garbage space. Returns whether it is empty now."""
@@ -635,7 +607,7 @@ class StoreTransaction:
         found = connection.execute("SELECT first_seq, body FROM spans WHERE space = ? LIMIT 1", (space,)).fetchone()
         if found is not None:
             first_seq, body = found
-            self._erase_span(space, first_seq, unseal_span(space, first_seq, body).ids)
+            self._erase_span(space, unseal_span(space, first_seq, body))
             connection.execute("DELETE FROM outcomes WHERE space = ? AND seq <= ?", (space, first_seq))
             return False
         end = _end_of_step(

@@ -47,8 +47,7 @@ class LogPart(bytes):
 
     def unpacked(self) -> tuple[Place, int, int]:
         """Place, bytes and crc32 of the value."""
-        found: tuple[Place, int, int] = _PART.unpack(self)
-        return found
+        return _PART.unpack(self)
 
     @property
     def segment(self) -> int:

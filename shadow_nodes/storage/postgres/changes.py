@@ -8,16 +8,14 @@ Invariant: a transaction that fails leaves the catalog as it was, so the same wr
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
 from shadow_nodes.core.store_interface import LateRow, ReplicaRecord, Row, RowChanges, ShardWrite, StoreIdentity
-from shadow_nodes.storage.chunks import made_in_chunks
+from shadow_nodes.storage.chunks import by_kind, keys_by_kind, made_in_chunks
 from shadow_nodes.storage.postgres import jobs
 from shadow_nodes.storage.postgres.connection import Statement, Step
 from shadow_nodes.storage.postgres.tables import (
@@ -35,12 +33,9 @@ from shadow_nodes.storage.postgres.tables import (
     table_of,
     value_crc,
 )
-from shadow_nodes.storage.transitions import after_write, check_erase
+from shadow_nodes.storage.transitions import after_write, apply_changes, check_erase
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Position
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 PUT_SHARD = "INSERT INTO shadowq.shards VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET space = $2, record = $3"
 PUT_TOTALS = "UPDATE shadowq.store SET next_space = $1, shards_sum = shards_sum + $2, size_bytes = size_bytes + $3"
@@ -105,10 +100,10 @@ class Changes:
     def committed(self) -> None:
         catalog = self._catalog
         catalog.identity, catalog.next_space = self._identity, self._next_space
-        _update(catalog.shards, self._shards)
-        _update(catalog.crcs, self._crcs)
-        _update(catalog.staged, self._staged)
-        _update(catalog.garbage, self._garbage)
+        apply_changes(catalog.shards, self._shards)
+        apply_changes(catalog.crcs, self._crcs)
+        apply_changes(catalog.staged, self._staged)
+        apply_changes(catalog.garbage, self._garbage)
 
     def add(self, sql: str, *values: object) -> None:
         self._statements.append((sql, values))
@@ -177,18 +172,12 @@ class Changes:
             self._drop(shard, int(kind), below)
         self._put(shard, changes.ready_puts)
         self._put_late(shard, changes.late)
-        by_kind: dict[int, list[int]] = defaultdict(list)
-        for kind, key in changes.deletes:
-            by_kind[int(kind)].append(key)
-        for kind, keys in by_kind.items():
-            self._delete_keys(shard, kind, keys)
+        for kind, keys in keys_by_kind(changes.deletes).items():
+            self._delete_keys(shard, int(kind), keys)
 
     def _put(self, shard: Shard, rows: list[Row]) -> None:
         """Deletes and inserts. PostgreSQL does the same for an update, and this way the counts stay exact."""
-        by_kind: dict[int, dict[int, bytes]] = defaultdict(dict)
-        for kind, key, value in rows:
-            by_kind[int(kind)][key] = value
-        for kind, values in by_kind.items():
+        for kind, values in by_kind((int(kind), key, value) for kind, key, value in rows).items():
             self._make_way(shard, kind, list(values))
             self._insert(shard, kind, values)
             self._statements += jobs.describe(shard.space, kind, values)
@@ -282,14 +271,6 @@ def _late_insertions(space: int, kind: int, rows: list[LateRow]) -> Iterator[Sta
 
 def _stored_bytes(values: dict[int, bytes]) -> int:
     return sum(map(len, values.values())) + len(values) * ROW_OVERHEAD_BYTES
-
-
-def _update(items: dict[K, V], changes: dict[K, V | None]) -> None:
-    for key, value in changes.items():
-        if value is None:
-            items.pop(key, None)
-        else:
-            items[key] = value
 
 
 def _position_at(epochs: list[Position], seq: int) -> Position:

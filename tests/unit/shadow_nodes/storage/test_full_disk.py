@@ -16,11 +16,11 @@ from shadow_nodes.core.store_interface import Checkpoint, LateRow, LogEntry, Row
 from shadow_nodes.storage.data_directory import DATABASE, LOCK, MARK, WAL
 from shadow_nodes.storage.database.sqlite import CHECKPOINT_FRAMES, SqliteStore
 from shadow_nodes.storage.database.tables import PAGE_BYTES
-from shadow_nodes.storage.database.transaction import Projection
 from shadow_nodes.storage.database.wal_scan import FRAME_HEADER_BYTES, HEADER_BYTES
 from shadow_nodes.storage.log import segments
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import allow_new_format, open_or_replace
+from shadow_nodes.storage.write_buffer import Projection
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, Position, Token
