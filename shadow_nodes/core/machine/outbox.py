@@ -24,7 +24,7 @@ import msgspec
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.backlog.stored_content import StoredContent, size_of, stored, whole
-from shadow_nodes.core.machine.checkpoints.rows import Kind, NoRows, RowReader, encode
+from shadow_nodes.core.machine.checkpoints.rows import Kind, NoRows, RowReader, decode_row, encode
 from shadow_nodes.core.store_interface import LateRow, RowChanges
 from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Content, OutboxMessage
@@ -197,20 +197,13 @@ def _row_value(message: OutboxMessage) -> bytes:
 
 
 def _read_content(rows: RowReader, number: int) -> Content:
-    return _content_in(rows.read(Kind.OUTBOX, number), number)
-
-
-def _content_in(row: bytes, number: int) -> Content:
-    try:
-        return _decode_message(row).content
-    except msgspec.MsgspecError as error:
-        raise UnreadableError(f"row ({Kind.OUTBOX}, {number}) cannot be decoded: {error}") from error
+    return decode_row(_decode_message, Kind.OUTBOX, number, rows.read(Kind.OUTBOX, number)).content
 
 
 def _read_moving(read_former: Callable[[], Content], rows: RowReader, number: int) -> Content:
     """One transaction deletes the former row and writes the new one. So if the first is gone, the second is there."""
     if row := rows.read_ahead(Kind.OUTBOX, [number]).get(number):  # only this way is a missing row cheap
-        return _content_in(row, number)
+        return decode_row(_decode_message, Kind.OUTBOX, number, row).content
     try:
         return read_former()
     except UnreadableError:

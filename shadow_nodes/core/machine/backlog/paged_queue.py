@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import msgspec
-
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.checkpoints.rows import (
     Kind,
     Page,
     RowReader,
     decode_page,
+    decode_row,
     encode,
     message_from,
     message_row,
@@ -108,10 +107,7 @@ class PagedQueue:
 
     def _read(self, number: int) -> Page:
         """Raises CorruptError, UnreadableError, OSError."""
-        try:
-            page = decode_page(self._rows.read(self._kind, number))
-        except msgspec.MsgspecError as error:
-            raise UnreadableError(f"row ({self._kind}, {number}) cannot be decoded: {error}") from error
+        page = decode_row(decode_page, self._kind, number, self._rows.read(self._kind, number))
         expected = min(PAGE_MESSAGES, self.next - number * PAGE_MESSAGES)
         if len(page) != expected:
             raise UnreadableError(f"row ({self._kind}, {number}) has {len(page)} messages instead of {expected}")

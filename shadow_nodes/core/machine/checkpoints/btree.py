@@ -16,9 +16,8 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from shadow_nodes.core.machine.checkpoints.rows import Kind, RowReader, encode
+from shadow_nodes.core.machine.checkpoints.rows import Kind, RowReader, decode_row, encode
 from shadow_nodes.core.store_interface import RowChanges
-from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import KIB
 
 PAGE_ITEMS_MAX = 64
@@ -78,10 +77,7 @@ class Pages:
         data = self._rows.read(kind, number)
         if len(data) > PAGE_MEMORY_BYTES:
             self._large.add(number)
-        try:
-            page = self.cached[number] = decode(data)
-        except msgspec.MsgspecError as error:
-            raise UnreadableError(f"row ({kind}, {number}) cannot be decoded: {error}") from error
+        page = self.cached[number] = decode_row(decode, kind, number, data)
         return page
 
     def add(self, kind: int, keys: list[Any], values: list[Any], children: list[int]) -> int:

@@ -76,9 +76,10 @@ def take_changes(state: State) -> RowChanges:
     state.tail.take_changes(changes)
     if state.has_index:
         state.index.pages.take_changes(changes)
-    _take_turns(state, changes)
+    state.turns.take_changes(changes)
     _take_outbox(state, changes)
-    _take_dedup_windows(state, changes)
+    state.duplicates.take_changes(changes, Kind.DUPLICATE, state.table.next_key)
+    state.attempts.take_changes(changes, Kind.ATTEMPT, state.next_attempt)
     _take_retries(state, changes)
     return changes
 
@@ -134,12 +135,6 @@ def _take_messages(state: State, changes: RowChanges) -> None:
     table.checkpointed()
 
 
-def _take_turns(state: State, changes: RowChanges) -> None:
-    written, deleted = state.turns.checkpoint()
-    changes.puts.extend([(Kind.TURN, place, encode(group_id)) for place, group_id in written])
-    changes.deletes.extend([(Kind.TURN, place) for place in deleted])
-
-
 def _take_outbox(state: State, changes: RowChanges) -> None:
     state.outbox.take_changes(changes)
     accepted = state.accepted
@@ -156,25 +151,11 @@ def _take_outbox(state: State, changes: RowChanges) -> None:
     accepted.deleted.clear()
 
 
-def _take_dedup_windows(state: State, changes: RowChanges) -> None:
-    duplicates, first_key = state.duplicates.checkpoint(state.table.next_key)
-    attempts, first_attempt = state.attempts.checkpoint(state.next_attempt)
-    changes.puts.extend([(Kind.DUPLICATE, one.number, encode(one)) for one in duplicates])
-    changes.puts.extend([(Kind.ATTEMPT, one.number, encode(one)) for one in attempts])
-    if first_key:
-        changes.drop.append((Kind.DUPLICATE, first_key))
-    if first_attempt:
-        changes.drop.append((Kind.ATTEMPT, first_attempt))
-
-
 def _take_retries(state: State, changes: RowChanges) -> None:
     state.call_log.take_changes(changes)
     for kind, table in (Kind.SEND_BAR, state.send_bars), (Kind.RECEIVE_BAR, state.receive_bars):
         if table.next_number > 1:
-            bars, first_bar = table.checkpoint(table.next_number)
-            changes.puts.extend([(kind, bar.number, encode(bar)) for bar in bars])
-            if first_bar:
-                changes.drop.append((kind, first_bar))
+            table.take_changes(changes, kind, table.next_number)
 
 
 def _take_sessions(state: State, changes: RowChanges) -> None:

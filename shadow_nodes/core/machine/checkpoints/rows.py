@@ -7,7 +7,8 @@ them. Random session ids are too large for that, so they are inside the rows.
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple, Protocol
+from collections.abc import Callable
+from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -36,6 +37,8 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.versions import NEWEST, OLDEST
+
+T = TypeVar("T")
 
 READ_AHEAD_BYTES_MAX = 256 * KIB
 
@@ -221,6 +224,13 @@ decode_message = msgspec.msgpack.Decoder(MessageRow).decode
 decode_page = msgspec.msgpack.Decoder(Page).decode
 decode_group_id = msgspec.msgpack.Decoder(str).decode
 decode_session = msgspec.msgpack.Decoder(SessionRow).decode
+
+
+def decode_row(decode: Callable[[bytes], T], kind: int, key: int, value: bytes) -> T:
+    try:
+        return decode(value)
+    except msgspec.MsgspecError as error:
+        raise UnreadableError(f"row ({kind}, {key}) cannot be decoded: {error}") from error
 
 
 def check_version(version: int) -> None:

@@ -107,10 +107,7 @@ def _return_to_source(state: State, message: Message) -> bool:
 def _redrive_tasks(state: State, command: Redrive) -> Redriven:
     """Goes through the tasks by key, once all messages are tasks. Limits and priorities do not matter here."""
     index = state.index
-    if state.plain_count:
-        adopted = min(state.budget, state.plain_count)
-        state.budget -= adopted
-        enqueue.adopt_oldest(state, adopted)
+    enqueue.adopt_within_budget(state, all_of_it=True)
     count, through = 0, command.after
     while count < command.max_messages and state.budget:
         key = index.tasks.after(through)

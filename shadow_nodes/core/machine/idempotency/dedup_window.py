@@ -12,6 +12,9 @@ from typing import Generic, TypeVar
 
 import msgspec
 
+from shadow_nodes.core.machine.checkpoints.rows import Kind, encode
+from shadow_nodes.core.store_interface import RowChanges
+
 
 class WindowRecord(msgspec.Struct, array_like=True, eq=False, gc=False):
     """``number`` rises from record to record; ``began_ms`` never falls."""
@@ -106,16 +109,14 @@ class DedupWindow(Generic[R]):
     def changed_rows(self) -> int:
         return len(self._changed)
 
-    def checkpoint(self, next_number: int) -> tuple[list[R], int]:
-        """The records to write, and the number below which rows can be deleted (0: no more than before)."""
-        changed = list(self._changed.values())
+    def take_changes(self, changes: RowChanges, kind: Kind, next_number: int) -> None:
+        changes.puts.extend([(kind, record.number, encode(record)) for record in self._changed.values()])
         self._changed.clear()
         first = self._records[0].number if self._records else next_number
         had_rows, self._may_have_rows = self._may_have_rows, bool(self._records)
-        if first == self._checkpoint_first or not had_rows:
-            return changed, 0
-        self._checkpoint_first = first
-        return changed, first
+        if had_rows and first != self._checkpoint_first:
+            self._checkpoint_first = first
+            changes.drop.append((kind, first))
 
     def load(self, record: R, now_ms: int) -> None:
         """Adds a record from the store; they come sorted by number. Ended records are ignored."""

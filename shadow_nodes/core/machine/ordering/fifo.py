@@ -121,13 +121,6 @@ class FifoOrder(Order):
                 return items[at]
             self.skip_group()
 
-    def mark_in_flight(self, message: Message) -> None:
-        self.in_flight += 1
-        self.timers.add(message)
-
-    def keep_visible(self, message: Message) -> None:
-        pass
-
     def drop_popped(self, message: Message) -> None:
         assert self._current is not None
         self._current.live -= 1
@@ -177,17 +170,13 @@ class FifoOrder(Order):
         if delivery.until_ms > now_ms:
             self.timers.add(message)
         else:
-            self._end_flight(message, now_ms)
+            self.in_flight -= 1
+            self._show(message, now_ms)
 
     def advance(self, now_ms: int) -> list[Message]:
         for message in self.timers.pop_due(now_ms):
-            if message.delivery.number:
-                self._end_flight(message, now_ms)
-                continue
-            self.delayed -= 1
-            group = self._groups[message.group_id]
-            if not group.open:
-                self._update(group, now_ms)
+            self._count_invisible(message.delivery, -1)
+            self._show(message, now_ms)
         return []
 
     def outbox_changed(self, group_id: str, now_ms: int) -> None:
@@ -241,9 +230,8 @@ class FifoOrder(Order):
             self._count_invisible(delivery, 1)
         return group
 
-    def _end_flight(self, message: Message, now_ms: int) -> None:
-        """A message in flight has become visible."""
-        self.in_flight -= 1
+    def _show(self, message: Message, now_ms: int) -> None:
+        """An invisible message has become visible."""
         group = self._groups[message.group_id]
         if not group.open:
             self._update(group, now_ms)

@@ -9,6 +9,8 @@ places of the last checkpoint, apart from the changes listed in ``new`` and ``de
 from __future__ import annotations
 
 from shadow_nodes.core.machine.backlog.message_table import MessageTable
+from shadow_nodes.core.machine.checkpoints.rows import Kind, encode
+from shadow_nodes.core.store_interface import RowChanges
 
 
 class Turns:
@@ -51,9 +53,8 @@ class Turns:
     def changed_rows(self) -> int:
         return len(self.new) + len(self.deleted)
 
-    def checkpoint(self) -> tuple[list[tuple[int, str]], list[int]]:
-        """(place, group id) of the rows to write, and the places whose rows are deleted."""
-        written, deleted = [(place, self.groups[place]) for place in sorted(self.new)], self.deleted
+    def take_changes(self, changes: RowChanges) -> None:
+        changes.puts.extend([(Kind.TURN, place, encode(self.groups[place])) for place in sorted(self.new)])
+        changes.deletes.extend([(Kind.TURN, place) for place in self.deleted])
         self.new = set()
         self.deleted = []
-        return written, deleted

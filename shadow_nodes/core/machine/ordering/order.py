@@ -49,23 +49,20 @@ class Order:
 
     def mark_in_flight(self, message: Message) -> None:
         """A popped message has been delivered. Its delivery says until when it is in flight."""
-        raise NotImplementedError
+        self.in_flight += 1
+        self.timers.add(message)
 
     def keep_visible(self, message: Message) -> None:
         """A popped message stays visible. It is not popped again before ``finish``."""
-        raise NotImplementedError
 
     def drop_popped(self, message: Message) -> None:
         """A popped message has been deleted."""
-        raise NotImplementedError
 
     def skip_group(self) -> None:
         """Until ``finish``, ``pop`` returns no more messages of the last popped message's group."""
-        raise NotImplementedError
 
     def end_turns(self) -> None:
         """FIFO: a receive has popped messages. Their groups come after all others from now on."""
-        raise NotImplementedError
 
     def finish(self, now_ms: int) -> None:
         """Ends a series of pops."""
@@ -91,7 +88,6 @@ class Order:
 
     def outbox_changed(self, group_id: str, now_ms: int) -> None:
         """The group's first message came into the outbox, or its last one there was delivered."""
-        raise NotImplementedError
 
     def may_return_to_source(self, message: Message, now_ms: int) -> bool:
         """Whether a dead letter can be sent back to its source queue without overtaking another one."""

@@ -83,21 +83,8 @@ class StandardOrder(Order):
             return
         heappush(self._returned, message.key)
 
-    def mark_in_flight(self, message: Message) -> None:
-        self.in_flight += 1
-        self.timers.add(message)
-
     def keep_visible(self, message: Message) -> None:
         self._popped_visible.append(message.key)
-
-    def drop_popped(self, message: Message) -> None:
-        pass
-
-    def skip_group(self) -> None:
-        pass
-
-    def end_turns(self) -> None:
-        pass
 
     def finish(self, now_ms: int) -> None:
         if self._popped_visible:
@@ -146,9 +133,6 @@ class StandardOrder(Order):
             else:
                 were_delayed.append(message)
         return were_delayed
-
-    def outbox_changed(self, group_id: str, now_ms: int) -> None:
-        pass
 
     def may_return_to_source(self, message: Message, now_ms: int) -> bool:
         return message.delivery.until_ms <= now_ms

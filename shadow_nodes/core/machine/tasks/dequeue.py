@@ -60,7 +60,7 @@ def _offered(state: State) -> Iterator[tuple[Task, Group]]:
     fifo = state.settings.fifo
     while True:
         if state.plain_count and not fifo:
-            enqueue.adopt_visible(state, 1)
+            enqueue.adopt_visible(state)
         group = priority_lanes.next_group(state)
         if group is None:
             return

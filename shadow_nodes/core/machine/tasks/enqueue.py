@@ -75,9 +75,9 @@ def adopt_oldest(state: State, count: int) -> None:
         adopt(state, oldest)
 
 
-def adopt_within_budget(state: State) -> None:
-    """Leaves half of the entry's budget to the command that needs the tasks."""
-    count = min(state.budget // 2, state.plain_count)
+def adopt_within_budget(state: State, *, all_of_it: bool = False) -> None:
+    """By default, it leaves half of the entry's budget to the command that needs the tasks."""
+    count = min(state.budget if all_of_it else state.budget // 2, state.plain_count)
     state.budget -= count
     adopt_oldest(state, count)
 
@@ -100,12 +100,9 @@ def hides_flights(state: State) -> bool:
     return state.order.in_flight > 0 and state.settings.rules.group_limits.in_flight > 0
 
 
-def adopt_visible(state: State, count: int) -> None:
-    """A standard queue adopts the messages that a receive would get if there were no tasks."""
-    for _ in range(count):
-        message = state.order.pop(state.now_ms) or window.pop_from_tail(state)
-        if message is None:
-            return
+def adopt_visible(state: State) -> None:
+    """A standard queue adopts the message that a receive would get if there were no tasks."""
+    if message := state.order.pop(state.now_ms) or window.pop_from_tail(state):
         _make_task(state, message, [])
         state.table.leave(message)
 

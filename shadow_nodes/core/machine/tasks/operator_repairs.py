@@ -25,9 +25,7 @@ def repair(state: State, command: Repair) -> Items | Refused:
     if state.version < versions.TASKS:
         return Refused(Refusal.NOT_UPGRADED)
     state.enter_task_mode()
-    adopted = min(state.budget, state.plain_count)
-    state.budget -= adopted
-    enqueue.adopt_oldest(state, adopted)
+    enqueue.adopt_within_budget(state, all_of_it=True)
     if state.plain_count:
         return Refused(Refusal.ADOPTING)
     if command.act is Act.MOVE and len(state.outbox.messages) >= OUTBOX_FULL_MESSAGES:
