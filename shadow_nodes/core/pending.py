@@ -5,6 +5,8 @@ Invariant: what reports a write is sent only after that write (``after_write``, 
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from shadow_nodes.core.replica import Replica
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import KIB, RESULTS_BYTES_MAX
@@ -21,38 +23,25 @@ LinkId = int
 Outgoing = tuple[LinkId, ToManager]
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Pending:
-    __slots__ = (
-        "after_write",
-        "appended",
-        "dirty",
-        "erased",
-        "needs_write",
-        "outbox_room_bytes",
-        "results_room_bytes",
-        "sends",
-        "touched",
-        "unwritten_bytes",
-    )
-
-    def __init__(self) -> None:
-        self.sends: list[Outgoing] = []
-        """Messages that may be sent at once."""
-        self.results_room_bytes = TURN_RESULTS_BYTES_MAX
-        """For further results in this turn's messages. Owners ask again for those that found none."""
-        self.outbox_room_bytes = TURN_OUTBOX_BYTES_MAX
-        self.after_write: list[Outgoing] = []
-        self.appended: dict[tuple[LinkId, ShardKey], Appended] = {}
-        """The last one of each link and shard is enough."""
-        self.dirty: dict[ShardKey, Replica] = {}
-        """Replicas with something to write."""
-        self.touched: dict[ShardKey, Replica] = {}
-        """Replicas that may have changed in any way: see replica_stats.py."""
-        self.unwritten_bytes = 0
-        """Entries that have come since the last batch was taken."""
-        self.erased: list[ShardKey] = []
-        self.needs_write = False
-        """Even if nothing has changed: the write proves that no other process has taken over the store."""
+    sends: list[Outgoing] = field(default_factory=list)
+    """Messages that may be sent at once."""
+    results_room_bytes: int = TURN_RESULTS_BYTES_MAX
+    """For further results in this turn's messages. Owners ask again for those that found none."""
+    outbox_room_bytes: int = TURN_OUTBOX_BYTES_MAX
+    after_write: list[Outgoing] = field(default_factory=list)
+    appended: dict[tuple[LinkId, ShardKey], Appended] = field(default_factory=dict)
+    """The last one of each link and shard is enough."""
+    dirty: dict[ShardKey, Replica] = field(default_factory=dict)
+    """Replicas with something to write."""
+    touched: dict[ShardKey, Replica] = field(default_factory=dict)
+    """Replicas that may have changed in any way: see replica_stats.py."""
+    unwritten_bytes: int = 0
+    """Entries that have come since the last batch was taken."""
+    erased: list[ShardKey] = field(default_factory=list)
+    needs_write: bool = False
+    """Even if nothing has changed: the write proves that no other process has taken over the store."""
 
     def changed(self, replica: Replica) -> None:
         self.touched[replica.shard] = replica

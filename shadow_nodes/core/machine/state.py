@@ -9,6 +9,7 @@ in ``index`` instead: see ``tasks/``.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec.structs import replace
@@ -40,6 +41,8 @@ from shadowq.protocol.commands import (
     Content,
     Exported,
     OutboxMessage,
+    QueueRecord,
+    ReplicaSet,
     Settings,
     Statuses,
 )
@@ -61,93 +64,63 @@ NUMBERS_PER_MS = 1 << 10
 """More keys or outbox numbers than a queue can use in a millisecond, on average."""
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class State:
     """``budget``: how many more messages the current entry may expire or move to the outbox."""
 
-    __slots__ = (
-        "_rows",
-        "accepted",
-        "attempts",
-        "budget",
-        "call_log",
-        "dead_lettered",
-        "duplicates",
-        "has_index",
-        "idle_since_ms",
-        "index",
-        "late_deletes",
-        "looks",
-        "moved_bytes",
-        "next_attempt",
-        "now_ms",
-        "order",
-        "outbox",
-        "queue",
-        "receive_bars",
-        "replica_set",
-        "schedules",
-        "scopes_mixed_until_ms",
-        "sealed",
-        "send_bars",
-        "sessions",
-        "settings",
-        "skipped_runs",
-        "table",
-        "tail",
-        "task_mode",
-        "ticked_ms",
-        "turns",
-        "unix_offset_ms",
-        "version",
-        "wants_results",
-    )
-
-    index: TaskIndex
+    _rows: RowReader
+    task_mode: bool = False
+    has_index: bool = False
+    schedules: dict[str, int] = field(default_factory=dict)
+    """The Unix time through which each schedule has run."""
+    skipped_runs: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """(after, through) of the longest time that each schedule has skipped. Clocks may have been far ahead."""
+    version: int = versions.OLDEST
+    now_ms: int = 0
+    unix_offset_ms: int = 0
+    """Unix time is ``now_ms`` plus this. All other times here are the shard's; only clients are told Unix time."""
+    settings: Settings = field(default_factory=Settings)
+    sealed: bool = False
+    replica_set: ReplicaSet = NO_REPLICA_SET
+    queue: QueueRecord = NO_QUEUE_RECORD
+    ticked_ms: int = 0
+    late_deletes: LateDeletes = field(default_factory=LateDeletes)
+    budget: int = 0
+    moved_bytes: int = 0
+    """What the current entry has moved to the outbox."""
+    wants_results: bool = True
+    """Whether the results of the current entry leave this node. It changes only which contents are in memory."""
+    looks: int = 0
+    """At how many messages the current entry has looked, in order to evict some."""
+    dead_lettered: dict[int, int] = field(default_factory=dict)
+    """For each receive of the current entry that made dead letters, by ``id``: the outbox number of the last."""
+    sessions: Sessions = field(default_factory=Sessions)
+    accepted: Accepted = field(default_factory=Accepted)
+    duplicates: DedupWindow[Duplicate] = field(default_factory=lambda: DedupWindow(DEDUPLICATION_WINDOW_MS))
+    scopes_mixed_until_ms: int = 0
+    """Before this time, ``duplicates`` may have ids of both scopes. Only the speed of sends depends on it."""
+    attempts: DedupWindow[Attempt] = field(default_factory=lambda: DedupWindow(RECEIVE_ATTEMPT_WINDOW_MS))
+    next_attempt: int = 1
+    send_bars: AttemptFenceTable = field(default_factory=AttemptFenceTable)
+    receive_bars: AttemptFenceTable = field(default_factory=AttemptFenceTable)
+    idle_since_ms: dict[int, int] = field(default_factory=dict)
+    """In a home shard: when each other shard, by its number, last became idle."""
+    table: MessageTable = field(init=False)
+    tail: Tail = field(init=False)
+    outbox: Outbox = field(init=False)
+    call_log: CallLog = field(init=False)
+    turns: Turns = field(init=False)
+    order: Order = field(init=False)
+    index: TaskIndex = field(init=False)
     """Only a queue that ``has_index`` has this attribute: one that is in task mode, or ever was."""
 
-    def __init__(self, rows: RowReader) -> None:
-        self._rows = rows
-        self.task_mode = self.has_index = False
-        self.schedules: dict[str, int] = {}
-        """The Unix time through which each schedule has run."""
-        self.skipped_runs: dict[str, tuple[int, int]] = {}
-        """(after, through) of the longest time that each schedule has skipped. Clocks may have been far ahead."""
-        self.version = versions.OLDEST
-        self.now_ms = 0
-        self.unix_offset_ms = 0
-        """Unix time is ``now_ms`` plus this. All other times here are the shard's; only clients are told Unix time."""
-        self.settings = Settings()
-        self.sealed = False
-        self.replica_set = NO_REPLICA_SET
-        self.queue = NO_QUEUE_RECORD
-        self.ticked_ms = 0
-        self.late_deletes = LateDeletes()
-        self.budget = 0
-        self.moved_bytes = 0
-        """What the current entry has moved to the outbox."""
-        self.wants_results = True
-        """Whether the results of the current entry leave this node. It changes only which contents are in memory."""
-        self.looks = 0
-        """At how many messages the current entry has looked, in order to evict some."""
-        self.dead_lettered: dict[int, int] = {}
-        """For each receive of the current entry that made dead letters, by ``id``: the outbox number of the last."""
-        self.table = MessageTable(rows)
-        self.tail = Tail(rows, TailRow())
-        self.sessions = Sessions()
-        self.outbox = Outbox(rows=rows)
-        self.accepted = Accepted()
-        self.duplicates: DedupWindow[Duplicate] = DedupWindow(DEDUPLICATION_WINDOW_MS)
-        self.scopes_mixed_until_ms = 0
-        """Before this time, ``duplicates`` may have ids of both scopes. Only the speed of sends depends on it."""
-        self.attempts: DedupWindow[Attempt] = DedupWindow(RECEIVE_ATTEMPT_WINDOW_MS)
-        self.next_attempt = 1
-        self.call_log = CallLog(rows)
-        self.send_bars = AttemptFenceTable()
-        self.receive_bars = AttemptFenceTable()
-        self.idle_since_ms: dict[int, int] = {}
-        """In a home shard: when each other shard, by its number, last became idle."""
+    def __post_init__(self) -> None:
+        self.table = MessageTable(self._rows)
+        self.tail = Tail(self._rows, TailRow())
+        self.outbox = Outbox(rows=self._rows)
+        self.call_log = CallLog(self._rows)
         self.turns = Turns(self.table)
-        self.order: Order = self.new_order()
+        self.order = self.new_order()
 
     def new_order(self) -> Order:
         if self.settings.fifo:

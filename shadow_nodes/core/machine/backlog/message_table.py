@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from itertools import pairwise
 from operator import attrgetter
@@ -42,77 +43,50 @@ STALE_MAX = 1_000
 decode_content = msgspec.msgpack.Decoder(Content).decode
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class MessageTable:
-    __slots__ = (
-        "_accepted",
-        "_entries",
-        "_garbage",
-        "_keys",
-        "_new",
-        "_purged",
-        "_read_ahead_below",
-        "_resident",
-        "_rows",
-        "_senders",
-        "_writing",
-        "changed",
-        "checkpoint_key",
-        "contents_bytes",
-        "counts_bytes",
-        "dead_letters",
-        "dead_letters_count",
-        "deleted",
-        "held_bytes",
-        "messages",
-        "next_key",
-        "purged_below",
-        "purged_checkpoint",
-        "without_row",
-    )
-
-    def __init__(self, rows: RowReader) -> None:
-        self._rows = rows
-        self.messages: dict[int, Message] = {}
-        """The window, in no particular order."""
-        self.next_key = 1
-        self.purged_below = 1
-        """Messages with a smaller key were deleted by a purge."""
-        self.purged_checkpoint = 1
-        """``purged_below`` as of the last checkpoint."""
-        self._purged = 0
-        """How many messages purges have deleted since the last checkpoint."""
-        self.contents_bytes = 0
-        """Of the contents in ``_new``, and of those that older messages of the window hold."""
-        self.held_bytes = 0
-        """The sum of ``size_bytes`` over all messages: in the window, in the tail, or tasks."""
-        self.counts_bytes = False
-        """Since version 2. A replica that release 0.1 has saved would not know the sizes of earlier messages."""
-        self._read_ahead_below = READ_AHEAD_BELOW_BYTES
-        self.checkpoint_key = 1
-        self._new: dict[int, Content] = {}
-        """The contents of the messages that came after the last checkpoint, sorted by key."""
-        self._writing: dict[int, Content] = {}
-        """Those of the checkpoint that is being written."""
-        self._entries: list[tuple[int, int]] = []
-        """(first key, seq) of the entries since the last checkpoint, except those that have added no message."""
-        self.changed: set[int] = set()
-        """Messages that have another delivery now, or have entered or left the window."""
-        self.deleted: list[int] = []
-        self.without_row: set[int] = set()
-        """Messages that were in the tail at the last checkpoint, and have entered the window since."""
-        self._accepted: list[int] = []
-        """Heap of (sent_ms, key) as one integer. Messages from other queues can be older than the messages before
-        them."""
-        self.dead_letters: list[int] = []
-        """Keys of messages that were dead-lettered from another queue, sorted; some are deleted."""
-        self.dead_letters_count = 0
-        """How many of them are not deleted."""
-        self._keys: list[int] = []
-        """Heap of the keys in the window, and of some that have left it."""
-        self._resident: list[int] = []
-        """Keys of messages whose contents are in the store and in memory; some are deleted or released."""
-        self._senders: dict[str, str] = {}
-        self._garbage: list[Any] = []
+    _rows: RowReader
+    messages: dict[int, Message] = field(default_factory=dict)
+    """The window, in no particular order."""
+    next_key: int = 1
+    purged_below: int = 1
+    """Messages with a smaller key were deleted by a purge."""
+    purged_checkpoint: int = 1
+    """``purged_below`` as of the last checkpoint."""
+    _purged: int = 0
+    """How many messages purges have deleted since the last checkpoint."""
+    contents_bytes: int = 0
+    """Of the contents in ``_new``, and of those that older messages of the window hold."""
+    held_bytes: int = 0
+    """The sum of ``size_bytes`` over all messages: in the window, in the tail, or tasks."""
+    counts_bytes: bool = False
+    """Since version 2. A replica that release 0.1 has saved would not know the sizes of earlier messages."""
+    _read_ahead_below: int = READ_AHEAD_BELOW_BYTES
+    checkpoint_key: int = 1
+    _new: dict[int, Content] = field(default_factory=dict)
+    """The contents of the messages that came after the last checkpoint, sorted by key."""
+    _writing: dict[int, Content] = field(default_factory=dict)
+    """Those of the checkpoint that is being written."""
+    _entries: list[tuple[int, int]] = field(default_factory=list)
+    """(first key, seq) of the entries since the last checkpoint, except those that have added no message."""
+    changed: set[int] = field(default_factory=set)
+    """Messages that have another delivery now, or have entered or left the window."""
+    deleted: list[int] = field(default_factory=list)
+    without_row: set[int] = field(default_factory=set)
+    """Messages that were in the tail at the last checkpoint, and have entered the window since."""
+    _accepted: list[int] = field(default_factory=list)
+    """Heap of (sent_ms, key) as one integer. Messages from other queues can be older than the messages before
+    them."""
+    dead_letters: list[int] = field(default_factory=list)
+    """Keys of messages that were dead-lettered from another queue, sorted; some are deleted."""
+    dead_letters_count: int = 0
+    """How many of them are not deleted."""
+    _keys: list[int] = field(default_factory=list)
+    """Heap of the keys in the window, and of some that have left it."""
+    _resident: list[int] = field(default_factory=list)
+    """Keys of messages whose contents are in the store and in memory; some are deleted or released."""
+    _senders: dict[str, str] = field(default_factory=dict)
+    _garbage: list[Any] = field(default_factory=list)
 
     # --- adding and deleting
 
