@@ -19,7 +19,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.node import NodeBatch, NodeCore
@@ -32,6 +32,8 @@ from shadowq.protocol.errors import NoRoomError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import FormerStore, Hello, ToManager, ToNode
 from shadowq.runtime.clock import Clock
+
+T = TypeVar("T")
 
 INLINE_WRITE_SECONDS_MAX = 0.008
 """Writes run on the event loop while their smoothed duration is below this, which saves two thread switches. Slower
@@ -125,7 +127,7 @@ class NodeDriver:
         self._reclaim_is_due = False
         self._reclaim_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
-        self._stopped = False
+        self.stopped = False
         self._tick_timer = self._loop.call_later(HEARTBEAT_INTERVAL_MS / 1000, self._tick)
 
     # --- input -----------------------------------------------------------------------------------------------------
@@ -152,17 +154,17 @@ class NodeDriver:
     def now(self) -> Now:
         return self._clock.now()
 
-    def guard(self, function: Callable[..., object], *args: object) -> None:
-        """Calls the core or the store. Every error is fatal."""
-        if not self._stopped:
-            try:
-                function(*args)
-            except Exception as error:
-                self.fail(error)
+    def guard(self, function: Callable[..., T], *args: object) -> T | None:
+        """Calls the core or the store. Every error is fatal. None if the driver has ``stopped``."""
+        try:
+            return None if self.stopped else function(*args)
+        except Exception as error:
+            self.fail(error)
+            return None
 
     def guard_input(self, function: Callable[..., object], *args: object) -> None:
         """As ``guard``, for input of a peer. A ProtocolError is the peer's fault, so it is raised instead."""
-        if not self._stopped:
+        if not self.stopped:
             try:
                 function(*args)
             except ProtocolError:
@@ -172,8 +174,8 @@ class NodeDriver:
 
     def fail(self, error: BaseException) -> None:
         """The store or the state in memory may be wrong: nothing is sent any more."""
-        if not self._stopped:
-            self._stopped = True
+        if not self.stopped:
+            self.stopped = True
             self._tick_timer.cancel()
             self._on_fatal(error)
 
@@ -192,7 +194,7 @@ class NodeDriver:
 
     def _turn(self) -> None:
         self._turn_scheduled = False
-        if self._stopped:
+        if self.stopped:
             return
         sends = self.core.take_sends()
         if sends:
@@ -217,7 +219,9 @@ class NodeDriver:
             if due and self.core.store.has_space_to_reclaim:
                 self._reclaim_space()
             return
-        self._write_is_long = bool(self.snapshots_copying) or self._is_long(batch.writes)
+        self._write_is_long = (
+            bool(self.snapshots_copying) or _is_large(batch.writes) or self.core.store.next_write_is_long
+        )
         if self._write_is_long or not self.write_scheduler.inline:
             done = self._begin_write(self._timed_write, batch)
             done.add_done_callback(lambda done: self._written_in_thread(batch, done))
@@ -228,10 +232,6 @@ class NodeDriver:
                 self._no_room(batch)
             else:
                 self._written(batch, seconds, inline=True)
-
-    def _is_long(self, writes: list[ShardWrite]) -> bool:
-        """Whether the loop should not wait for this write."""
-        return _is_large(writes) or self.core.store.next_write_is_long
 
     def _begin_write(self, write: Callable[..., Any], *args: object) -> asyncio.Future[Any]:
         """Writes in the writer's thread."""
@@ -283,11 +283,11 @@ class NodeDriver:
     def _written_in_thread(self, batch: NodeBatch, done: asyncio.Future[float]) -> None:
         self._write_in_progress = None
         error = done.exception()
-        if isinstance(error, NoRoomError) and not self._stopped:
+        if isinstance(error, NoRoomError) and not self.stopped:
             self._no_room(batch)
         elif error is not None:
             self.fail(error)
-        elif not self._stopped:
+        elif not self.stopped:
             self.guard(lambda: self._written(batch, done.result(), inline=False))
             self._turn()
 
@@ -314,7 +314,7 @@ class NodeDriver:
 
     def _snapshot_read(self, reading: SnapshotLoad, done: asyncio.Future[Machine]) -> None:
         error = None if done.cancelled() else done.exception()
-        if self._stopped or not self.core.copies.awaited(reading):
+        if self.stopped or not self.core.copies.awaited(reading):
             return
         if error is not None:
             self.fail(error)
@@ -361,15 +361,14 @@ class NodeDriver:
 
     async def stop(self) -> None:
         """Drops unwritten input and waits for the present write. The caller closes the store."""
-        self._stopped = True
+        self.stopped = True
         self._tick_timer.cancel()
         if self._retry_timer is not None:
             self._retry_timer.cancel()
         for writer in list(self._links.values()):
             writer.abort("this node is stopping")
         self._reader.shutdown(wait=False, cancel_futures=True)  # closing the store interrupts a running read
-        if self._write_in_progress is not None:
-            await asyncio.wait([self._write_in_progress])
+        await self.write_finished()
         self._writer.end()
 
 

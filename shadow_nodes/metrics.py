@@ -105,9 +105,7 @@ class NodeMetrics(Collector):
         for name, (help_text, count) in self._counters.items():
             yield CounterMetricFamily(name, help_text, count())
         for name, (help_text, read) in self._gauges.items():
-            gauge = GaugeMetricFamily(name, help_text)
-            gauge.add_metric([], read())
-            yield gauge
+            yield GaugeMetricFamily(name, help_text, read())
         if self.database is not None and (server := self.database.database_server):
             help_text = "Nodes with the same label have their stores on the same database server"
             yield InfoMetricFamily("shadowq_node_database", help_text, {"server": server})

@@ -13,6 +13,7 @@ import secrets
 import ssl
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from functools import partial
 
 import msgspec
@@ -118,43 +119,31 @@ class NodeServer:
             ),
             store,
         )
-        self._driver: NodeDriver | None = None
+        self._running = AsyncExitStack()
+        """What ``stop`` ends before the listeners and the store, last first."""
         self._listener: BoundedRunner | None = None
-        self._catch_up: CatchUp | None = None
         self._link_ids = itertools.count(1)
         self._meter = LoadMeter(self._disk_space)
         self._rows_saved_s = 0.0
         self._may_change_format = False
         self._unmeasured_bytes = 0
         self._load_timer: asyncio.TimerHandle | None = None
-        self._health: NodeHealth | None = None
         self._health_listener: HealthListener | None = None
         self._process_id = secrets.randbits(SESSION_BITS)
-        self._resolver: Resolver | None = None
-        self._join_task: asyncio.Task[None] | None = None
-        self._watch_task: asyncio.Task[None] | None = None
         self.joining: Joining | None = None
         self.port = 0
         self.health_port = 0
 
-    @property
-    def driver(self) -> NodeDriver:
-        assert self._driver is not None, "not started"
-        return self._driver
-
-    @property
-    def health(self) -> NodeHealth:
-        assert self._health is not None, "not started"
-        return self._health
-
     async def start(self) -> None:
         """Begins to listen. Raises OSError if the address cannot be used, ConfigError for the one of health-listen."""
+        self.driver = self._make_driver()
+        self._running.push_async_callback(self.driver.stop)
         self._resolver = Resolver(tuple(map(str, self.settings.dns_server)))
-        self._driver = self._make_driver()
-        self._health = NodeHealth(self._driver)
+        self._running.push_async_callback(self._resolver.close)
+        self.health = NodeHealth(self.driver)
         copy_room = CopyRoom(self._writable_space)
         self._catch_up = CatchUp(
-            self._driver,
+            self.driver,
             self.metrics,
             copy_room,
             secret=self._secret,
@@ -162,6 +151,8 @@ class NodeServer:
             resolver=self._resolver,
             rate_limit=RateLimit(self.settings.copy_bytes_per_second),
         )
+        self._running.push_async_callback(self._catch_up.close)
+        self._running.callback(self._stop_measuring)
         self._set_gauges()
         self._measure()
         app = web.Application(middlewares=[self._authorize])
@@ -171,37 +162,25 @@ class NodeServer:
         app.router.add_get("/metrics", self._metrics_page)
         app.router.add_get("/inspect", self._inspect)
         app.router.add_get(IDENTITY_PATH, self._identity_page)
-        ReplicaRoutes(self._driver).add_to(app)
-        RecoveryRoutes(self._driver).add_to(app)
-        RestoreRoutes(self._driver, copy_room).add_to(app)
+        ReplicaRoutes(self.driver).add_to(app)
+        RecoveryRoutes(self.driver).add_to(app)
+        RestoreRoutes(self.driver, copy_room).add_to(app)
         self._listener = BoundedRunner(app, self._is_member)
         host, port = self.settings.listen
         self.port = await self._listener.start(host, port, self._server_tls, self.settings.tls_mode)
         await self._listen_for_health()
         self.health.serving = True
-        self._watch_task = asyncio.create_task(self.files.watch(), name="watched files")
+        self._running.push_async_callback(_cancel, asyncio.create_task(self.files.watch(), name="watched files"))
         if self.settings.join:
             managers = tuple(map(str, self.settings.join))
             peers = PeerHttp(self._resolver, self._secret, self._client_tls)
             self.joining = Joining(self._announcement, managers, peers)
-            self._join_task = asyncio.create_task(self.joining.run(), name="joining")
+            self._running.push_async_callback(_cancel, asyncio.create_task(self.joining.run(), name="joining"))
+        self._running.callback(setattr, self.health, "serving", False)
 
     async def stop(self) -> None:
         """Ends links and copies, waits for the present write, closes the store."""
-        if self._health is not None:
-            self._health.serving = False
-        for task in (self._join_task, self._watch_task):
-            if task is not None:
-                task.cancel()
-                await asyncio.gather(task, return_exceptions=True)
-        if self._load_timer is not None:
-            self._load_timer.cancel()
-        if self._catch_up is not None:
-            await self._catch_up.close()
-        if self._resolver is not None:
-            await self._resolver.close()
-        if self._driver is not None:
-            await self._driver.stop()
+        await self._running.aclose()
         if self._listener is not None:
             await self._listener.stop()
         await asyncio.to_thread(self.core.store.close)
@@ -355,7 +334,7 @@ class NodeServer:
         text = "1: writes run on the event loop; 0: in a thread"
         metrics.add_gauge("shadowq_node_writes_inline", text, lambda: driver.write_scheduler.inline)
         text = "DNS records in use past their TTL"
-        metrics.add_gauge("shadowq_node_dns_stale", text, lambda: self._resolver.stale if self._resolver else 0)
+        metrics.add_gauge("shadowq_node_dns_stale", text, lambda: self._resolver.stale)
         text = "Fraction of the data disk that is free"
         metrics.add_gauge("shadowq_node_disk_free_ratio", text, lambda: core.room.load.disk_free)
         text = "0: the disk is nearly full, sends are refused"
@@ -376,16 +355,19 @@ class NodeServer:
         if self.core.room.memory.may_have_ended(self._unmeasured_bytes):
             self._measure()
 
-    def _measure(self) -> None:
+    def _stop_measuring(self) -> None:
         if self._load_timer is not None:
             self._load_timer.cancel()
+
+    def _measure(self) -> None:
+        self._stop_measuring()
         self._unmeasured_bytes = 0
         self.driver.guard(self._measure_now)
         interval_s = SCARCE_INTERVAL_SECONDS if self.core.room.memory.scarce else LOAD_INTERVAL_SECONDS
         self._load_timer = asyncio.get_running_loop().call_later(interval_s, self._measure)
 
     def _measure_now(self) -> None:
-        self._learn_version(self.core.shards_version)
+        self._learn_version(self.core.census.version)
         self._log_losses()
         had_room = self.core.room.load.disk_has_room
         load = self._meter.measure(len(self.core.replicas), self.core.store.reusable_bytes())
@@ -442,8 +424,12 @@ class NodeServer:
             self.core.store.start_writing()
 
     def _pull(self, pull: Pull) -> None:
-        assert self._catch_up is not None
         self._catch_up.start(pull)
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
 def _named(value: msgspec.Struct) -> dict[str, object]:

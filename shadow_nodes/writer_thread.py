@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
 from typing import Generic, TypeVar
@@ -40,23 +41,11 @@ class WriterThread(Generic[T]):
             try:
                 result = write()
             except BaseException as error:
-                self._report(_fail, done, error)
+                self._report(done, done.set_exception, error)
             else:
-                self._report(_succeed, done, result)
+                self._report(done, done.set_result, result)
             del item, done, write  # or the thread would keep the last batch in memory
 
-    def _report(self, how: Callable[..., None], *arguments: object) -> None:
-        try:
-            self._loop.call_soon_threadsafe(how, *arguments)
-        except RuntimeError:
-            return  # the loop is closed: nobody waits any more
-
-
-def _succeed(done: asyncio.Future[T], result: T) -> None:
-    if not done.done():
-        done.set_result(result)
-
-
-def _fail(done: asyncio.Future[T], error: BaseException) -> None:
-    if not done.done():
-        done.set_exception(error)
+    def _report(self, done: asyncio.Future[T], settle: Callable[..., None], outcome: object) -> None:
+        with suppress(RuntimeError):  # the loop is closed: nobody waits any more
+            self._loop.call_soon_threadsafe(lambda: None if done.done() else settle(outcome))

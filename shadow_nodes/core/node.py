@@ -143,14 +143,10 @@ class NodeCore:
 
     def connected(self, link: LinkId, hello: Hello, now: Now) -> None:
         """A manager has sent Hello. Raises ProtocolError if the link must be closed."""
-        versions.check_peer(f"manager {hello.manager}", hello.version, hello.newest, self.shards_version)
+        versions.check_peer(f"manager {hello.manager}", hello.version, hello.newest, self.census.version)
         if hello.cluster != self.config.cluster:
             raise ProtocolError(f"manager {hello.manager} is of cluster {hello.cluster}, not {self.config.cluster}")
         self._links.connected(link, hello, self._welcome(now.clock_ms), now)
-
-    @property
-    def shards_version(self) -> int:
-        return self.census.version
 
     def _welcome(self, clock_ms: int) -> Welcome:
         config, identity = self.config, self._aging.identity
@@ -163,7 +159,7 @@ class NodeCore:
             clock_ms,
             config.release,
             versions.NEWEST,
-            self.shards_version,
+            self.census.version,
             identity.age,
             identity.written_ms,
             list(identity.former),
@@ -178,7 +174,7 @@ class NodeCore:
 
     def tick(self, now: Now) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""
-        if self._aging.has_begun or self.shards_version >= versions.STORE_GENERATIONS:
+        if self._aging.has_begun or self.census.version >= versions.STORE_GENERATIONS:
             self._aging.tick(now)
         self._clock_ms = now.clock_ms
         if self._writing_ms is not None:

@@ -200,9 +200,7 @@ class CatchUp:
             check_version(head.rows_version)
         except UnreadableError as error:
             raise BrokenStreamError(f"the snapshot cannot be used: {error}") from error
-        wanted: list[bool] = []
-        driver.guard(lambda: wanted.append(driver.core.copies.snapshot_wanted(pull, head.checkpoint)))
-        if wanted != [True]:
+        if not driver.guard(driver.core.copies.snapshot_wanted, pull, head.checkpoint):
             return "unneeded"
         claim = self._room.claim(head.bytes_min)
         log.info("copying a snapshot from %s", pull.source, extra={"shard": pull.shard})
@@ -221,12 +219,12 @@ class CatchUp:
         follows that would replace them.
         """
         core, number = self._driver.core, next(self._snapshot_numbers)
-        installed: list[bool] = []
+        installed = None
         try:
             await self._stage_all(pull.shard, number, checkpoint, stream, claim)
-            self._driver.guard(lambda: installed.append(core.copies.install(pull, number, checkpoint)))
+            installed = self._driver.guard(core.copies.install, pull, number, checkpoint)
         finally:
-            if installed == [True]:
+            if installed:
                 log.info("copied the snapshot from %s", pull.source, extra={"shard": pull.shard})
             else:
                 core.room.reserve_memory(pull.shard, 0)

@@ -19,10 +19,10 @@ from shadow_nodes.core.machine.checkpoints.rows import rows_version
 from shadow_nodes.core.store_interface import LogEntry, Store
 from shadow_nodes.driver import NodeDriver
 from shadowq.net.copy_stream import SnapshotEnd, SnapshotHead, SnapshotRows, pack, pack_log
-from shadowq.protocol.browsing import Browsed, decode_browse
+from shadowq.protocol.browsing import decode_browse
 from shadowq.protocol.commands import ShardKey, encode
 from shadowq.protocol.limits import APPEND_BYTES_MAX, SNAPSHOT_CHUNK_BYTES
-from shadowq.protocol.log_pages import LogPage, encode_page
+from shadowq.protocol.log_pages import encode_page
 
 SNAPSHOTS_MAX = 4
 """Snapshots that may be read at the same time. Further requests get a 503; the shard's owner will start them again."""
@@ -75,22 +75,19 @@ class ReplicaRoutes:
         return response
 
     def _read(self, shard: ShardKey, after_seq: int) -> list[LogEntry] | None:
-        found: list[list[LogEntry] | None] = []
-        self._driver.guard(lambda: found.append(self._driver.core.log_for(shard, after_seq)))
-        if not found:
+        entries = self._driver.guard(self._driver.core.log_for, shard, after_seq)
+        if self._driver.stopped:
             raise ConnectionResetError("this node is stopping")
-        return found[0]
+        return entries
 
     async def _operations(self, request: web.Request) -> web.Response:
         """A page of the operation log (shadowq/protocol/log_pages.py), for managers: after a seq, or since a time."""
         shard = self._shard(request)
         after_seq, since_ms = _number(request, "after", "0"), _number(request, "since_ms", "0")
-        found: list[LogPage | None] = []
-        core = self._driver.core
-        self._driver.guard(lambda: found.append(core.page_for(shard, after_seq, since_ms or None)))
-        if not found or found[0] is None:
+        page = self._driver.guard(self._driver.core.page_for, shard, after_seq, since_ms or None)
+        if page is None:
             raise web.HTTPServiceUnavailable(text=f"shard {shard} cannot be read now, try again\n")
-        return web.Response(body=encode_page(found[0]), content_type="application/msgpack")
+        return web.Response(body=encode_page(page), content_type="application/msgpack")
 
     async def _browse(self, request: web.Request) -> web.Response:
         """A page of the queue's messages (shadowq/protocol/browsing.py), for managers."""
@@ -99,12 +96,12 @@ class ReplicaRoutes:
         except msgspec.MsgspecError as error:
             raise web.HTTPBadRequest(text=f"{error}\n") from None
         replica = self._driver.core.replicas[self._shard(request)]
-        found: list[Browsed] = []
+        page = None
         if not (replica.installing or replica.quarantined) and replica.committed.seq >= asked.seq:
-            self._driver.guard(lambda: found.append(replica.machine.page(asked, replica.shard_ms(self._driver.now()))))
-        if not found:
+            page = self._driver.guard(lambda: replica.machine.page(asked, replica.shard_ms(self._driver.now())))
+        if page is None:
             raise web.HTTPServiceUnavailable(text="this replica is not up to date\n")
-        return web.Response(body=encode(found[0]), content_type="application/msgpack")
+        return web.Response(body=encode(page), content_type="application/msgpack")
 
     async def _snapshot(self, request: web.Request) -> web.StreamResponse:
         shard = self._shard(request)
@@ -117,7 +114,7 @@ class ReplicaRoutes:
             return await self._stream(request, thread, reader)
         finally:
             # the thread closes the reader once it has finished its present chunk; nobody waits for that here
-            thread.submit(reader.close)
+            thread.submit(reader.parts.close)
             thread.shutdown(wait=False)
             self.snapshots -= 1
             self._driver.core.room.checkpoint_soon(shard)  # if this one did not fit, the next may be smaller
@@ -147,7 +144,7 @@ class ReplicaRoutes:
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
-            part = await loop.run_in_executor(thread, reader.next_part)
+            part = await loop.run_in_executor(thread, lambda: next(reader.parts, None))
             self._driver.core.copies.keep_log(reader.shard, reader.checkpoint_seq)
             await asyncio.sleep((loop.time() - began) * REST_PER_READ)
             return part
@@ -185,15 +182,11 @@ class _SnapshotReader:
         self.shard = shard
         self.checkpoint_seq = 0
         """Known once the first part is read."""
-        self._parts: Generator[bytes] | None = None
-
-    def next_part(self) -> bytes | None:
-        """None after the end. Raises CorruptError, UnreadableError, OSError."""
-        if self._parts is None:
-            self._parts = self._read_parts()
-        return next(self._parts, None)
+        self.parts = self._read_parts()
+        """Closing it ends the store's snapshot, which then closes its database connection."""
 
     def _read_parts(self) -> Generator[bytes]:
+        """Raises CorruptError, UnreadableError, OSError."""
         record, chunks = self._store.snapshot(self.shard, SNAPSHOT_CHUNK_BYTES)
         self.checkpoint_seq = record.checkpoint.seq
         first = next(chunks, [])
@@ -204,8 +197,3 @@ class _SnapshotReader:
             rows += len(chunk)
             yield pack(SnapshotRows(chunk))
         yield pack(SnapshotEnd(rows))
-
-    def close(self) -> None:
-        """Ends the store's snapshot, which then closes its database connection."""
-        if self._parts is not None:
-            self._parts.close()

@@ -13,7 +13,7 @@ from shadow_nodes.core.salvage import salvage
 from shadow_nodes.driver import NodeDriver
 from shadowq.protocol.commands import encode
 from shadowq.protocol.recovery import RECOVERED_PATH, Recovery
-from shadowq.protocol.salvage import SALVAGE_PATH, HeldShard, Salvage, Salvaged
+from shadowq.protocol.salvage import SALVAGE_PATH, HeldShard, Salvage
 from shadowq.runtime.slices import one_by_one
 
 T = TypeVar("T")
@@ -58,14 +58,14 @@ class RecoveryRoutes:
         return HeldShard(replica.shard, named.name, replica.machine.replica_set.version, since)
 
     async def _page(self, request: web.Request) -> web.Response:
-        asked, pages = await _body(request, Salvage), list[Salvaged]()
+        asked, page = await _body(request, Salvage), None
         self._check_given_up()
         replica = self._core.replicas.get(asked.shard)
         if replica is not None and not replica.installing:
-            self._driver.guard(lambda: pages.append(salvage(replica, self._core.store, asked, self._driver.now())))
-        if not pages:
+            page = self._driver.guard(salvage, replica, self._core.store, asked, self._driver.now())
+        if page is None:
             raise web.HTTPConflict(text="it cannot read this shard now")
-        return web.Response(body=encode(pages[0]))
+        return web.Response(body=encode(page))
 
     def _check_given_up(self) -> None:
         """Reading applies uncommitted entries, which no member of a cluster may do."""
