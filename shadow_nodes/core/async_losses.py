@@ -8,10 +8,10 @@ Invariant: only the first node counts an entry, so the counts of all nodes can b
 from __future__ import annotations
 
 from collections import deque
+from contextlib import suppress
 from typing import NamedTuple
 
-import msgspec
-
+from shadow_nodes.core.machine.checkpoints.rows import queue_name
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import Entry, QueueRecord, ShardKey, plain_messages
 
@@ -47,17 +47,7 @@ class Losses:
             self.in_doubt += messages
         else:
             self.lost += messages
-        self.unreported.append(
-            Loss(shard, _name(queue) or shard, messages, ours[0].unix_ms, ours[-1].unix_ms, in_doubt)
-        )
-
-
-class _Named(msgspec.Struct):
-    name: str
-
-
-def _name(queue: QueueRecord) -> str:
-    try:
-        return msgspec.json.decode(queue.value, type=_Named).name
-    except DECODING_ERRORS:  # the replica has not applied the queue's record yet
-        return ""
+        name = shard
+        with suppress(*DECODING_ERRORS):
+            name = queue_name(queue) or shard
+        self.unreported.append(Loss(shard, name, messages, ours[0].unix_ms, ours[-1].unix_ms, in_doubt))

@@ -485,11 +485,8 @@ class Replica:
     def read_page(self, after_seq: int, since_ms: int | None) -> LogPage:
         """The committed log after a seq, with the outcomes of its operations, for people.
 
-        With ``since_ms``, the page begins with the first entry of this time or later.
+        With ``since_ms``, the page begins with the first entry of this time or later. Not while it is ``installing``.
         """
-        if self.installing:
-            position = self.install_position
-            return LogPage(position, position.seq, max(after_seq, position.seq), [], [])
         durable_seq = self._durable_seq()
         if since_ms is not None:
             after_seq = self._seq_before(since_ms, durable_seq)

@@ -172,9 +172,7 @@ class Copies:
         return current and replica.installing and replica.install_number == load.number
 
     def loaded(self, load: SnapshotLoad, machine: Machine) -> None:
-        """The installed snapshot has been read: the replica continues from there."""
-        if not self.awaited(load):
-            return
+        """An ``awaited`` snapshot has been read: the replica continues from there."""
         replica = load.replica
         replica.finish_install(machine)
         self._pending.touch(replica)

@@ -8,6 +8,7 @@ from typing import TypeVar
 import msgspec
 from aiohttp import web
 
+from shadow_nodes.core.machine.checkpoints.rows import queue_name
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.salvage import salvage
 from shadow_nodes.driver import NodeDriver
@@ -20,10 +21,6 @@ T = TypeVar("T")
 
 WRITE_POLL_SECONDS = 0.02
 WRITE_POLLS_MAX = 50
-
-
-class _Named(msgspec.Struct):
-    name: str = ""
 
 
 class RecoveryRoutes:
@@ -53,9 +50,8 @@ class RecoveryRoutes:
 
     def _held(self, replica: Replica) -> HeldShard:
         self._driver.guard(replica.apply_tail)
-        named = msgspec.json.decode(replica.machine.queue.value or b"{}", type=_Named)
         since = self._core.store.identity.standing.former_since
-        return HeldShard(replica.shard, named.name, replica.machine.replica_set.version, since)
+        return HeldShard(replica.shard, queue_name(replica.machine.queue), replica.machine.replica_set.version, since)
 
     async def _page(self, request: web.Request) -> web.Response:
         asked, page = await _body(request, Salvage), None

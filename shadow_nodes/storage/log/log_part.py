@@ -53,10 +53,6 @@ class LogPart(bytes):
     def segment(self) -> int:
         return segment_of(self.unpacked()[0])
 
-    @property
-    def size_bytes(self) -> int:
-        return self.unpacked()[1]
-
 
 def runs_of(parts: Iterable[bytes]) -> Iterator[tuple[int, tuple[int, ...]]]:
     """(segment, the sizes of the values) for each run of LogParts in one segment."""

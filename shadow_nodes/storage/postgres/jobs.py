@@ -7,19 +7,11 @@ Invariant: the node depends on nothing of this.
 
 from __future__ import annotations
 
-import msgspec
-
-from shadow_nodes.core.machine.checkpoints.rows import Kind, decode_header
+from shadow_nodes.core.machine.checkpoints.rows import Kind, decode_header, queue_name
 from shadow_nodes.storage.postgres.connection import Statement
 from shadowq.protocol.answers import DECODING_ERRORS
 
 PUT_HEADER = "INSERT INTO shadowq.headers VALUES ($1, nullif($2, ''), $3, $4, $5, $6, $7, $8)"
-
-
-class _Queue(msgspec.Struct):
-    """Of the queue's record in etcd."""
-
-    name: str = ""
 
 
 def describe(space: int, kind: int, values: dict[int, bytes]) -> list[Statement]:
@@ -28,12 +20,12 @@ def describe(space: int, kind: int, values: dict[int, bytes]) -> list[Statement]
         return []
     try:
         header = decode_header(values[0])
-        queue = msgspec.json.decode(header.queue.value or b"{}", type=_Queue)
+        name = queue_name(header.queue)
     except (*DECODING_ERRORS, ValueError):
         return []
     times = header.unix_offset_ms, header.now_ms, header.settings.retention_ms
     tail = header.tail.passed[0], header.tail.rest[0]
-    return [forget(space), (PUT_HEADER, (space, queue.name, header.purged_below, *times, *tail))]
+    return [forget(space), (PUT_HEADER, (space, name, header.purged_below, *times, *tail))]
 
 
 def forget(space: int) -> Statement:

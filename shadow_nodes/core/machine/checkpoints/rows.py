@@ -240,6 +240,15 @@ def check_version(version: int) -> None:
         raise UnreadableError(f"the rows are of version {version}, and this release reads {known} only")
 
 
+class _Named(msgspec.Struct):
+    name: str = ""
+
+
+def queue_name(queue: QueueRecord) -> str:
+    """Empty if the replica has not applied the queue's record yet. Raises DECODING_ERRORS."""
+    return msgspec.json.decode(queue.value or b"{}", type=_Named).name
+
+
 def rows_version(rows: list[Row]) -> int:
     """The version of a shard's rows. ``rows``: the first ones, in order; without any, the shard is empty."""
     return decode_header(rows[0][2]).version if rows else OLDEST

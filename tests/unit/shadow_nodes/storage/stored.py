@@ -45,7 +45,7 @@ def assert_references_are_right(store: LogStore) -> None:
         for kind, key, part in rows:
             if key < state.drops.get(kind, key) or not isinstance(part, LogPart):
                 continue
-            counted[part.segment] = counted.get(part.segment, 0) + part.size_bytes
+            counted[part.segment] = counted.get(part.segment, 0) + part.unpacked()[1]
             assert state.references[part.segment].first <= (kind, key) <= state.references[part.segment].last
         assert {segment: found.size_bytes for segment, found in state.references.items()} == counted
         referred.update(counted)
