@@ -10,10 +10,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from shadowq.now import Now
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
+from shadowq.runtime.clock import Clock
 from shadowq_dev.account_region import Home
-from shadowq_dev.clock import MovableClock
 from shadowq_dev.cluster import Cluster
 from shadowq_dev.declared_queues import DeclaredQueues, joined
 from shadowq_dev.settings import Settings
@@ -24,6 +25,19 @@ STEP_MS: Final = OPERATION_HOLD_MS // 4
 """No request misses its deadline in one step."""
 SETTLE_SECONDS: Final = 0.001
 """Enough for hundreds of turns of the event loop. An operation takes ten."""
+
+
+class MovableClock(Clock):
+    """``ahead_ms``: how far it is ahead of this machine's clocks."""
+
+    ahead_ms = 0
+
+    def now(self) -> Now:
+        real = super().now()
+        return Now(real.monotonic_ms + self.ahead_ms, real.clock_ms + self.ahead_ms)
+
+    def timer_s(self, monotonic_ms: int) -> float:
+        return super().timer_s(monotonic_ms - self.ahead_ms)
 
 
 class Clusters:
