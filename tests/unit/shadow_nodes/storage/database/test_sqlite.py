@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
-from shadow_nodes.storage.database import shard_state, sqlite
+from shadow_nodes.storage.database import sqlite, tables
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.transaction import ROWS_ERASED_MAX
 from shadowq.protocol.errors import UnreadableError
@@ -159,7 +159,7 @@ def test_the_log_of_large_entries_is_erased_as_fast_as_it_is_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Large entries fill a span quickly. For every span that is closed, one must be erased."""
-    monkeypatch.setattr(shard_state, "SPAN_BYTES_MAX", 1_000)
+    monkeypatch.setattr(tables, "SPAN_BYTES_MAX", 1_000)
     store = SqliteStore(tmp_path)
     shards = [f"{number:016x}/0" for number in range(6)]
     spans: list[int] = []
