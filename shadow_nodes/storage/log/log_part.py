@@ -47,16 +47,11 @@ class LogPart(bytes):
 
     def unpacked(self) -> tuple[Place, int, int]:
         """Place, bytes and crc32 of the value."""
-        found: tuple[Place, int, int] = _PART.unpack(self)
-        return found
+        return _PART.unpack(self)
 
     @property
     def segment(self) -> int:
         return segment_of(self.unpacked()[0])
-
-    @property
-    def size_bytes(self) -> int:
-        return self.unpacked()[1]
 
 
 def runs_of(parts: Iterable[bytes]) -> Iterator[tuple[int, tuple[int, ...]]]:
