@@ -7,8 +7,8 @@ Invariant: the version never falls. A restored etcd may have an older one: then 
 
 from __future__ import annotations
 
-from distribution_manager.core.cluster.records import CLUSTER_VERSION_KEY, ClusterVersion, encode_record
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Put, Transaction
+from distribution_manager.core.cluster.records import CLUSTER_VERSION_KEY, ClusterVersion, compare_and_swap
+from distribution_manager.core.cluster.transactions import ABSENT, Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from shadowq.protocol.versions import NEWEST, OLDEST
 
@@ -45,8 +45,8 @@ class Upgrade:
         self._writing = False
 
     def raise_to(self, version: int) -> Transaction:
-        put = Put(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=max(version, self._env.version))))
-        return Transaction([Compare(CLUSTER_VERSION_KEY, self._recorded()[1])], [put], [CLUSTER_VERSION_KEY])
+        record = ClusterVersion(version=max(version, self._env.version))
+        return compare_and_swap(CLUSTER_VERSION_KEY, self._recorded()[1], record)
 
     def finish(self) -> Transaction:
         """Raises the version to the newest one. To be carried out only if ``obstacles`` finds none."""

@@ -13,7 +13,6 @@ import tenacity
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.metadata.queue_transactions import QueueBusyError, ShardConflictError
-from distribution_manager.core.metadata.redrive_tasks import RedriveBusyError
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.errors import InvalidAttributeError, QueueUnavailableError
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
@@ -48,7 +47,7 @@ class Procedures:
             return await _RETRIED(self._run_once, begin)
         except OutcomeUnknownError as error:
             raise QueueUnavailableError("etcd did not answer in time") from error
-        except (QueueBusyError, RedriveBusyError) as error:
+        except QueueBusyError as error:
             raise QueueUnavailableError(str(error)) from error
         except ShardConflictError as error:
             raise InvalidAttributeError("", str(error)) from None

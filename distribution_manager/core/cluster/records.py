@@ -33,6 +33,7 @@ from typing import Annotated, Literal, TypeVar, get_args
 
 import msgspec
 
+from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Put, Transaction
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import ShardKey, ShardState
 from shadowq.protocol.errors import RejectedError, UnreadableError
@@ -437,6 +438,17 @@ def decode_record(kind: type[T], key: str, value: bytes) -> T:
         return msgspec.json.decode(value, type=kind)
     except DECODING_ERRORS as error:
         raise unreadable(key, kind.__name__, str(error)) from error
+
+
+def found_or_empty(kind: type[T], key: str, outcome: Outcome) -> tuple[T, int]:
+    """The record that a transaction has read, and its mod_revision. Raises UnreadableValueError."""
+    item = outcome.found.get(key)
+    return (kind(), ABSENT) if item is None else (decode_record(kind, key, item.value), item.mod_revision)
+
+
+def compare_and_swap(key: str, revision: int, record: StoredRecord) -> Transaction:
+    """Writes the record if the key has this mod_revision. Reads the key in either case."""
+    return Transaction([Compare(key, revision)], [Put(key, encode_record(record))], [key])
 
 
 def decode_shard(key: str, value: bytes) -> ShardRecord:

@@ -48,8 +48,8 @@ from distribution_manager.core.cluster.records import (
     tombstone_key,
 )
 from distribution_manager.core.cluster.transactions import Change, KeyValue, Outcome, Snapshot
-from distribution_manager.core.metadata.idempotent_changes import DoneCalls, decode_calls
-from distribution_manager.core.metadata.redrive_tasks import RedriveTasks, decode_redrives
+from distribution_manager.core.metadata.idempotent_changes import DoneCalls
+from distribution_manager.core.metadata.redrive_tasks import RedriveTasks
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
 from shadowq.protocol.commands import ShardKey
 
@@ -63,9 +63,10 @@ class Unreadable(msgspec.Struct, frozen=True):
     reason: str
 
 
-class _RecordKind(NamedTuple):
+class _Table(NamedTuple):
     """How the values under one prefix are decoded and stored here."""
 
+    records: dict[str, Any]
     decode: Callable[[str, bytes], Any]
     """Raises UnreadableValueError."""
     whole_key: bool = False
@@ -78,27 +79,6 @@ class _RecordKind(NamedTuple):
 
 def _record(kind: type[StoredRecord]) -> Callable[[str, bytes], Any]:
     return lambda key, value: decode_record(kind, key, value)
-
-
-_KINDS = {
-    "shards": _RecordKind(decode_shard, with_revision=True, notice=True),
-    "meta": _RecordKind(decode_queue, notice=True),
-    "queues": _RecordKind(decode_queue_id),
-    "graves": _RecordKind(_record(Tombstone), notice=True),
-    "restores": _RecordKind(_record(Reservation)),
-    "managers": _RecordKind(_record(ManagerRecord), notice=True),
-    "nodes": _RecordKind(_record(NodeRecord)),
-    "latency": _RecordKind(_record(LatencyRecord)),
-    "keys": _RecordKind(_record(AccessKeyRecord)),
-    "operators": _RecordKind(_record(OperatorRecord)),
-    "moves": _RecordKind(decode_redrives),
-    "calls": _RecordKind(decode_calls),
-    "drains": _RecordKind(_record(Drain), whole_key=True),
-    "promotions": _RecordKind(_record(MoveSlot), whole_key=True, with_revision=True),
-    "ages": _RecordKind(_record(StoreAgeRecord), with_revision=True, notice=True),
-    "recovery": _RecordKind(_record(RecoveryRecord), whole_key=True, with_revision=True, notice=True),
-    "cluster": _RecordKind(_record(ClusterVersion), whole_key=True, with_revision=True, notice=True),
-}
 
 
 class Directory:
@@ -151,24 +131,26 @@ class Directory:
 
         ("snapshot", ""): all keys were read again; etcd may have been restored.
         ("unreadable", key): the key has got a value that cannot be read, or has it no more."""
-        self._tables: dict[str, dict[str, Any]] = {
-            "shards": self.shards,
-            "meta": self.queues,
-            "queues": self.queue_ids,
-            "graves": self.tombstones,
-            "restores": self.reservations,
-            "managers": self.managers,
-            "nodes": self.nodes,
-            "latency": self.latencies,
-            "keys": self.access_keys,
-            "operators": self.operators,
-            "moves": self.redrives,
-            "calls": self.done_calls,
-            "drains": self.drains,
-            "promotions": self.move_slots,
-            "cluster": self.versions,
-            "recovery": self.recoveries,
-            "ages": self.store_ages,
+        self._tables = {
+            "shards": _Table(self.shards, decode_shard, with_revision=True, notice=True),
+            "meta": _Table(self.queues, decode_queue, notice=True),
+            "queues": _Table(self.queue_ids, decode_queue_id),
+            "graves": _Table(self.tombstones, _record(Tombstone), notice=True),
+            "restores": _Table(self.reservations, _record(Reservation)),
+            "managers": _Table(self.managers, _record(ManagerRecord), notice=True),
+            "nodes": _Table(self.nodes, _record(NodeRecord)),
+            "latency": _Table(self.latencies, _record(LatencyRecord)),
+            "keys": _Table(self.access_keys, _record(AccessKeyRecord)),
+            "operators": _Table(self.operators, _record(OperatorRecord)),
+            "moves": _Table(self.redrives, _record(RedriveTasks)),
+            "calls": _Table(self.done_calls, _record(DoneCalls)),
+            "drains": _Table(self.drains, _record(Drain), whole_key=True),
+            "promotions": _Table(self.move_slots, _record(MoveSlot), whole_key=True, with_revision=True),
+            "ages": _Table(self.store_ages, _record(StoreAgeRecord), with_revision=True, notice=True),
+            "recovery": _Table(
+                self.recoveries, _record(RecoveryRecord), whole_key=True, with_revision=True, notice=True
+            ),
+            "cluster": _Table(self.versions, _record(ClusterVersion), whole_key=True, with_revision=True, notice=True),
         }
         self._revisions: dict[str, int] = {}
         self._removal_revision = 0
@@ -231,18 +213,18 @@ class Directory:
             return
         self._revisions[item.key] = item.mod_revision
         prefix, _, name = item.key.partition("/")
-        kind = _KINDS.get(prefix)
-        if kind is None:
+        table = self._tables.get(prefix)
+        if table is None:
             return
         if prefix == "queues":
             self._list_name(name, listed=True)
         try:
             check_key(prefix, name)
-            record = kind.decode(item.key, item.value)
+            record = table.decode(item.key, item.value)
         except UnreadableValueError as error:
             self._mark_unreadable(prefix, name, item, str(error))
             return
-        value = (record, item.mod_revision) if kind.with_revision else record
+        value = (record, item.mod_revision) if table.with_revision else record
         if prefix == "shards":
             # a hint may be from before a restore, and would keep us from taking the shard. But an owner may still
             # change its record when a successor serves already
@@ -251,9 +233,9 @@ class Directory:
             self._uncount(name)
             for replica in record.replicas:
                 self.replica_counts[replica.node] += 1
-        self._tables[prefix][item.key if kind.whole_key else name] = value
+        table.records[item.key if table.whole_key else name] = value
         self._mark_readable(item.key)
-        if kind.notice:
+        if table.notice:
             self.changed.append((prefix, name))
 
     def _mark_unreadable(self, prefix: str, name: str, item: KeyValue, reason: str) -> None:
@@ -304,11 +286,11 @@ class Directory:
         self.names[place : place + was_listed] = [name] if listed else []
 
     def _drop(self, prefix: str, name: str, key: str) -> None:
-        kind = _KINDS.get(prefix)
+        table = self._tables.get(prefix)
         if prefix == "shards":
             self._uncount(name)
-        if kind is not None:
-            self._tables[prefix].pop(key if kind.whole_key else name, None)
+        if table is not None:
+            table.records.pop(key if table.whole_key else name, None)
 
     def _uncount(self, shard: ShardKey) -> None:
         if (known := self.shards.get(shard)) is not None:
@@ -348,7 +330,7 @@ class Directory:
         """The records as they are now, for a reader in another thread."""
         other = Directory()
         for prefix, table in self._tables.items():
-            other._tables[prefix].update(table)
+            other._tables[prefix].records.update(table.records)
         other.names, other.unreadable = list(self.names), dict(self.unreadable)
         other.replica_counts = self.replica_counts.copy()
         return other
@@ -400,7 +382,7 @@ class Directory:
     def credential_created_ms(self, key: str) -> int | None:
         """None unless this key in etcd holds an access key or an operator."""
         prefix, _, name = key.partition("/")
-        record = self._tables[prefix].get(name) if prefix in {"keys", "operators"} else None
+        record = self._tables[prefix].records.get(name) if prefix in {"keys", "operators"} else None
         return None if record is None else int(record.created_ms)
 
     def is_revoked_with(self, key: str, created_ms: int) -> bool:

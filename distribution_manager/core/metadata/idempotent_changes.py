@@ -14,8 +14,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from distribution_manager.core.cluster.records import StoredRecord, decode_record, encode_record, meta_key
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Put, Transaction
+from distribution_manager.core.cluster.records import StoredRecord, encode_record, found_or_empty, meta_key
+from distribution_manager.core.cluster.transactions import Compare, Outcome, Put, Transaction
 from distribution_manager.core.metadata.queue_transactions import CHANGE_ATTEMPTS_MAX, QueueBusyError
 
 T = TypeVar("T")
@@ -36,14 +36,9 @@ class DoneAlreadyError(Exception):
     """Another attempt has carried the call out."""
 
 
-def decode_calls(key: str, value: bytes) -> DoneCalls:
-    """Raises UnreadableValueError."""
-    return decode_record(DoneCalls, key, value)
-
-
 def is_done(call: bytes) -> Generator[Transaction, Outcome, bool]:
     outcome = yield Transaction([], [], [_key(call)])
-    return call.hex() in _found(call, outcome)[0].calls
+    return call.hex() in found_or_empty(DoneCalls, _key(call), outcome)[0].calls
 
 
 def is_bound(call: bytes, records: Iterable[DoneCalls]) -> bool:
@@ -56,7 +51,7 @@ def bind(call: bytes, queue_id: str) -> Generator[Transaction, Outcome, DoneCall
     reads = [key, meta_key(queue_id)]
     outcome = yield Transaction([], [], reads)
     for _ in range(CHANGE_ATTEMPTS_MAX):
-        known, revision = _found(call, outcome)
+        known, revision = found_or_empty(DoneCalls, key, outcome)
         if call.hex() in (*known.calls, *dict(known.bound)) or meta_key(queue_id) not in outcome.found:
             return known
         after = replace(known, bound=((call.hex(), queue_id), *known.bound)[:CALLS_PER_KEY_MAX])
@@ -90,23 +85,17 @@ def _with_record(call: bytes, transaction: Transaction) -> Generator[Transaction
     key = _key(call)
     outcome = yield Transaction([], [], [key])
     for _ in range(CHANGE_ATTEMPTS_MAX):
-        known, revision = _found(call, outcome)
+        known, revision = found_or_empty(DoneCalls, key, outcome)
         if call.hex() in known.calls:
             raise DoneAlreadyError
         put = Put(key, encode_record(replace(known, calls=(call.hex(), *known.calls)[:CALLS_PER_KEY_MAX])))
         outcome = yield Transaction(
             [*transaction.compares, Compare(key, revision)], [*transaction.changes, put], [*transaction.reads, key]
         )
-        if outcome.succeeded or _found(call, outcome)[1] == revision:
+        if outcome.succeeded or found_or_empty(DoneCalls, key, outcome)[1] == revision:
             return outcome
     raise QueueBusyError(_BUSY)
 
 
 def _key(call: bytes) -> str:
     return f"calls/{call[0]:02x}"
-
-
-def _found(call: bytes, outcome: Outcome) -> tuple[DoneCalls, int]:
-    """The calls of its key, and that key's revision."""
-    item = outcome.found.get(_key(call))
-    return (DoneCalls(), ABSENT) if item is None else (decode_calls(item.key, item.value), item.mod_revision)

@@ -20,6 +20,7 @@ from distribution_manager.core.cluster.records import (
     ShardRecord,
     Tombstone,
     check_name,
+    compare_and_swap,
     decode_queue_id,
     decode_shard,
     encode_record,
@@ -173,7 +174,7 @@ def change_queue(
         check(before, after)
         if attributes and (reason := conflict(after)):
             raise ShardConflictError(reason)
-        outcome = yield Transaction([Compare(key, item.mod_revision)], [Put(key, encode_record(after))], [key])
+        outcome = yield compare_and_swap(key, item.mod_revision, after)
         if outcome.succeeded:
             return after
     raise QueueBusyError(f"queue {before.name} is being changed concurrently")

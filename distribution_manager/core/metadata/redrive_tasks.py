@@ -14,14 +14,14 @@ from collections.abc import Callable, Generator
 
 import msgspec
 
-from distribution_manager.core.cluster.records import StoredRecord, decode_record, encode_record
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Outcome, Put, Transaction
+from distribution_manager.core.cluster.records import StoredRecord, compare_and_swap, found_or_empty
+from distribution_manager.core.cluster.transactions import Outcome, Transaction
+from distribution_manager.core.metadata.queue_transactions import CHANGE_ATTEMPTS_MAX, QueueBusyError
 from shadowq.protocol.errors import RejectedError
 
 TASKS_KEPT_MAX = 10
 """SQS lists ten."""
-CHANGE_ATTEMPTS_MAX = 16
-"""How often a change is tried while other managers keep changing the same tasks."""
+
 
 RUNNING = "RUNNING"
 CANCELLING = "CANCELLING"
@@ -69,17 +69,8 @@ class NoSuchRedriveError(RejectedError):
     """The queue has no such task, or it is no longer among the last TASKS_KEPT_MAX."""
 
 
-class RedriveBusyError(RejectedError):
-    """Other managers changed the same tasks at every attempt."""
-
-
 def redrive_key(queue_id: str) -> str:
     return f"moves/{queue_id}"
-
-
-def decode_redrives(key: str, value: bytes) -> RedriveTasks:
-    """Raises UnreadableValueError."""
-    return decode_record(RedriveTasks, key, value)
 
 
 RedriveTransactions = Generator[Transaction, Outcome, RedriveTasks]
@@ -89,12 +80,11 @@ RedriveTransactions = Generator[Transaction, Outcome, RedriveTasks]
 def read_redrives(queue_id: str) -> RedriveTransactions:
     key = redrive_key(queue_id)
     outcome = yield Transaction([], [], [key])
-    found = outcome.found.get(key)
-    return RedriveTasks() if found is None else decode_redrives(key, found.value)
+    return found_or_empty(RedriveTasks, key, outcome)[0]
 
 
 def start_redrive(queue_id: str, task: RedriveTask) -> RedriveTransactions:
-    """Idempotent: a task that is stored already is not started again. Raises RedriveRunningError, RedriveBusyError."""
+    """Idempotent: a task that is stored already is not started again. Raises RedriveRunningError, QueueBusyError."""
 
     def start(tasks: RedriveTasks) -> RedriveTasks:
         if tasks.find(task.task) is not None:
@@ -107,7 +97,7 @@ def start_redrive(queue_id: str, task: RedriveTask) -> RedriveTransactions:
 
 
 def change_redrive(queue_id: str, task_id: str, change: Callable[[RedriveTask], RedriveTask]) -> RedriveTransactions:
-    """Applies ``change`` to the task if it is active. Raises NoSuchRedriveError, RedriveBusyError."""
+    """Applies ``change`` to the task if it is active. Raises NoSuchRedriveError, QueueBusyError."""
 
     def change_active(tasks: RedriveTasks) -> RedriveTasks:
         if tasks.find(task_id) is None:
@@ -127,13 +117,11 @@ def _change(queue_id: str, change: Callable[[RedriveTasks], RedriveTasks]) -> Re
     key = redrive_key(queue_id)
     for _ in range(CHANGE_ATTEMPTS_MAX):
         outcome = yield Transaction([], [], [key])
-        found = outcome.found.get(key)
-        before = RedriveTasks() if found is None else decode_redrives(key, found.value)
+        before, revision = found_or_empty(RedriveTasks, key, outcome)
         after = change(before)
         if after == before:
             return after
-        revision = ABSENT if found is None else found.mod_revision
-        outcome = yield Transaction([Compare(key, revision)], [Put(key, encode_record(after))], [key])
+        outcome = yield compare_and_swap(key, revision, after)
         if outcome.succeeded:
             return after
-    raise RedriveBusyError("the queue's move tasks are being changed concurrently")
+    raise QueueBusyError("the queue's move tasks are being changed concurrently")

@@ -15,11 +15,11 @@ from distribution_manager.core.cluster.records import (
     QueueMetadata,
     ShardRecord,
     UnreadableValueError,
-    encode_record,
+    compare_and_swap,
     meta_key,
     queue_id_of,
 )
-from distribution_manager.core.cluster.transactions import Compare, KeyValue, Outcome, Put, Transaction
+from distribution_manager.core.cluster.transactions import KeyValue, Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.queue_preferences import preferences_of
@@ -92,8 +92,7 @@ class Growth:
         for item in outcome.found.values() if outcome is not None else ():
             raised = _raised(item, self._env.directory.queues)
             if raised is not None:
-                put = Put(item.key, encode_record(raised))
-                self._env.transact(Transaction([Compare(item.key, item.mod_revision)], [put], [item.key]))
+                self._env.transact(compare_and_swap(item.key, item.mod_revision, raised))
 
 
 def _may_grow(queue: QueueMetadata) -> bool:

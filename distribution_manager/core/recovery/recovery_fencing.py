@@ -8,8 +8,8 @@ so commits and erases nothing.
 
 from __future__ import annotations
 
-from distribution_manager.core.cluster.records import RECOVERY_KEY, RecoveryRecord, encode_record
-from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Snapshot, Transaction
+from distribution_manager.core.cluster.records import RECOVERY_KEY, RecoveryRecord, compare_and_swap
+from distribution_manager.core.cluster.transactions import ABSENT, Snapshot, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecoveryNoticed
 from distribution_manager.core.metadata.etcd_cache import Directory
@@ -125,9 +125,7 @@ class Recoveries:
 
     def write(self, record: RecoveryRecord) -> Transaction:
         _, revision = self._env.directory.recoveries.get(RECOVERY_KEY, (None, ABSENT))
-        return Transaction(
-            [Compare(RECOVERY_KEY, revision)], [Put(RECOVERY_KEY, encode_record(record))], [RECOVERY_KEY]
-        )
+        return compare_and_swap(RECOVERY_KEY, revision, record)
 
     # --- an etcd that is empty -------------------------------------------------------------------------------------
 

@@ -14,11 +14,11 @@ import msgspec
 from distribution_manager.core.cluster.records import (
     QueueMetadata,
     UnreadableValueError,
-    encode_record,
+    compare_and_swap,
     meta_key,
     queue_id_of,
 )
-from distribution_manager.core.cluster.transactions import Compare, KeyValue, Outcome, Put, Transaction
+from distribution_manager.core.cluster.transactions import KeyValue, Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import QueueRecordRestored
 from distribution_manager.core.ownership import Ownership
@@ -58,8 +58,7 @@ class QueueRecords:
             found = None if outcome is None else outcome.found.get(key)
             newest = None if found is None else _newest(found, logged, shard)
             if found is not None and newest is not None:
-                put = Put(key, encode_record(newest))
-                self._env.transact(Transaction([Compare(key, found.mod_revision)], [put], [key]), written)
+                self._env.transact(compare_and_swap(key, found.mod_revision, newest), written)
 
         def written(outcome: Outcome | None) -> None:
             """If it failed, a later tick tries again."""

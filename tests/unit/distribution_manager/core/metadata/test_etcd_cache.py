@@ -77,7 +77,7 @@ def reported(directory: Directory) -> list[tuple[str, int]]:
 
 def known(directory: Directory) -> list[Any]:
     """All values in the directory, without their revisions."""
-    copies = directory._tables.values()
+    copies = [table.records for table in directory._tables.values()]
     return [{key: value[0] if isinstance(value, tuple) else value for key, value in copy.items()} for copy in copies]
 
 

@@ -11,6 +11,7 @@ import pytest
 from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.transactions import Outcome, Put, Transaction
 from distribution_manager.core.metadata import redrive_tasks
+from distribution_manager.core.metadata.queue_transactions import QueueBusyError
 from distribution_manager.core.metadata.redrive_tasks import COMPLETED, TASKS_KEPT_MAX, RedriveTask
 
 T = TypeVar("T")
@@ -100,5 +101,5 @@ class LostCluster(MemoryCluster):
 
 
 def test_after_many_lost_races_the_change_fails() -> None:
-    with pytest.raises(redrive_tasks.RedriveBusyError):
+    with pytest.raises(QueueBusyError):
         run(LostCluster(), redrive_tasks.start_redrive(QUEUE, RedriveTask(task="1")))
