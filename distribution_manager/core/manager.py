@@ -134,7 +134,7 @@ class ManagerCore:
         self.router.refuses = self.reach.refuses
         self._heartbeats = Heartbeats(env, self.router.go_around)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
-        self.topology = Topology(config.manager, config.region, self.directory, env.links)
+        self.topology = Topology(env)
         self.handoffs = Handoffs(env, self.ownership)
         self.views = HealthReports(env, self.router, self.ownership)
         self.etcd_loss = EtcdLoss(env, self.views, self.router, self.ownership, self.handoffs)
@@ -178,7 +178,7 @@ class ManagerCore:
             "snapshot": self._snapshot_read,
             "unreadable": self._readability_changed,
         }
-        self._latency_report = LatencyReport(config.manager, config.region, self.directory, env.links)
+        self._latency_report = LatencyReport(env)
         self._read_index = ReadIndexRounds(env, self.ownership.leader)
         self._in_question: set[ShardKey] = set()
         self._managers_in_question: set[str] = set()
@@ -265,7 +265,8 @@ class ManagerCore:
         self.etcd_loss.tick()
         self._heartbeats.tick()
         self.env.idleness.tick(has_requests=self._heartbeats.are_quick)
-        self._report_latencies()
+        self.topology.refresh()
+        self._latency_report.tick()
         self.ownership.record_claims()
         self.ownership.tell_a_few()
         self.ownership.adopt_orphans(self._needs_owner)
@@ -304,13 +305,6 @@ class ManagerCore:
 
     def judge(self) -> Judge:
         return Judge(self.env, self.views, self.recoveries)
-
-    def _report_latencies(self) -> None:
-        self.topology.refresh()
-        now, report = self.env.now, self._latency_report
-        transaction = report.due(now)
-        if transaction is not None:
-            self.env.transact(transaction, lambda outcome: report.finished(self.env.now, known=outcome is not None))
 
     # --- nodes -----------------------------------------------------------------------------------------------------
 

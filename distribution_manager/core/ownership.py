@@ -273,10 +273,9 @@ class Ownership:
             others = env.directory.managers.keys() - {env.me.manager}
             if any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others):
                 return True
-        if record.owner is not None and (link := env.links.managers.get(record.owner.manager)) is not None:
-            process = ManagerProcess(manager=record.owner.manager, process_id=link.process_id)
-            if not env.links.owner_gone(record, process, env.now.monotonic_ms):
-                return True
+        link = None if record.owner is None else env.links.managers.get(record.owner.manager)
+        if link is not None and not env.links.owner_gone(record, link.process, env.now.monotonic_ms):
+            return True
         return len(self._adopting) >= ADOPTIONS_MAX and not env.reaches_quorum(record)
 
     # --- taking turns ----------------------------------------------------------------------------------------------
@@ -297,8 +296,8 @@ class Ownership:
     def _before_us(self, record: ShardRecord) -> list[ManagerProcess]:
         """The living managers that try first."""
         env, names = self._env, successors(self._env, record)
-        linked = ((name, env.links.managers.get(name)) for name in names[: names.index(env.me.manager)])
-        processes = [ManagerProcess(manager=name, process_id=link.process_id) for name, link in linked if link]
+        links = map(env.links.managers.get, names[: names.index(env.me.manager)])
+        processes = [link.process for link in links if link]
         if not can_be_claimed(env, record):
             return processes
         return [one for one in processes if not env.links.suspected(record, one, env.now.monotonic_ms)]

@@ -8,7 +8,7 @@ Invariant: our own link to the owner has no vote. If it breaks, other managers a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from math import inf
 
 from distribution_manager.core.cluster.manager_messages import Greeting, ManagerLoad, View
@@ -77,6 +77,7 @@ class NodeLink:
 
     def __init__(self, welcome: Welcome, round_trip: RoundTrip, now_ms: int) -> None:
         self.welcome = welcome
+        self.region = welcome.region
         self.up_since_ms = now_ms
         self.heard_ms = self.pulsed_ms = now_ms
         self.round_trip = round_trip
@@ -113,7 +114,7 @@ class ManagerLink:
     """Our link to another manager, while it is up."""
 
     def __init__(self, greeting: Greeting, round_trip: RoundTrip, now_ms: int) -> None:
-        self.process_id = greeting.process_id
+        self.process = ManagerProcess(manager=greeting.manager, process_id=greeting.process_id)
         self.region = greeting.region
         self.newest = greeting.newest
         """The newest version that the manager knows."""
@@ -189,11 +190,11 @@ class FailureDetector:
         round_trip.under_way = 0
         return round_trip
 
-    def forget_all_but(self, known: Collection[str]) -> None:
-        """Forgets the round trips of peers that are neither linked nor in ``known`` (nodes/..., managers/...)."""
-        linked = {*(f"nodes/{node}" for node in self.nodes), *(f"managers/{manager}" for manager in self.managers)}
-        for peer in [peer for peer in self._round_trips if peer not in linked and peer not in known]:
-            del self._round_trips[peer]
+    def forget_all_but(self, nodes: Iterable[str], managers: Iterable[str]) -> None:
+        """Forgets the round trips of peers that are neither linked nor among these."""
+        kept = {f"nodes/{node}" for node in (*self.nodes, *nodes)}
+        kept |= {f"managers/{manager}" for manager in (*self.managers, *managers)}
+        self._round_trips = {peer: trip for peer, trip in self._round_trips.items() if peer in kept}
 
     def has_room(self, record: ShardRecord) -> bool:
         """Whether the shard can store more: a quorum of its nodes has room on disk and in memory.
@@ -214,13 +215,13 @@ class FailureDetector:
 
     def lacks_memory(self, record: ShardRecord) -> bool:
         """Whether the shard can store no more, and a node's memory is among the reasons."""
-        links = (self.nodes.get(replica.node) for replica in record.replicas)
+        links = map(self.nodes.get, record.nodes)
         return not self.has_room(record) and any(link is not None and "memory" in link.load.short_of for link in links)
 
     def reachable(self, process: ManagerProcess) -> bool:
         """Whether we are linked with this process, and not with an earlier or later one of the same manager."""
         link = self.managers.get(process.manager)
-        return link is not None and link.process_id == process.process_id
+        return link is not None and link.process.process_id == process.process_id
 
     def seen_running(self) -> dict[int, str]:
         """The managers with which some node reports a working link, by process id."""
@@ -268,12 +269,11 @@ class FailureDetector:
 
     def suspected(self, record: ShardRecord, process: ManagerProcess, now_ms: int) -> bool:
         """Whether a quorum of the shard's nodes misses the process or has just missed it, and one still does."""
-        nodes = [replica.node for replica in record.replicas]
-        return self._suspected_by(nodes, process, now_ms) >= quorum(len(nodes))
+        return self._suspected_by(record.nodes, process, now_ms) >= quorum(len(record.replicas))
 
     def hears_quorum(self, record: ShardRecord, me: ManagerProcess, now_ms: int) -> bool:
         """Whether our links to a quorum of the shard's nodes work in both directions. A new link proves nothing yet."""
-        links = filter(None, (self.nodes.get(replica.node) for replica in record.replicas))
+        links = filter(None, map(self.nodes.get, record.nodes))
         proven = (link for link in links if link.up_since_ms < now_ms - SILENCE_BOUND_MS < link.heard_ms)
         return sum(not link.misses(me, now_ms) for link in proven) >= quorum(len(record.replicas))
 

@@ -120,6 +120,11 @@ class ShardRecord(StoredRecord, frozen=True, gc=False):
         return Token(self.epoch, self.attempt)
 
     @property
+    def nodes(self) -> list[str]:
+        """Those of the replica set, in its order."""
+        return [replica.node for replica in self.replicas]
+
+    @property
     def followers(self) -> set[str]:
         """The nodes that get the log: the members of the set, and the learner."""
         return {replica.node for replica in self.replicas} | ({self.learner} if self.learner else set())
@@ -230,6 +235,10 @@ class ManagerRecord(StoredRecord, frozen=True):
     endpoint: str
     pid: int = 0
     version: str = ""
+
+    @property
+    def process(self) -> ManagerProcess:
+        return ManagerProcess(manager=self.manager, process_id=self.process_id)
 
 
 class NodeRecord(StoredRecord, frozen=True):

@@ -15,7 +15,7 @@ from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.health.queue_availability import voters_in
 from distribution_manager.core.limits import ETCD_ELECTION_MS
 from distribution_manager.core.ownership import Ownership
-from distribution_manager.core.placement.handoff import Handoffs, process_of
+from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.routing.router import Router
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
@@ -63,7 +63,7 @@ class EtcdLoss:
         able = [
             manager
             for manager in self._handoffs.managers_in(None)
-            if (view := ahead.get(process_of(manager))) and len(voters_in(shard, leader.record, view)) >= needed
+            if (view := ahead.get(manager.process)) and len(voters_in(shard, leader.record, view)) >= needed
         ]
         home = env.directory.region_of(leader.record.primary)
         if self._handoffs.give(shard, [manager for manager in able if manager.region == home] or able):

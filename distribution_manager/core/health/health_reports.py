@@ -55,11 +55,7 @@ class HealthReports:
     def of_others(self) -> dict[ManagerProcess, View | None]:
         """Of the managers that are heard. None: it does not say, as before release 0.3."""
         since_ms = self._env.now.monotonic_ms - SILENCE_BOUND_MS
-        return {
-            ManagerProcess(manager=name, process_id=link.process_id): link.view
-            for name, link in self._env.links.managers.items()
-            if link.heard_ms >= since_ms
-        }
+        return {link.process: link.view for link in self._env.links.managers.values() if link.heard_ms >= since_ms}
 
 
 def _node_view(link: NodeLink) -> NodeView:

@@ -214,8 +214,7 @@ def delete_queue(metadata: QueueMetadata, now_ms: int) -> Generator[Transaction,
         for record in records:
             if record in outcome.found:
                 shard = decode_shard(record, outcome.found[record].value)
-                nodes.update(replica.node for replica in shard.replicas)
-                nodes.update(shard.outside)
+                nodes.update(shard.nodes, shard.outside)
         tombstone = Tombstone(
             name=metadata.name, deleted_ms=now_ms, shards=metadata.shards, replicas=tuple(sorted(nodes))
         )

@@ -21,10 +21,6 @@ PROMOTION_BOUND_MS = 10_000
 """A promotion that has not happened after this long is given up."""
 
 
-def process_of(item: ManagerRecord) -> ManagerProcess:
-    return ManagerProcess(manager=item.manager, process_id=item.process_id)
-
-
 class Handoffs:
     def __init__(self, env: Environment, ownership: Ownership) -> None:
         self._env = env
@@ -78,22 +74,16 @@ class Handoffs:
     def well_managers_in(self, region: str) -> list[ManagerRecord]:
         """Only these get shards without an operator's word: a region that flaps would lose them again."""
         links, now_ms = self._env.links, self._env.now.monotonic_ms
-        return [item for item in self.managers_in(region) if links.is_well(process_of(item), now_ms)]
+        return [item for item in self.managers_in(region) if links.is_well(item.process, now_ms)]
 
     def first_owner(self, queue_id: str, region: str) -> ManagerProcess | None:
         """The first owner of a new queue whose primary is in ``region``: a manager there, or None for this one."""
         managers = self.managers_in(region) if region != self._env.region else []
-        if not managers:
-            return None
-        chosen = managers[int(queue_id, 16) % len(managers)]
-        return ManagerProcess(manager=chosen.manager, process_id=chosen.process_id)
+        return managers[int(queue_id, 16) % len(managers)].process if managers else None
 
     def _others(self) -> list[ManagerRecord]:
-        return [
-            item
-            for name, item in sorted(self._env.directory.managers.items())
-            if self._env.links.reachable(ManagerProcess(manager=name, process_id=item.process_id))
-        ]
+        registered = sorted(self._env.directory.managers.items())
+        return [item for _, item in registered if self._env.links.reachable(item.process)]
 
     def give(self, shard: ShardKey, managers: list[ManagerRecord]) -> bool:
         """Asks one of ``managers``, always the same one, to take over a shard that we serve. False: there is none."""

@@ -10,11 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from distribution_manager.core.cluster.failure_detector import LATE_MS, FailureDetector, ManagerLink, NodeLink
+from distribution_manager.core.cluster.failure_detector import LATE_MS, ManagerLink, NodeLink
 from distribution_manager.core.cluster.records import LatencyRecord, LinkStats, encode_record, latency_key
-from distribution_manager.core.cluster.transactions import Put, Transaction
-from distribution_manager.core.metadata.etcd_cache import Directory
-from shadowq.now import Now
+from distribution_manager.core.cluster.transactions import Outcome, Put, Transaction
+from distribution_manager.core.environment import Environment
 
 PUBLISH_INTERVAL_MIN_MS = 5_000
 PUBLISH_INTERVAL_MAX_MS = 60_000
@@ -35,25 +34,15 @@ def effective_ms(link: LinkStats) -> float:
     return link.round_trip_ms + link.jitter_ms + link.loss * (link.round_trip_ms + LATE_MS)
 
 
-def measured(links: FailureDetector, samples_min: int = 1) -> tuple[dict[str, LinkStats], dict[str, LinkStats]]:
-    """This manager's links that are up: those to nodes, and those to managers."""
-    nodes = {
-        name: _stats(link, link.welcome.region)
-        for name, link in links.nodes.items()
-        if link.round_trip.samples >= samples_min
-    }
-    managers = {
-        name: _stats(link, link.region)
-        for name, link in links.managers.items()
-        if link.round_trip.samples >= samples_min
-    }
-    return nodes, managers
+def measured(links: Mapping[str, NodeLink | ManagerLink], samples_min: int = 1) -> dict[str, LinkStats]:
+    """Of those links that have enough samples, by peer."""
+    return {peer: _stats(link) for peer, link in links.items() if link.round_trip.samples >= samples_min}
 
 
-def _stats(link: NodeLink | ManagerLink, region: str) -> LinkStats:
+def _stats(link: NodeLink | ManagerLink) -> LinkStats:
     trip = link.round_trip
     return LinkStats(
-        region=region,
+        region=link.region,
         round_trip_ms=round(trip.smoothed_ms, 2),
         jitter_ms=round(trip.jitter_ms, 2),
         loss=round(trip.loss, 4),
@@ -61,11 +50,8 @@ def _stats(link: NodeLink | ManagerLink, region: str) -> LinkStats:
 
 
 class LatencyReport:
-    def __init__(self, manager: str, region: str, directory: Directory, links: FailureDetector) -> None:
-        self._manager = manager
-        self._region = region
-        self._directory = directory
-        self._links = links
+    def __init__(self, env: Environment) -> None:
+        self._env = env
         self._published: LatencyRecord | None = None
         """The last record that was put; None if none was, or if it is unknown whether it arrived."""
         self._published_ms = 0
@@ -74,32 +60,31 @@ class LatencyReport:
         """When the first record could have been published."""
         self._under_way = False
 
-    def due(self, now: Now) -> Transaction | None:
-        """The transaction to carry out now, if any. ``finished`` must be called when it has ended."""
+    def tick(self) -> None:
+        env, now = self._env, self._env.now
         if self._under_way or now.monotonic_ms - self._tried_ms < PUBLISH_INTERVAL_MIN_MS:
-            return None
-        self._forget_removed_peers()
-        nodes, managers = measured(self._links, SAMPLES_MIN)
+            return
+        env.links.forget_all_but(env.directory.nodes, env.directory.managers)
+        nodes, managers = measured(env.links.nodes, SAMPLES_MIN), measured(env.links.managers, SAMPLES_MIN)
         if not self._is_worth_publishing(nodes, managers, now.monotonic_ms):
-            return None
-        record = LatencyRecord(
-            manager=self._manager, region=self._region, measured_ms=now.clock_ms, nodes=nodes, managers=managers
+            return
+        self._published = LatencyRecord(
+            manager=env.me.manager, region=env.region, measured_ms=now.clock_ms, nodes=nodes, managers=managers
         )
         self._tried_ms = now.monotonic_ms
         self._under_way = True
-        self._published = record
-        return Transaction([], [Put(latency_key(self._manager), encode_record(record), leased=True)])
+        put = Put(latency_key(env.me.manager), encode_record(self._published), leased=True)
+        env.transact(Transaction([], [put]), self._written)
 
-    def finished(self, now: Now, *, known: bool) -> None:
-        """The transaction has ended. ``known``: False if its outcome is unknown."""
+    def _written(self, outcome: Outcome | None) -> None:
         self._under_way = False
-        self._published_ms = now.monotonic_ms
-        if not known:
+        self._published_ms = self._env.now.monotonic_ms
+        if outcome is None:
             self._published = None
 
     def _is_worth_publishing(self, nodes: dict[str, LinkStats], managers: dict[str, LinkStats], now_ms: int) -> bool:
         last = self._published
-        if last is None or self._manager not in self._directory.latencies:
+        if last is None or self._env.me.manager not in self._env.directory.latencies:
             return bool(nodes or managers) and (last is not None or self._all_measured(nodes, managers, now_ms))
         old = now_ms - self._published_ms >= PUBLISH_INTERVAL_MAX_MS
         return old or _differ(last.nodes, nodes) or _differ(last.managers, managers)
@@ -108,14 +93,9 @@ class LatencyReport:
         """The first record waits until all known peers are measured, but no longer than PUBLISH_INTERVAL_MIN_MS."""
         if self._began_ms is None:
             self._began_ms = now_ms
-        others = [name for name in self._directory.managers if name != self._manager]
-        complete = all(node in nodes for node in self._directory.nodes) and all(name in managers for name in others)
+        others = self._env.directory.managers.keys() - {self._env.me.manager}
+        complete = self._env.directory.nodes.keys() <= nodes.keys() and others <= managers.keys()
         return complete or now_ms - self._began_ms >= PUBLISH_INTERVAL_MIN_MS
-
-    def _forget_removed_peers(self) -> None:
-        directory = self._directory
-        known = {*(f"nodes/{node}" for node in directory.nodes), *(f"managers/{one}" for one in directory.managers)}
-        self._links.forget_all_but(known)
 
 
 def _differ(last: Mapping[str, LinkStats], now: Mapping[str, LinkStats]) -> bool:

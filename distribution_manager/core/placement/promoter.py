@@ -175,8 +175,7 @@ class Promoter:
         if metadata is None:
             return node
         metadata = for_shard(metadata, leader.shard)
-        replicas = [replica.node for replica in leader.record.replicas if replica.node != leader.record.primary]
-        left = [one for one in replicas if one == node or leader.is_current_voter(one)]
+        left = [one for one in leader.record.shadows if one == node or leader.is_current_voter(one)]
         ranked = self._ranked(leader, metadata, left)
         here = next((placement for placement in ranked if placement.sites[0].node == node), None)
         best = next((placement for placement in ranked if self._may_be_primary(leader, placement)), None)
@@ -215,7 +214,7 @@ class Promoter:
     def _compare(self, leader: Leader, metadata: QueueMetadata) -> tuple[Placement | None, list[Placement]]:
         """The replica set with its present primary (None if that is unfit), and with each other one, the best first."""
         here, options = None, []
-        for placement in self._ranked(leader, metadata, [replica.node for replica in leader.record.replicas]):
+        for placement in self._ranked(leader, metadata, leader.record.nodes):
             if placement.sites[0].node == leader.record.primary:
                 here = placement
             elif self._may_be_primary(leader, placement):

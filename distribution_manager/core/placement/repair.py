@@ -11,11 +11,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ReplicasMissing
-from distribution_manager.core.limits import (
-    LEARNER_SLOT_MS,
-    LEARNER_TIMEOUT_MS,
-    LEARNERS_MAX,
-)
+from distribution_manager.core.limits import LEARNER_SLOT_MS, LEARNER_TIMEOUT_MS, LEARNERS_MAX
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.queue_preferences import for_shard, preferences_of
@@ -75,8 +71,7 @@ class Repair:
         """
         if self._heal_after_ms <= 0:
             return frozenset()
-        nodes = {replica.node for replica in record.replicas}
-        gone = {node for node in nodes if self._away_ms(node) >= self._heal_after_ms}
+        gone = {node for node in record.nodes if self._away_ms(node) >= self._heal_after_ms}
         if record.learner and self._away_ms(record.learner) >= LEARNER_TIMEOUT_MS:
             gone.add(record.learner)
         return frozenset(gone)

@@ -54,7 +54,7 @@ class Situation(msgspec.Struct, frozen=True):
 
     @property
     def members(self) -> list[str]:
-        return [replica.node for replica in self.record.replicas]
+        return self.record.nodes
 
     @property
     def leavers(self) -> list[str]:

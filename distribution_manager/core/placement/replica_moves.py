@@ -51,7 +51,7 @@ class ReplicaMoves:
     def advance(self, leader: Leader) -> bool:
         """Gives the leader the next step of its move, if there is one now. False: the shard is left to repair.py."""
         move, membership = self.under_way.get(leader.shard), leader.membership
-        if move is None or self._has_arrived(leader, move) or self._obstacle(leader, move):
+        if move is None or move.gap.target in leader.record.nodes or self._obstacle(leader, move):
             return False
         cause, source, target = move.gap
         if leader.record.learner == target:
@@ -70,16 +70,12 @@ class ReplicaMoves:
                     self._end(shard, MoveStage.GIVEN_UP, "this manager does not serve the shard")
                 continue
             self._env.wake(shard, now_ms)
-            if self._has_arrived(leader, move):
+            if move.gap.target in leader.record.nodes:
                 self._end(shard, MoveStage.ARRIVED, f"it took {passed_ms} ms")
             elif passed_ms >= LEARNER_SLOT_MS:
                 self._end(shard, MoveStage.GIVEN_UP, f"it has not arrived after {passed_ms} ms")
             elif not leader.membership.busy and (obstacle := self._obstacle(leader, move)):
                 self._end(shard, MoveStage.GIVEN_UP, obstacle)
-
-    @staticmethod
-    def _has_arrived(leader: Leader, move: _Move) -> bool:
-        return any(replica.node == move.gap.target for replica in leader.record.replicas)
 
     def _obstacle(self, leader: Leader, move: _Move) -> str:
         """Why the move cannot go on; "" if it can."""

@@ -13,9 +13,8 @@ from collections.abc import Iterator
 
 import msgspec
 
-from distribution_manager.core.cluster.failure_detector import FailureDetector
 from distribution_manager.core.cluster.records import LinkStats
-from distribution_manager.core.metadata.etcd_cache import Directory
+from distribution_manager.core.environment import Environment
 from distribution_manager.core.placement.latency_report import effective_ms, measured
 from distribution_manager.core.placement.placement import UNKNOWN_ROUND_TRIP_MS, Site
 
@@ -37,23 +36,20 @@ class MeasuredLink(msgspec.Struct, frozen=True):
 class Topology:
     """Implements the ``Latencies`` of placement.py."""
 
-    def __init__(self, manager: str, region: str, directory: Directory, links: FailureDetector) -> None:
-        self._manager = manager
-        self._region = region
-        self._directory = directory
-        self._links = links
+    def __init__(self, env: Environment) -> None:
+        self._env = env
         self._by_regions: dict[tuple[str, str], list[MeasuredLink]] | None = None
         """The links between each two regions, the shortest first; None until somebody asks."""
 
     def sites(self) -> list[Site]:
         """All known nodes, sorted by name."""
-        return [self.site(node) for node in sorted(self._directory.nodes)]
+        return [self.site(node) for node in sorted(self._env.directory.nodes)]
 
     def site(self, node: str) -> Site:
         """Raises KeyError."""
-        record = self._directory.nodes[node]
-        link = self._links.nodes.get(node)
-        draining = self._directory.is_draining(node)
+        record = self._env.directory.nodes[node]
+        link = self._env.links.nodes.get(node)
+        draining = self._env.directory.is_draining(node)
         if link is None:
             return Site(node, record.region, record.incarnation, reachable=False, draining=draining)
         load = link.load
@@ -65,7 +61,7 @@ class Topology:
             disk_free=load.disk_free,
             short_of=link.short_of,
             cpu=load.cpu,
-            shards=self._directory.replica_counts[node],
+            shards=self._env.directory.replica_counts[node],
         )
 
     def refresh(self) -> None:
@@ -106,10 +102,10 @@ class Topology:
 
     def links(self) -> Iterator[MeasuredLink]:
         """All known links: those that this manager measures, and those that the others have published."""
-        nodes, managers = measured(self._links)
-        yield from _links_of(self._manager, self._region, nodes, managers, 0)
-        for name, record in sorted(self._directory.latencies.items()):
-            if name != self._manager:
+        env = self._env
+        yield from _links_of(env.me.manager, env.region, measured(env.links.nodes), measured(env.links.managers), 0)
+        for name, record in sorted(env.directory.latencies.items()):
+            if name != env.me.manager:
                 yield from _links_of(name, record.region, record.nodes, record.managers, record.measured_ms)
 
 

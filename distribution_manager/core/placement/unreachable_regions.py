@@ -5,7 +5,6 @@ from __future__ import annotations
 from distribution_manager.core.cluster.records import ManagerProcess
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import CUT_LINK_MS
-from distribution_manager.core.placement.handoff import process_of
 
 
 class UnreachableRegions:
@@ -19,7 +18,7 @@ class UnreachableRegions:
         links, now_ms = self._env.links, self._env.now.monotonic_ms
         reached = {self._env.region, *(link.region for link in links.managers.values())}
         others = (item for item in self._env.directory.managers.values() if item.region not in reached)
-        cut = {item.region: process_of(item) for item in others if links.is_seen_running(process_of(item))}
+        cut = {item.region: item.process for item in others if links.is_seen_running(item.process)}
         self._since_ms = {region: self._since_ms.get(region, now_ms) for region in cut}
         self.regions = {region: cut[region] for region, ms in self._since_ms.items() if now_ms - ms >= CUT_LINK_MS}
 

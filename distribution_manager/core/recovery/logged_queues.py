@@ -24,6 +24,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Transaction
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
+from distribution_manager.core.shard.logged_members import members_of
 from shadowq.protocol.commands import ReplicaSet, ShardKey
 from shadowq.protocol.node_messages import Inspected, Inspection, LoggedQueue
 
@@ -102,7 +103,7 @@ def _found(replicas: Mapping[str, Inspection], answers: Mapping[str, Inspected])
         return None
     # a quarantined replica may have another history than the others
     newest, logged = max(known, key=lambda one: (not one[0].quarantined, one[0].applied_seq))
-    members = [ReplicaId(node=node, incarnation=incarnation) for node, incarnation in logged.replica_set.members]
+    members = list(members_of(logged.replica_set))
     empty = [
         member
         for member in members

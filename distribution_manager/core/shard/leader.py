@@ -142,11 +142,8 @@ class Leader:
     def _open(self, takeover: Takeover, metadata: QueueMetadata, cause: str) -> None:
         """Replicates the chosen log, and an opening entry of our own epoch."""
         record, sequencer = self.record, self._sequencer
-        nodes = [replica.node for replica in record.replicas]
-        opening = Open(
-            self._env.me.manager, cause, record.primary, nodes, record.version, replica_set=self.membership.to_log()
-        )
-        sequencer.add(opening)
+        members = self.membership.to_log()
+        sequencer.add(Open(self._env.me.manager, cause, record.primary, record.nodes, record.version, members))
         if self._version >= versions.LOGGED_UPGRADES:
             sequencer.add(Upgrade(self._version))
         if not self.queue_record_is_outdated:
@@ -715,19 +712,9 @@ class Leader:
     def _record_changed(self, record: ShardRecord, cause: str) -> None:
         """Our change to the record is in etcd. It is written to the log as well, for audit."""
         before, self.record = self.record, record
-        nodes_before = [replica.node for replica in before.replicas]
-        nodes = [replica.node for replica in record.replicas]
-        self._sequencer.add(
-            Note(
-                cause,
-                before.primary,
-                record.primary,
-                nodes_before,
-                nodes,
-                record.version,
-                replica_set=self.membership.to_log(),
-            )
-        )
+        members = self.membership.to_log()
+        note = Note(cause, before.primary, record.primary, before.nodes, record.nodes, record.version, members)
+        self._sequencer.add(note)
         self._env.report(RecordChanged(self.shard, record))
         self._results.promoted(record.primary)
         self._set_changed()

@@ -131,7 +131,7 @@ class Membership:
         return as_logged(self.record, settled=self._settled)
 
     def _note(self, cause: str, known: ReplicaSet) -> None:
-        record, nodes = self.record, [replica.node for replica in self.record.replicas]
+        record, nodes = self.record, self.record.nodes
         self._sequencer.add(Note(cause, record.primary, record.primary, nodes, nodes, record.version, known))
         self._env.flush_soon(self._shard)
 

@@ -272,7 +272,7 @@ class Takeover:
             self.link_up(replica.node)
 
     def link_up(self, node: str) -> None:
-        if self.step is Step.FENCE and any(replica.node == node for replica in self.record.replicas):
+        if self.step is Step.FENCE and node in self.record.nodes:
             link = self._env.links.nodes.get(node)
             if link is not None and self._fence_asked_ms.get(node, -inf) < link.up_since_ms:
                 self._fence_asked_ms[node] = self._env.now.monotonic_ms
@@ -451,7 +451,7 @@ class Takeover:
 
     def retry(self) -> None:
         """Repeats what was not answered in time. If the replica with the chosen log is gone, another is chosen."""
-        nodes = [self.log.source] if self.step is Step.FETCH else [replica.node for replica in self.record.replicas]
+        nodes = [self.log.source] if self.step is Step.FETCH else self.record.nodes
         bound_ms = max((self._env.timeout_ms(node, TAKEOVER_RETRY_MS) for node in nodes), default=TAKEOVER_RETRY_MS)
         if self._transacting or self._env.now.monotonic_ms - self._asked_ms < bound_ms:
             return

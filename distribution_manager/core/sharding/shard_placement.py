@@ -62,7 +62,7 @@ class Planner:
     def _managers_in(self, region: str) -> list[ManagerProcess]:
         others = self._handoffs.managers_in(region)
         me = [self._env.me] if region == self._env.region else []
-        return me + [ManagerProcess(manager=one.manager, process_id=one.process_id) for one in others]
+        return me + [one.process for one in others]
 
     def next_region(self, queue: QueueMetadata, taken: Sequence[ShardPlace], clients: Mapping[str, float]) -> str:
         managers, shards = self.managers(queue), Counter(place.region for place in taken)

@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from distribution_manager.core.cluster.failure_detector import LATE_MS, FailureDetector, RoundTrip
-from distribution_manager.core.cluster.records import LatencyRecord, LinkStats, decode_record, latency_key
-from distribution_manager.core.cluster.transactions import Change, Put, Transaction
+from distribution_manager.core.cluster.failure_detector import LATE_MS, RoundTrip
+from distribution_manager.core.cluster.records import (
+    LatencyRecord,
+    LinkStats,
+    ManagerProcess,
+    decode_record,
+    latency_key,
+)
+from distribution_manager.core.cluster.transactions import Change, Outcome, Put, Transaction
+from distribution_manager.core.environment import Environment
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.placement.latency_report import (
     PUBLISH_INTERVAL_MAX_MS,
@@ -29,8 +36,9 @@ class Reporter:
     def __init__(self) -> None:
         self.ms = 1_000
         self.directory = Directory()
-        self.links = FailureDetector()
-        self.report = LatencyReport("m", "here", self.directory, self.links)
+        self.env = Environment(ManagerProcess(manager="m", process_id=1), "here", self.directory, lambda: 1)
+        self.links = self.env.links
+        self.report = LatencyReport(self.env)
         self.published: list[LatencyRecord] = []
         self.etcd_up = True
 
@@ -44,9 +52,12 @@ class Reporter:
         before = len(self.published)
         for _ in range(duration_ms // HEARTBEAT_INTERVAL_MS):
             self.ms += HEARTBEAT_INTERVAL_MS
-            transaction = self.report.due(self._now())
-            if transaction is not None:
+            self.env.now = self._now()
+            self.report.tick()
+            while self.env.work.transactions:
+                transaction, done = self.env.work.transactions.pop()
                 self._carry_out(transaction)
+                done(Outcome(True, len(self.published), {}) if self.etcd_up else None)
         return len(self.published) - before
 
     def _carry_out(self, transaction: Transaction) -> None:
@@ -56,7 +67,6 @@ class Reporter:
         self.published.append(decode_record(LatencyRecord, change.key, change.value))
         if self.etcd_up:
             self.directory.changes([Change(change.key, change.value, len(self.published))])
-        self.report.finished(self._now(), known=self.etcd_up)
 
     def _now(self) -> Now:
         return Now(self.ms, self.ms + 1_700_000_000_000)
