@@ -316,8 +316,7 @@ class ManagerCore:
         self.env.links.node_up(node, welcome, self.env.now.monotonic_ms)
         self._inventory.node_up(node)
         self.unlisted.node_up(node)
-        if self.upgrade.learn(welcome.shards_version):
-            self.env.link_events.version_risen()
+        self.upgrade.learn(welcome.shards_version)
         self.env.link_events.link_up(node)
         self._spread_link_events()
         self._deleted_queues.node_up(node)
@@ -609,7 +608,6 @@ class ManagerCore:
 
     def _version_changed(self, _: str) -> None:
         if self.upgrade.learn_from_etcd():
-            self.env.link_events.version_risen()
             self._spread_link_events()
 
     def _manager_changed(self, manager: str) -> None:

@@ -23,6 +23,7 @@ class Upgrade:
         if version <= self._env.version:
             return False
         self._env.version = version
+        self._env.link_events.version_risen()
         return True
 
     def learn_from_etcd(self) -> bool:

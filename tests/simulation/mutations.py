@@ -270,13 +270,13 @@ MUTATIONS = (
     Mutation(
         "messages are returned after their visibility timeout has run out",
         f"{MANAGER}/routing/long_poll.py",
-        "            too_late = now_ms + request.stopped_ms(self._env.now) >= request.visible_ms\n",
+        "            too_late = now_ms + request.stopped_ms(self.env.now) >= request.visible_ms\n",
         "            too_late = False\n",
     ),
     Mutation(
         "a result is given out after a pause of the manager's machine",
         f"{MANAGER}/routing/long_poll.py",
-        "now_ms + request.stopped_ms(self._env.now) >= request.visible_ms",
+        "now_ms + request.stopped_ms(self.env.now) >= request.visible_ms",
         "now_ms >= request.visible_ms",
         "time",
     ),

@@ -11,6 +11,7 @@ Invariant: no client is given messages that others may receive already.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 import msgspec
 
@@ -29,50 +30,23 @@ BEHIND_DEAD_LETTERS_MS = 1_000
 """For this long, a short poll goes on behind dead letters. It may meet more of them there."""
 
 
+@dataclass(slots=True, eq=False)
 class LongPoll:
     """``wanted``: whether the client still waits. ``key``: its access key id."""
 
-    __slots__ = (
-        "_answered",
-        "_command",
-        "_env",
-        "_first",
-        "_hung_up",
-        "_key",
-        "_late_receives",
-        "_origin",
-        "_request",
-        "_router",
-        "_shard",
-        "_until_ms",
-        "_wanted",
-    )
-
-    def __init__(  # noqa: PLR0917 - a call with keywords is slow, and each receive makes one
-        self,
-        router: Router,
-        env: Environment,
-        shard: ShardKey,
-        command: Receive,
-        wait_ms: int,
-        answered: OnAnswer,
-        wanted: Callable[[], bool],
-        key: str,
-        origin: Origin,
-    ) -> None:
-        self._shard = shard
-        self._key = key
-        self._origin = origin
-        self._router = router
-        self._env = env
-        self._command = command
-        self._until_ms = env.now.monotonic_ms + wait_ms
-        self._answered = answered
-        self._wanted = wanted
-        self._first = True
-        self._late_receives = 0
-        self._request: Request | None = None
-        self._hung_up = False
+    router: Router
+    env: Environment
+    shard: ShardKey
+    command: Receive
+    until_ms: int
+    answered: OnAnswer
+    wanted: Callable[[], bool]
+    key: str
+    origin: Origin
+    _first: bool = True
+    _late_receives: int = 0
+    _request: Request | None = None
+    _hung_up: bool = False
 
     def ask(self) -> None:
         """Sends the next slice.
@@ -81,13 +55,13 @@ class LongPoll:
         """
         if self._hung_up:
             return
-        command, wait_ms = self._command, 0
-        left_ms = self._until_ms - self._env.now.monotonic_ms
+        command, wait_ms = self.command, 0
+        left_ms = self.until_ms - self.env.now.monotonic_ms
         if left_ms > 0 and not (command.again or (command.attempt_id and self._first)):
             wait_ms = min(left_ms, LONG_POLL_SLICE_MS)
         self._first = False
-        request = self._router.send(
-            self._shard, command, self._slice_ended, wait_ms=wait_ms, key=self._key, origin=self._origin
+        request = self.router.send(
+            self.shard, command, self._slice_ended, wait_ms=wait_ms, key=self.key, origin=self.origin
         )
         self._request = None if request.finished else request  # no reference cycle stays
 
@@ -95,22 +69,22 @@ class LongPoll:
         """Nobody waits for the messages any more. ``answered`` may be called all the same."""
         self._hung_up = True
         if self._request is not None:
-            self._router.withdraw(self._request)
+            self.router.withdraw(self._request)
 
     def _slice_ended(self, request: Request, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
         self._request = None
         if isinstance(result, Batch):
-            now_ms = self._env.now.monotonic_ms
-            too_late = now_ms + request.stopped_ms(self._env.now) >= request.visible_ms
+            now_ms = self.env.now.monotonic_ms
+            too_late = now_ms + request.stopped_ms(self.env.now) >= request.visible_ms
             goes_on_ms = BEHIND_DEAD_LETTERS_MS if request.may_find_more else 0
-            waits = not result.messages and now_ms < self._until_ms + goes_on_ms
-            if (waits or (too_late and self._late_receives < LATE_RECEIVES_MAX)) and self._wanted():
+            waits = not result.messages and now_ms < self.until_ms + goes_on_ms
+            if (waits or (too_late and self._late_receives < LATE_RECEIVES_MAX)) and self.wanted():
                 again = [(message.key, message.delivery) for message in result.messages]
-                self._command = msgspec.structs.replace(self._command, again=again)
+                self.command = msgspec.structs.replace(self.command, again=again)
                 self._late_receives += too_late
                 at_once = waits and (now_ms - request.arrived_ms < SPIN_GUARD_MS or request.may_find_more)
-                self._env.later(SPIN_GUARD_MS if at_once else 0, self.ask)
+                self.env.later(SPIN_GUARD_MS if at_once else 0, self.ask)
                 return
             if too_late:
                 verdict, result = Verdict.EXPIRED, None
-        self._answered(request, verdict, result, summary)
+        self.answered(request, verdict, result, summary)

@@ -208,8 +208,6 @@ class Router:
     def asked(self, connection: ConnectionId, message: Forward) -> None:
         """Another manager has forwarded a request."""
         now = self._env.now
-        # the time that is left is right even if managers' clocks differ
-        left_ms = message.deadline_ms - now.clock_ms if message.left_ms is None else message.left_ms
         request = _ForwardedRequest(
             message.shard,
             message.session,
@@ -218,7 +216,7 @@ class Router:
             message.command,
             arrived=now,
             deadline_ms=message.deadline_ms,
-            expires_ms=now.monotonic_ms + max(0, left_ms),
+            expires_ms=now.monotonic_ms + max(0, message.left_ms),  # right even if managers' clocks differ
             wait_until_ms=now.monotonic_ms + message.wait_ms,
             hops=message.hops,
             region=message.region,

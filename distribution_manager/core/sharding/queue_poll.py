@@ -83,7 +83,9 @@ class QueuePoll(Consumer):
         self, shard: ShardKey, command: Receive, back: OnAnswer, wanted: Callable[[], bool], wait_ms: int = 0
     ) -> LongPoll:
         router, (key, origin) = self._dispatchers.router, self._caller
-        return LongPoll(router, self._env, shard, command, wait_ms, back, wanted, key, origin)
+        return LongPoll(
+            router, self._env, shard, command, self._env.now.monotonic_ms + wait_ms, back, wanted, key, origin
+        )
 
     def _spread_queue(self) -> QueueMetadata | None:
         directory = self._env.directory
