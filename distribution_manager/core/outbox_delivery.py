@@ -37,7 +37,7 @@ def deliver(env: Environment, router: Router, unlisted: UnlistedQueues, leader: 
     messages = list(takewhile(lambda message: message.target != OUTSIDE, read.messages))  # a bridge fetches those
     if source is None or not messages:
         return
-    redirection = leader.outbox_redirection
+    redirection = leader.housekeeping.redirection
     if redirection is not None and messages[0].number <= redirection.through:  # read before that was applied
         leader.outbox_delivered(redirection)
     else:
@@ -98,7 +98,7 @@ class _Delivery:
 
     def _send_to_shard(self, shard: ShardKey, run: list[OutboxMessage]) -> None:
         # while one target is stuck, each retry would write the same messages into the logs of all others
-        accepted, causes = self._leader.outbox_accepted.get(shard, (0, []))
+        accepted, causes = self._leader.housekeeping.accepted.get(shard, (0, []))
         run = [message for message in run if message.number > accepted]
         if not run:
             self._accepted_at += causes
@@ -112,7 +112,7 @@ class _Delivery:
         if verdict is Verdict.DONE and result is None:
             assert isinstance(request.command, Accept)
             causes = [] if summary is None else [(request.shard, summary.seq)]  # an owner of release 0.1 sends none
-            self._leader.outbox_accepted[request.shard] = request.command.messages[-1].number, causes
+            self._leader.housekeeping.accepted[request.shard] = request.command.messages[-1].number, causes
             self._accepted_at += causes
             self._target_done()
 

@@ -27,14 +27,11 @@ class AttemptFences:
 
     __slots__ = ("_ends_ms", "_env", "_inherited_end_ms", "_overflow_end_ms")
 
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, takeover_ms: int) -> None:
         self._env = env
         self._ends_ms: OrderedDict[bytes, int] = OrderedDict()
-        self._inherited_end_ms = 0
+        self._inherited_end_ms = takeover_ms + RETRY_WINDOW_MS
         self._overflow_end_ms = 0
-
-    def take_over(self, now_ms: int) -> None:
-        self._inherited_end_ms = now_ms + RETRY_WINDOW_MS
 
     def inherit(self, calls: Iterable[bytes]) -> None:
         """``calls``: all that are fenced at a replica which has applied this owner's first entry."""

@@ -34,6 +34,7 @@ from distribution_manager.core.limits import (
     SUMMARY_AGE_MS,
     SUMMARY_AGE_MS_MAX,
     SUMMARY_MESSAGES_MIN,
+    TAKEN_WITHOUT_MEMORY_MAX,
     TAKEOVER_RETRY_MS,
 )
 from distribution_manager.core.queue_config.queue_attributes import settings_of
@@ -59,7 +60,6 @@ from shadowq.protocol.commands import (
     ANSWERED_BY_COMMIT,
     NO_QUEUE_RECORD,
     Batch,
-    Cause,
     Command,
     Configure,
     Note,
@@ -117,21 +117,22 @@ class Leader:
         self.replication = Replication(self.shard, self.token, env, takeover.log.base, takeover.log.entries)
         self._env = env
         self._began_ms = takeover.began_ms
-        self._sequencer = Sequencer(env)
-        self._sequencer.anchor(takeover.time.offset_ms(), takeover.time.floor_ms, takeover.time.unix_offset_ms)
+        self._sequencer = Sequencer(
+            env, takeover.time.offset_ms(), takeover.time.floor_ms, takeover.time.unix_offset_ms
+        )
         self.replication.clock_offset_ms = self._sequencer.clock_offset_ms
         self._receives = WaitingReceives()
         self._watchers: Watchers | None = None
         self._read_index = ReadIndex(env)
-        clock_offset_ms = self.replication.clock_offset_ms
-        self._results = Results(env, self.replication, self.record.primary, clock_offset_ms, fifo=metadata.fifo)
+        self._results = Results(env, self.replication, self.record.primary, fifo=metadata.fifo)
         self.membership = Membership(
             env, self.replication, self._sequencer, takeover.record, takeover.revision, predecessor=takeover.predecessor
         )
         self._settings = settings_of(metadata, self.shard)
-        self._version = env.version
+        self.version = env.version
+        """The version by whose rules the next entry is applied."""
         self._logged_queue_version = takeover.log.queue_version
-        self._housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
+        self.housekeeping = Housekeeping(env, self._sequencer, self._results, fifo=metadata.fifo)
         self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if self._settings.schedules else None
         self._summarized_ms = 0
         self._unsummarized_seq = 0
@@ -144,8 +145,8 @@ class Leader:
         record, sequencer = self.record, self._sequencer
         members = self.membership.to_log()
         sequencer.add(Open(self._env.me.manager, cause, record.primary, record.nodes, record.version, members))
-        if self._version >= versions.LOGGED_UPGRADES:
-            sequencer.add(Upgrade(self._version))
+        if self.version >= versions.LOGGED_UPGRADES:
+            sequencer.add(Upgrade(self.version))
         if not self.queue_record_is_outdated:
             sequencer.add(Configure(self._settings, self._queue_to_log(metadata)))
         seq, commands = sequencer.append(self.replication, [])
@@ -232,10 +233,9 @@ class Leader:
         """Puts changed settings of the queue, and a newer version of the cluster, into the log."""
         metadata = self._env.directory.metadata(self.shard)
         if metadata is not None and self.serving:
-            if self._env.version > self._version:
-                self._version = self._env.version
-                self._sequencer.add(Upgrade(self._version))
-                self._env.flush_soon(self.shard)
+            if self._env.version > self.version:
+                self.version = self._env.version
+                self.log(Upgrade(self.version))
                 self._env.wake(self.shard, self._env.now.monotonic_ms)  # the replica set may be settled now
             if self.queue_record_is_outdated:
                 return
@@ -243,8 +243,7 @@ class Leader:
             if settings != self._settings or queue.version:
                 self._settings = settings
                 self._schedule_runs = ScheduleRuns(self._sequencer, metadata) if settings.schedules else None
-                self._sequencer.add(Configure(settings, queue))
-                self._env.flush_soon(self.shard)
+                self.log(Configure(settings, queue))
 
     @property
     def queue_record_is_outdated(self) -> bool:
@@ -257,7 +256,7 @@ class Leader:
 
     def _queue_to_log(self, metadata: QueueMetadata) -> QueueRecord:
         """The queue's record, if the log may lack it: a restored etcd may lose it (recovery/unlisted_queues.py)."""
-        if self._version < versions.LOGGED_QUEUE_RECORDS or metadata.version <= self._logged_queue_version:
+        if self.version < versions.LOGGED_QUEUE_RECORDS or metadata.version <= self._logged_queue_version:
             return NO_QUEUE_RECORD
         self._logged_queue_version = metadata.version
         return record_for_log(metadata, self.shard)
@@ -274,26 +273,12 @@ class Leader:
     @property
     def unix_ms(self) -> int:
         """Unix time, as the shard's log has it; 0 in version 1, whose clocks are not set."""
-        return 0 if self._version < versions.SHARD_TIME else self._sequencer.now_ms() + self.unix_offset_ms
-
-    @property
-    def outbox_accepted(self) -> dict[str, tuple[int, list[Cause]]]:
-        """By target shard: see Housekeeping. Deliveries add to it."""
-        return self._housekeeping.accepted
-
-    @property
-    def outbox_redirection(self) -> Settle | None:
-        return self._housekeeping.redirection
-
-    @property
-    def version(self) -> int:
-        """The version by whose rules the next entry is applied."""
-        return self._version
+        return 0 if self.version < versions.SHARD_TIME else self._sequencer.now_ms() + self.unix_offset_ms
 
     def outbox_delivered(self, settle: Settle) -> None:
         """The first messages of the outbox are in the logs of their queues, or get another target."""
         if self.serving:
-            self._housekeeping.delivered(settle, self.replication.last.seq)
+            self.housekeeping.delivered(settle, self.replication.last.seq)
             if not settle.instead:
                 self._results.dead_letter_wait.delivered(settle.through)
             self._env.flush_soon(self.shard)
@@ -306,18 +291,23 @@ class Leader:
         return self._receives.summary
 
     @property
-    def is_fifo(self) -> bool:
-        return self._settings.fifo
-
-    @property
     def outbox_is_full(self) -> bool:
         """Whether copies or notices pile up, because another queue takes them too slowly."""
         summary = self._receives.summary
         return summary is not None and summary.passes_on and summary.outbox >= OUTBOX_MESSAGES_MAX
 
+    def receive_takes_too_much_memory(self) -> bool:
+        """Whether a receive would bring messages of a deep queue into a memory that is full."""
+        summary = self._receives.summary
+        if summary is None or not summary.tail:
+            return False
+        # a FIFO queue's window does not grow with its messages in flight
+        taken = summary.outbox + (0 if self._settings.fifo else summary.in_flight)
+        return taken >= TAKEN_WITHOUT_MEMORY_MAX and self._env.links.lacks_memory(self.record)
+
     def outbox_stalled_ms(self) -> int:
         """For how long this owner has seen the same message at the front of the outbox."""
-        return self._housekeeping.outbox_stalled_ms()
+        return self.housekeeping.outbox_stalled_ms()
 
     def oldest_age_ms(self) -> int:
         """The age of the oldest message; 0 if there is none."""
@@ -470,7 +460,7 @@ class Leader:
         if message.fenced_calls is not None and message.summary.seq >= self._opening_seq:
             self._sequencer.fences.inherit(message.fenced_calls)
         if message.outbox:
-            self._housekeeping.outbox_begins_at(message.outbox[0].number)
+            self.housekeeping.outbox_begins_at(message.outbox[0].number)
             outbox = outbox_name(self.shard, message.summary.outbox_id)
             self._env.report(OutboxRead(self.shard, outbox, message.outbox, message.summary.seq))
         self._summarized(node, message.summary)
@@ -479,7 +469,7 @@ class Leader:
         if self._results.bypassed and self.is_current_voter(node):
             self._results.heard(node)  # it was only slow; in an idle queue, no Appended will show that
         self._summarized_ms = self._env.now.monotonic_ms
-        self._housekeeping.summarized(summary)
+        self.housekeeping.summarized(summary)
         if self._sequencer.early_acks is not None:
             self._sequencer.early_acks.summary = self._receives.summary or summary
         elif summary.acknowledges_first:
@@ -534,10 +524,6 @@ class Leader:
     def begin_read_index(self, number: int) -> None:
         self._read_index.begin(number)
         self._env.wake(self.shard, self._env.now.monotonic_ms + RESULT_BOUND_MS)
-
-    def refused_read_index(self, node: str) -> None:
-        """A node has promised another token than ours. Its answer to a Fence will say whether we were replaced."""
-        self.link_up(node)
 
     def confirmed_read_index(self, number: int, node: str) -> None:
         """A node has confirmed our token in this round."""
@@ -619,7 +605,7 @@ class Leader:
         if self.deposed:
             return
         replication.retry()
-        if self.membership.end_pacing() | self.membership.go_on():
+        if self.membership.pacer.end(change_begun=self.membership.busy) | self.membership.go_on():
             self._set_changed()
         if self.shard not in env.commit_notices:  # a replica that has just caught up has missed the notice
             replication.send_commit_to_all()
@@ -635,7 +621,7 @@ class Leader:
     def _look_after(self) -> None:
         summary = self._receives.summary
         if summary is not None:
-            self._housekeeping.attend(summary, self.replication.last.seq, self.replication.commit_seq)
+            self.housekeeping.attend(summary, self.replication.last.seq, self.replication.commit_seq)
             if self._schedule_runs and self._env.links.has_room(self.record) and not self.outbox_is_full:
                 self._schedule_runs.attend(summary)
         self._ask_etcd(self.membership.attend())
@@ -666,7 +652,7 @@ class Leader:
             alarm_ms = min(alarm_ms, self._receives.next_ms(now_ms, self._sequencer.clock_offset_ms))
         if self._schedule_runs:
             alarm_ms = min(alarm_ms, now_ms + self._schedule_runs.wait_ms(summary))
-        return min(alarm_ms, self._housekeeping.next_ms(summary, now_ms))
+        return min(alarm_ms, self.housekeeping.next_ms(summary, now_ms))
 
     # --- the record ------------------------------------------------------------------------------------------------
 

@@ -37,7 +37,7 @@ from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, SET_LOGGED_TIM
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.commit_pacer import Pacer
 from distribution_manager.core.shard.logged_members import as_logged, corrected
-from distribution_manager.core.shard.membership_steps import MembershipStep, after, cause_of
+from distribution_manager.core.shard.membership_steps import MembershipStep, after
 from distribution_manager.core.shard.replica_removal import ReplicaRemoval
 from distribution_manager.core.shard.replication import Replication
 from distribution_manager.core.shard.sequencer import Sequencer
@@ -102,7 +102,7 @@ class Membership:
         """When this entry is committed, the owner is woken; 0: no entry is awaited."""
         self._former: tuple[ReplicaId, ...] = ()
         """The former set, while commits need its quorum as well."""
-        self._pacer = Pacer(env, replication)
+        self.pacer = Pacer(env, replication)
         self.retirement = ReplicaRemoval(replication.shard, env)
 
     @property
@@ -166,10 +166,6 @@ class Membership:
     def awaits(self, commit_seq: int) -> bool:
         """Whether something is to be done now that the log is committed up to here."""
         return 0 < self._awaited_seq <= commit_seq or self._replication.pace_of is not None
-
-    def end_pacing(self) -> bool:
-        """Returns True if commits have just stopped waiting for a far replica."""
-        return self._pacer.end(change_begun=self.busy)
 
     def go_on(self) -> bool:
         """Once the record is in the log, the new set alone decides. Returns True if that has just happened."""
@@ -235,7 +231,7 @@ class Membership:
                 self.revision, self._value = older[1], encode_record(older[0])
             return self._propose(RecordChange(self.record, change_reasons.RESTORED))
         if self.record.learner and self.record.learner not in self.well:
-            self._pacer.wait_for(self.record.learner)
+            self.pacer.wait_for(self.record.learner)
         return self._propose(self._with_new_stores() or self._with_planned_primary())
 
     def _propose(self, change: RecordChange | None) -> Transaction | None:
@@ -277,7 +273,7 @@ class Membership:
                 replicas = tuple(newcomer if item == replica else item for item in self.record.replicas)
                 record = msgspec.structs.replace(self.record, replicas=replicas, version=self.record.version + 1)
                 return RecordChange(record, change_reasons.NEW_STORE)
-            self._pacer.wait_for(replica.node)
+            self.pacer.wait_for(replica.node)
             self._env.wake(self._shard, self._env.now.monotonic_ms + MEMBERSHIP_RETRY_MS)
         return None
 
@@ -295,9 +291,9 @@ class Membership:
 
     def take(self, step: MembershipStep) -> Transaction | None:
         """Only while ``idle``. A quorum of the new set must hold everything committed before it comes into force."""
-        record = after(step, self.record, self._env.incarnation(self.record.learner) or "")
+        record, cause = after(step, self.record, self._env.incarnation(self.record.learner) or "")
         if self._replication.holds(record.replicas):
-            return self._propose(RecordChange(record, cause_of(step)))
+            return self._propose(RecordChange(record, cause))
         self._env.wake(self._shard, self._env.now.monotonic_ms + MEMBERSHIP_RETRY_MS)
         return None
 
@@ -326,7 +322,7 @@ class Membership:
             return None
         if any(follower.node == node for follower in self._replication.current_voters()):
             return self._with_primary(node, cause)
-        self._pacer.wait_for(node)
+        self.pacer.wait_for(node)
         self._env.wake(self._shard, now_ms + MEMBERSHIP_RETRY_MS)
         return None
 

@@ -35,26 +35,27 @@ class DropLearner(msgspec.Struct, frozen=True):
 MembershipStep = AddLearner | PromoteLearner | RemoveMember | DropLearner
 
 
-def after(step: MembershipStep, record: ShardRecord, incarnation: str) -> ShardRecord:
-    """The record after the step. ``incarnation`` is that of the learner's store."""
+def after(step: MembershipStep, record: ShardRecord, incarnation: str) -> tuple[ShardRecord, str]:
+    """The record after the step, and why it changes. ``incarnation`` is that of the learner's store."""
     replicas, learner, outside = list(record.replicas), record.learner, set(record.outside)
-    primary = record.primary
+    primary, leaver = record.primary, ""
     match step:
         case AddLearner(node):
-            learner = node
+            learner, cause = node, change_reasons.LEARNING
             outside.add(node)
         case DropLearner():
-            learner = ""
+            learner, cause = "", change_reasons.NOT_NEEDED
         case PromoteLearner(leaver):
             replicas.append(ReplicaId(node=learner, incarnation=incarnation))
             primary = learner if leaver == primary else primary
             outside.discard(learner)
-            learner = ""
+            learner, cause = "", step.cause if leaver else change_reasons.GROWN
+        case RemoveMember(node):
+            leaver, cause = node, change_reasons.SHRUNK
     if isinstance(step, PromoteLearner | RemoveMember):
-        leaver = step.leaver if isinstance(step, PromoteLearner) else step.node
         replicas = [replica for replica in replicas if replica.node != leaver]
         outside |= {leaver} - {""}
-    return msgspec.structs.replace(
+    changed = msgspec.structs.replace(
         record,
         primary=primary,
         replicas=tuple(replicas),
@@ -62,15 +63,4 @@ def after(step: MembershipStep, record: ShardRecord, incarnation: str) -> ShardR
         learner=learner,
         outside=tuple(sorted(outside)),
     )
-
-
-def cause_of(step: MembershipStep) -> str:
-    match step:
-        case AddLearner():
-            return change_reasons.LEARNING
-        case PromoteLearner(leaver, cause):
-            return cause if leaver else change_reasons.GROWN
-        case RemoveMember():
-            return change_reasons.SHRUNK
-        case DropLearner():
-            return change_reasons.NOT_NEEDED
+    return changed, cause

@@ -13,12 +13,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ShardLost
-from distribution_manager.core.limits import (
-    LOCK_OVERDUE_MS,
-    OPERATIONS_WAITING_MAX,
-    TAKEN_WITHOUT_MEMORY_MAX,
-    TAKEOVER_RETRY_MS,
-)
+from distribution_manager.core.limits import LOCK_OVERDUE_MS, OPERATIONS_WAITING_MAX, TAKEOVER_RETRY_MS
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.takeover import Step, Takeover
@@ -112,22 +107,13 @@ class ShardOwner:
             self._arrived.append(request)
         elif sent and not request.repeated and leader.outbox_is_full:
             request.finish(Verdict.DONE, Refused(Refusal.OUTBOX_FULL))
-        elif type(command) is Receive and not request.repeated and self._takes_too_much_memory(leader):
+        elif type(command) is Receive and not request.repeated and leader.receive_takes_too_much_memory():
             request.finish(Verdict.DONE, Refused(Refusal.OVER_LIMIT))
             if leader.summary_is_outdated:
                 leader.renew_summary()  # no entry may come that would show that timeouts have ended
         else:
             leader.take(request)
         return True
-
-    def _takes_too_much_memory(self, leader: Leader) -> bool:
-        """Whether a receive would bring messages of a deep queue into a memory that is full."""
-        summary = leader.summary
-        if summary is None or not summary.tail:
-            return False
-        # a FIFO queue's window does not grow with its messages in flight
-        taken = summary.outbox + (0 if leader.is_fifo else summary.in_flight)
-        return taken >= TAKEN_WITHOUT_MEMORY_MAX and self._env.links.lacks_memory(leader.record)
 
     # --- what comes from nodes -------------------------------------------------------------------------------------
 

@@ -58,6 +58,6 @@ class ReadIndexRounds:
         for shard in shards:
             leader = self._leader_of(shard)
             if leader is not None and shard in refused:
-                leader.refused_read_index(node)
+                leader.link_up(node)  # it has promised another token: its answer to a Fence says if we were replaced
             elif leader is not None:
                 leader.confirmed_read_index(message.round, node)

@@ -354,19 +354,16 @@ class Replication:
         for node in self.followers:
             self.send_commit(node, wants_results)
 
-    def retry(self) -> bool:
-        """Repeats what was not answered in time. Returns whether any linked follower still does not keep up."""
+    def retry(self) -> None:
+        """Repeats what was not answered in time."""
         now_ms = self._env.now.monotonic_ms
-        still_open = False
         for follower in self.followers.values():
             state = follower.state
             if state is _STREAMING or not self._env.linked(follower.node):
                 continue
-            still_open = True
             bound_ms = LEARN_RETRY_MS if state is FollowerState.LEARNING else TAKEOVER_RETRY_MS
             if now_ms - follower.asked_ms >= self._env.timeout_ms(follower.node, bound_ms):
                 self.link_up(follower.node)
-        return still_open
 
     # --- choosing --------------------------------------------------------------------------------------------------
 

@@ -36,12 +36,8 @@ class Awaited(msgspec.Struct, gc=False):
 
 
 class Results:
-    def __init__(
-        self, env: Environment, replication: Replication, primary: str, clock_offset_ms: int, *, fifo: bool
-    ) -> None:
-        """``clock_offset_ms``: the shard's time is the monotonic clock plus this."""
+    def __init__(self, env: Environment, replication: Replication, primary: str, *, fifo: bool) -> None:
         self.primary = primary
-        self._clock_offset_ms = clock_offset_ms
         self._env = env
         self._replication = replication
         self._awaited: deque[Awaited] = deque()
@@ -137,7 +133,7 @@ class Results:
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
         """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
         if isinstance(result, Batch) and result.until_ms:
-            request.visible_ms = result.until_ms - self._clock_offset_ms
+            request.visible_ms = result.until_ms - self._replication.clock_offset_ms
         if type(request.command) is Accept:
             request.finish(Verdict.DONE, result, summary)
         else:

@@ -67,17 +67,18 @@ class UnderWay(msgspec.Struct, gc=False):
 
 
 class Sequencer:
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, clock_offset_ms: int, floor_ms: int, unix_offset_ms: int) -> None:
+        """No entry will be stamped earlier than ``floor_ms``."""
         self.waiting: deque[Request] = deque()
         self.expected_messages = 0
         """How many messages the waiting receives may take, at most."""
         self.sealed = False
         """The queue is being deleted: a Seal is in the log, or about to be."""
-        self.clock_offset_ms = 0
+        self.clock_offset_ms = clock_offset_ms
         """The shard's time is the monotonic clock plus this."""
         self.early_acks: AsyncAcks | None = None
         """None unless the queue is, or has been, asynchronous."""
-        self.fences = AttemptFences(env)
+        self.fences = AttemptFences(env, max(floor_ms, env.now.monotonic_ms + clock_offset_ms))
         self.offered_until_ms = 0
         """Until then, another manager is expected to take the shard over."""
         self.only_sends_after = 0
@@ -89,19 +90,12 @@ class Sequencer:
         self._callers = Callers()
         self._under_way: deque[UnderWay] = deque()
         self._under_way_bytes = 0
-        self._time_ms = 0
-        self.unix_offset_ms = 0
+        self._time_ms = floor_ms
+        self.unix_offset_ms = unix_offset_ms
         """Unix time is the shard's time plus this."""
         self._sequenced_ms = 0
         self._progress_ms = 0
         """When something was last committed; or when an entry was made while none was under way."""
-
-    def anchor(self, offset_ms: int, floor_ms: int, unix_offset_ms: int) -> None:
-        """Sets the shard's clock. No entry will be stamped earlier than ``floor_ms``."""
-        self.clock_offset_ms = offset_ms
-        self._time_ms = floor_ms
-        self.fences.take_over(max(floor_ms, self.now_ms()))
-        self.unix_offset_ms = unix_offset_ms
 
     def now_ms(self) -> int:
         """The shard's time."""

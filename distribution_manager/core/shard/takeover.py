@@ -169,14 +169,11 @@ class Takeover:
             env.directory.hint(self.shard, epoch, holder)
             self.step = Step.LOST
 
-    def _end_claim(self) -> None:
+    def _lock_instead(self) -> None:
         if self.predecessor is not None:
             if self.fenced:
                 self._epoch_floor = max(self._epoch_floor, self.record.epoch)
             self.record, self.predecessor = self.predecessor, None
-
-    def _lock_instead(self) -> None:
-        self._end_claim()
         self._begin_lock()
 
     # --- lock ------------------------------------------------------------------------------------------------------
