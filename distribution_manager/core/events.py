@@ -84,13 +84,16 @@ class MoveStage(enum.Enum):
 
 
 class PrimaryMove(msgspec.Struct, frozen=True):
-    """A manager moves the primary of one of its shards to ``node``. ``cause``: see change_reasons.py."""
+    """A manager moves the primary of one of its shards to ``node``. If it is there already, only the owner moves.
+
+    ``cause``: see change_reasons.py. ``why``: details for the log.
+    """
 
     shard: ShardKey
     node: str
     cause: str
     why: str
-    stage: MoveStage
+    stage: MoveStage = MoveStage.BEGUN
 
 
 class ReplicaMove(msgspec.Struct, frozen=True):

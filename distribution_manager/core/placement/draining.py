@@ -8,7 +8,7 @@ A queue with an unreadable value in etcd counts as not moved and without a quoru
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -87,7 +87,10 @@ def drain_progress(
     primaries, owners, without_quorum, held = set(unreadable), set(unreadable), set(unreadable), 0
     holding, without_place, copying = set(unreadable), set[str](), 0
     sites = list(sites)
-    for shard, queue, record in _shards(directory):
+    for shard, (record, _) in directory.shards.items():
+        queue = directory.metadata(shard)
+        if queue is None:
+            continue
         if record.primary in nodes:
             primaries.add(queue.name)
         if record.owner is not None and record.owner.manager in managers:
@@ -112,13 +115,13 @@ def drain_progress(
         name,
         key,
         mark is not None,
-        _sorted(primaries),
-        _sorted(owners),
+        tuple(sorted(primaries)),
+        tuple(sorted(owners)),
         held,
-        _sorted(without_quorum),
+        tuple(sorted(without_quorum)),
         mark is not None and mark.evacuate,
-        _sorted(holding),
-        _sorted(without_place),
+        tuple(sorted(holding)),
+        tuple(sorted(without_place)),
         copying,
         sum(not directory.is_listed(queue_id) for queue_id in held_queues),
     )
@@ -138,14 +141,3 @@ def _is_unused(shard: ShardKey, record: ShardRecord, replicas: Replicas) -> bool
     """Whether all nodes of the shard have answered, and none has a replica: nothing was ever written to it."""
     answers = [replicas.get(replica.node) for replica in record.replicas]
     return all(answer is not None and shard not in answer for answer in answers)
-
-
-def _sorted(names: set[str]) -> tuple[str, ...]:
-    return tuple(sorted(names))
-
-
-def _shards(directory: Directory) -> Iterator[tuple[ShardKey, QueueMetadata, ShardRecord]]:
-    for shard, (record, _) in directory.shards.items():
-        queue = directory.metadata(shard)
-        if queue is not None:
-            yield shard, queue, record

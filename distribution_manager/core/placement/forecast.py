@@ -49,22 +49,6 @@ class Forecast(Protocol):
         """Predicts the value ``intervals`` (1 or more) from now. 0 if there was no value yet."""
 
 
-class LastValue:
-    """Predicts that the load stays as it is."""
-
-    name = "last value"
-
-    def __init__(self) -> None:
-        self._value = 0.0
-
-    def observe(self, value: float | None) -> None:
-        if value is not None:
-            self._value = value
-
-    def ahead(self, intervals: int) -> float:
-        return self._value
-
-
 class Mean:
     """Predicts the mean of the last ``window`` intervals."""
 
@@ -79,6 +63,15 @@ class Mean:
 
     def ahead(self, intervals: int) -> float:
         return sum(self._values) / len(self._values) if self._values else 0.0
+
+
+class LastValue(Mean):
+    """Predicts that the load stays as it is."""
+
+    name = "last value"
+
+    def __init__(self) -> None:
+        super().__init__(window=1)
 
 
 class Smoothing:

@@ -81,6 +81,9 @@ class Preferences(msgspec.Struct, frozen=True):
     allowed_regions: frozenset[str] = frozenset()
     primary_region: str = ""
 
+    def allows(self, region: str) -> bool:
+        return not self.allowed_regions or region in self.allowed_regions
+
 
 NO_PREFERENCES = Preferences()
 
@@ -214,8 +217,7 @@ def _choosable(
     kept = {site.region: site for site in ranked if site.node in keep}
     others: dict[str, Site] = {}
     for site in ranked:
-        allowed = not preferences.allowed_regions or site.region in preferences.allowed_regions
-        if allowed and site.region not in kept:
+        if preferences.allows(site.region) and site.region not in kept:
             others.setdefault(site.region, site)
     return kept, others
 

@@ -21,6 +21,7 @@ import msgspec
 
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.events import PrimaryMove
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.learned_forecast import Network
@@ -41,7 +42,7 @@ from distribution_manager.core.placement.queue_preferences import (
     thresholds_of,
     wants_failback,
 )
-from distribution_manager.core.placement.shard_moves import ShardMove, ShardMoves
+from distribution_manager.core.placement.shard_moves import ShardMoves
 from distribution_manager.core.placement.topology import Topology
 from distribution_manager.core.placement.unreachable_regions import UnreachableRegions
 from distribution_manager.core.shard import change_reasons
@@ -165,7 +166,7 @@ class Promoter:
             return
         best = self._best_primary(leader, node) if cause == change_reasons.FAILURE else node
         if best != node and self.moves.may_begin(shard, cause):
-            self.moves.begin(ShardMove(shard, best, cause, f"{leader.record.primary} has failed"))
+            self.moves.begin(PrimaryMove(shard, best, cause, f"{leader.record.primary} has failed"))
         else:
             leader.replace_primary(node, cause)
 
@@ -238,20 +239,20 @@ class Promoter:
 
     # --- drains ----------------------------------------------------------------------------------------------------
 
-    def _leave_drained(self, leader: Leader, metadata: QueueMetadata) -> ShardMove | None:
+    def _leave_drained(self, leader: Leader, metadata: QueueMetadata) -> PrimaryMove | None:
         """Away from a drained node or region."""
         directory, shard, primary = self._env.directory, leader.shard, leader.record.primary
         if directory.is_draining(primary):
             _, options = self._compare(leader, metadata)
             if options:
-                return ShardMove(shard, options[0].sites[0].node, change_reasons.DRAIN, f"{primary} is being drained")
+                return PrimaryMove(shard, options[0].sites[0].node, change_reasons.DRAIN, f"{primary} is being drained")
         if directory.region_draining(self._env.region) and self._handoffs.managers_in(None):
-            return ShardMove(shard, primary, change_reasons.DRAIN, f"{self._env.region} is being drained")
+            return PrimaryMove(shard, primary, change_reasons.DRAIN, f"{self._env.region} is being drained")
         return None
 
     # --- cut links -------------------------------------------------------------------------------------------------
 
-    def _leave_cut_link(self, leader: Leader, metadata: QueueMetadata) -> ShardMove | None:
+    def _leave_cut_link(self, leader: Leader, metadata: QueueMetadata) -> PrimaryMove | None:
         cut = self._unreachable.regions
         if not cut:
             return None
@@ -262,12 +263,12 @@ class Promoter:
             site = option.sites[0]
             if site.region != self._env.region and self._unreachable.are_reached_by(site.node):
                 why = f"{self._env.region} has no link to {', '.join(cut)}"
-                return ShardMove(leader.shard, site.node, change_reasons.CUT_LINK, why)
+                return PrimaryMove(leader.shard, site.node, change_reasons.CUT_LINK, why)
         return None
 
     # --- failback --------------------------------------------------------------------------------------------------
 
-    def _fail_back(self, watched: _WatchedShard, metadata: QueueMetadata) -> ShardMove | None:
+    def _fail_back(self, watched: _WatchedShard, metadata: QueueMetadata) -> PrimaryMove | None:
         """To the preferred region, once its replica has been well for long enough without a break."""
         node, now_ms = self._failback_node(watched.leader, metadata), self._env.now.monotonic_ms
         if node is None:
@@ -276,7 +277,7 @@ class Promoter:
             watched.well = (node, now_ms)
         elif now_ms - watched.well[1] >= self.config.failback_after_ms:
             why = f"{node} has been healthy for {now_ms - watched.well[1]} ms"
-            return ShardMove(watched.leader.shard, node, change_reasons.FAILBACK, why)
+            return PrimaryMove(watched.leader.shard, node, change_reasons.FAILBACK, why)
         return None
 
     def _failback_node(self, leader: Leader, metadata: QueueMetadata) -> str | None:
@@ -322,7 +323,7 @@ class Promoter:
             watched.latency = LoadForecast(self.config.timing, now_ms)
         return value, 0.0 if watched.latency is None else watched.latency.look(value, now_ms)
 
-    def _relieve(self, watched: _WatchedShard, metadata: QueueMetadata) -> ShardMove | None:
+    def _relieve(self, watched: _WatchedShard, metadata: QueueMetadata) -> PrimaryMove | None:
         """To a replica that is better off with regard to a pressing signal."""
         pressing = [reading for reading in watched.readings if reading.over_ms >= self.config.timing.after_ms]
         if not pressing:
@@ -334,7 +335,7 @@ class Promoter:
             for option in options:
                 if self._relieves(reading.signal, here, option, metadata):
                     why = f"{reading}; {_comparison(here, option)}"
-                    return ShardMove(watched.leader.shard, option.sites[0].node, change_reasons.LOAD, why)
+                    return PrimaryMove(watched.leader.shard, option.sites[0].node, change_reasons.LOAD, why)
         return None
 
     def _relieves(self, signal: Signal, here: Placement, option: Placement, metadata: QueueMetadata) -> bool:
@@ -353,7 +354,7 @@ class Promoter:
 
     # --- clients ---------------------------------------------------------------------------------------------------
 
-    def _follow_clients(self, watched: _WatchedShard, metadata: QueueMetadata) -> ShardMove | None:
+    def _follow_clients(self, watched: _WatchedShard, metadata: QueueMetadata) -> PrimaryMove | None:
         """To a replica that has long been nearer to the clients. Only for queues that prefer no region."""
         leader, now_ms = watched.leader, self._env.now.monotonic_ms
         if now_ms - watched.compared_ms < FOLLOW_INTERVAL_MS:
@@ -370,7 +371,7 @@ class Promoter:
             watched.nearer = (node, now_ms)
         if now_ms - watched.nearer[1] < FOLLOW_AFTER * self.config.timing.after_ms:
             return None
-        return ShardMove(leader.shard, node, change_reasons.CLIENTS, _comparison(here, options[0]))
+        return PrimaryMove(leader.shard, node, change_reasons.CLIENTS, _comparison(here, options[0]))
 
 
 def nearer(here: Placement, option: Placement) -> bool:

@@ -150,12 +150,8 @@ def free_sites(
     return [
         site
         for site in sites
-        if not site.unfit and site.node not in barred and site.region not in taken and _allowed(site, preferences)
+        if not site.unfit and site.node not in barred and site.region not in taken and preferences.allows(site.region)
     ]
-
-
-def _allowed(site: Site, preferences: Preferences) -> bool:
-    return not preferences.allowed_regions or site.region in preferences.allowed_regions
 
 
 def _superfluous(
@@ -173,7 +169,7 @@ def _superfluous(
 
     def worth(node: str) -> tuple[bool, bool, bool, str]:
         well = node in situation.well and node in sites
-        return (well, well and _allowed(sites[node], preferences), node in staying, node)
+        return (well, well and preferences.allows(sites[node].region), node in staying, node)
 
     return min((node for node in situation.members if node != situation.record.primary), key=worth)
 

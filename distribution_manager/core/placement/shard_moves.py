@@ -33,17 +33,8 @@ WITHOUT_SLOT = frozenset({change_reasons.DRAIN, change_reasons.FAILURE})
 """These causes need no slot, because an operator or clients are waiting."""
 
 
-class ShardMove(msgspec.Struct, frozen=True):
-    """``node``: the new primary. If it is the primary already, only the owner moves. ``why``: details for the log."""
-
-    shard: ShardKey
-    node: str
-    cause: str
-    why: str = ""
-
-
 class _BegunMove:
-    def __init__(self, move: ShardMove, now_ms: int) -> None:
+    def __init__(self, move: PrimaryMove, now_ms: int) -> None:
         self.move = move
         self.moving = False
         """False while it waits for a slot."""
@@ -75,7 +66,7 @@ class ShardMoves:
         alike = sum((item.move.cause in WITHOUT_SLOT) == (cause in WITHOUT_SLOT) for item in self._moves.values())
         return alike < MOVES_AT_ONCE_MAX and self._env.now.monotonic_ms >= self._resting.get(shard, 0)
 
-    def begin(self, move: ShardMove) -> None:
+    def begin(self, move: PrimaryMove) -> None:
         """To be called only if ``may_begin`` is true."""
         self._moves[move.shard] = _BegunMove(move, self._env.now.monotonic_ms)
         self._resting.pop(move.shard, None)
@@ -102,7 +93,7 @@ class ShardMoves:
             self._pursue(item)
         elif move.cause in WITHOUT_SLOT or self._slots.holds(move.shard):
             item.moving, item.began_ms, item.offered_ms = True, now_ms, now_ms
-            self._log(move, MoveStage.BEGUN)
+            self._env.log(move)
             self._promote(item)
         elif now_ms - item.began_ms >= SLOT_WAIT_MS or self._ownership.leader(move.shard) is None:
             self._end(item, arrived=False)
@@ -124,7 +115,7 @@ class ShardMoves:
             item.offered_ms = now_ms
             self._promote(item)
 
-    def _must_follow(self, move: ShardMove) -> bool:
+    def _must_follow(self, move: PrimaryMove) -> bool:
         """Whether the owner should be another manager, and there is one that can take the shard."""
         env = self._env
         home = env.directory.nodes.get(move.node)
@@ -154,7 +145,4 @@ class ShardMoves:
         if not arrived:
             self._resting = {other: until_ms for other, until_ms in self._resting.items() if until_ms > now_ms}
             self._resting[shard] = now_ms + GIVEN_UP_MS
-        self._log(item.move, MoveStage.ARRIVED if arrived else MoveStage.GIVEN_UP)
-
-    def _log(self, move: ShardMove, stage: MoveStage) -> None:
-        self._env.log(PrimaryMove(move.shard, move.node, move.cause, move.why, stage))
+        self._env.log(msgspec.structs.replace(item.move, stage=MoveStage.ARRIVED if arrived else MoveStage.GIVEN_UP))

@@ -14,7 +14,6 @@ from collections import deque
 BUCKETS_PER_OCTAVE = 4
 BUCKETS = 16 * BUCKETS_PER_OCTAVE + 1
 """The last bucket's bound is 65 s. It also counts everything slower."""
-WINDOW_MS_DEFAULT = 10_000
 SLOTS = 6
 """Slots in a window."""
 SAMPLES_MIN = 20
@@ -29,13 +28,8 @@ def bound_of(bucket: int) -> float:
 _BOUNDS = [bound_of(bucket) for bucket in range(BUCKETS - 1)]
 
 
-def bucket_of(latency_ms: float) -> int:
-    """The first bucket whose bound is not below the latency."""
-    return bisect_left(_BOUNDS, latency_ms)
-
-
 class AckLatencies:
-    def __init__(self, window_ms: int = WINDOW_MS_DEFAULT) -> None:
+    def __init__(self, window_ms: int) -> None:
         self._slot_ms = max(1, window_ms // SLOTS)
         self._slots: deque[tuple[int, array[int]]] = deque(maxlen=SLOTS + 1)
         """(number, histogram) of each slot with samples."""
@@ -44,7 +38,7 @@ class AckLatencies:
         number = now_ms // self._slot_ms
         if not self._slots or self._slots[-1][0] != number:
             self._slots.append((number, array("L", bytes(8 * BUCKETS))))
-        self._slots[-1][1][bucket_of(latency_ms)] += operations
+        self._slots[-1][1][bisect_left(_BOUNDS, latency_ms)] += operations
 
     def p99_ms(self, now_ms: int) -> float:
         """0 if there are fewer than SAMPLES_MIN samples."""

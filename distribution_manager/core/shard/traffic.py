@@ -28,12 +28,10 @@ _DECAY = 0.5 ** (SLOT_MS / WEIGHT_HALF_LIFE_MS)
 
 
 class Rates(msgspec.Struct, frozen=True):
-    """Rates per second. ``observed_ms``: the time that they cover. While the owner is new, this is less than the
-    requested window."""
+    """Per second."""
 
     operations: float = 0.0
     messages: float = 0.0
-    observed_ms: int = 0
 
 
 class TaskSums(NamedTuple):
@@ -122,7 +120,7 @@ class Traffic:
             return Rates()
         seconds = len(newest) * SLOT_MS / 1000
         operations, messages = (sum(column) for column in zip(*newest, strict=True))
-        return Rates(operations / seconds, messages / seconds, len(newest) * SLOT_MS)
+        return Rates(operations / seconds, messages / seconds)
 
     def weights(self, now_ms: int) -> dict[str, float]:
         """How many operations came from each region; older ones count less. See placement/placement.py."""

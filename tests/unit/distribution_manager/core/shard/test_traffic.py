@@ -3,13 +3,7 @@ from __future__ import annotations
 import pytest
 
 from distribution_manager.core.shard import change_reasons
-from distribution_manager.core.shard.traffic import (
-    RATE_SLOTS_MAX,
-    SLOT_MS,
-    WEIGHT_HALF_LIFE_MS,
-    Rates,
-    Traffic,
-)
+from distribution_manager.core.shard.traffic import RATE_SLOTS_MAX, SLOT_MS, WEIGHT_HALF_LIFE_MS, Rates, Traffic
 from shadowq.protocol.commands import Content, Receive, Send
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
@@ -21,8 +15,8 @@ def test_rates_are_averages_over_the_newest_slots() -> None:
         for _ in range(100 if second >= 15 else 10):
             traffic.count("a", 2, second * SLOT_MS + 500)
     now_ms = 20 * SLOT_MS
-    assert traffic.rates(now_ms, 5) == Rates(100.0, 200.0, 5 * SLOT_MS)
-    assert traffic.rates(now_ms, 20) == Rates(32.5, 65.0, 20 * SLOT_MS)
+    assert traffic.rates(now_ms, 5) == Rates(100.0, 200.0)
+    assert traffic.rates(now_ms, 20) == Rates(32.5, 65.0)
     assert (traffic.operations_total, traffic.messages_total) == (650, 1300)
 
 
@@ -30,13 +24,13 @@ def test_rates_begin_when_the_first_slot_has_ended() -> None:
     traffic = Traffic(0)
     traffic.count("a", 1, 10)
     assert traffic.rates(10) == Rates()
-    assert traffic.rates(SLOT_MS) == Rates(1.0, 1.0, SLOT_MS)
+    assert traffic.rates(SLOT_MS) == Rates(1.0, 1.0)
 
 
 def test_after_a_long_silence_rates_and_weights_are_zero() -> None:
     traffic = Traffic(0)
     traffic.count("a", 1, 10)
-    assert traffic.rates(10**9, RATE_SLOTS_MAX) == Rates(0.0, 0.0, RATE_SLOTS_MAX * SLOT_MS)
+    assert traffic.rates(10**9, RATE_SLOTS_MAX) == Rates(0.0, 0.0)
     assert traffic.weights(10**9) == {}
 
 
