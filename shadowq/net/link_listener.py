@@ -100,7 +100,7 @@ class BoundedRunner:
         if full and not self._full:
             log.warning("%d connections are open: further ones are closed at once", self._connections_max)
         self._full = full
-        return _StrangerGuard(None if full else server(), self._strangers)
+        return _Refusal() if full else _StrangerGuard(server(), self._strangers)
 
     @web.middleware
     async def _meet(
@@ -115,13 +115,18 @@ class BoundedRunner:
         return await handler(request)
 
 
+class _Refusal(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        cast("asyncio.Transport", transport).abort()
+
+
 class _StrangerGuard(asyncio.Protocol):
     """Closes a connection whose first request does not arrive in time, or that sends too much, or reads no answers.
 
-    ``inner`` is aiohttp's protocol, which parses the request. None: there are too many connections, close this one.
+    ``inner`` is aiohttp's protocol, which parses the request.
     """
 
-    def __init__(self, inner: asyncio.Protocol | None, strangers: dict[_StrangerGuard, None]) -> None:
+    def __init__(self, inner: asyncio.Protocol, strangers: dict[_StrangerGuard, None]) -> None:
         self.inner = inner
         self._strangers = strangers
         self._transport: asyncio.Transport | None = None
@@ -131,9 +136,6 @@ class _StrangerGuard(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transport does not inherit from asyncio.Transport
         self._transport = cast("asyncio.Transport", transport)
-        if self.inner is None:
-            self._transport.abort()
-            return
         self._strangers[self] = None
         if len(self._strangers) > STRANGERS_MAX:
             next(iter(self._strangers)).cut_off()
@@ -147,7 +149,6 @@ class _StrangerGuard(asyncio.Protocol):
     def hand_over(self) -> None:
         """A member has sent a request: aiohttp's protocol takes over."""
         assert self._transport is not None
-        assert self.inner is not None
         self._forget()
         self._transport.set_protocol(self.inner)
 
@@ -169,8 +170,6 @@ class _StrangerGuard(asyncio.Protocol):
             self._deadline.cancel()
 
     def data_received(self, data: bytes) -> None:
-        if self.inner is None:
-            return
         self._received += len(data)
         if self._received > STRANGER_BYTES_MAX:
             self.cut_off()
@@ -178,22 +177,19 @@ class _StrangerGuard(asyncio.Protocol):
             self.inner.data_received(data)
 
     def eof_received(self) -> bool | None:
-        return None if self.inner is None else self.inner.eof_received()
+        return self.inner.eof_received()
 
     def pause_writing(self) -> None:
-        if self.inner is not None:
-            self._set_deadline()
-            self.inner.pause_writing()
+        self._set_deadline()
+        self.inner.pause_writing()
 
     def resume_writing(self) -> None:
-        if self.inner is not None:
-            self._cancel_deadline()
-            self.inner.resume_writing()
+        self._cancel_deadline()
+        self.inner.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._forget()
-        if self.inner is not None:
-            self.inner.connection_lost(exc)
+        self.inner.connection_lost(exc)
 
 
 async def _complete_headers(request: web.Request, response: web.StreamResponse) -> None:

@@ -9,8 +9,8 @@ from __future__ import annotations
 import msgspec
 
 from shadowq.protocol.commands import Items, Reached, Redriven, Refused, Sent, Value
-from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.node_messages import Position
+from shadowq.protocol.value import peer_decoder
 
 
 class Given(Value, frozen=True, tag=40):
@@ -48,12 +48,4 @@ class LogPage(Value, frozen=True):
 
 
 encode_page = msgspec.msgpack.Encoder().encode
-_decode_page = msgspec.msgpack.Decoder(LogPage).decode
-
-
-def decode_page(data: bytes) -> LogPage:
-    """Raises ProtocolError."""
-    try:
-        return _decode_page(data)
-    except msgspec.MsgspecError as error:
-        raise ProtocolError(f"not a page of a log: {error}") from error
+decode_page = peer_decoder(LogPage, "a page of a log")

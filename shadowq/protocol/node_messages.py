@@ -21,9 +21,9 @@ from shadowq.protocol.commands import (
     Summary,
     Value,
 )
-from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.recovery import FIRST_STANDING, Recovery, Standing
+from shadowq.protocol.value import peer_decoder
 
 
 class Token(Value, frozen=True, order=True):
@@ -652,21 +652,5 @@ ToManager = Welcome | Pong | Echo | Confirmed | Sightings | Inspected | Shards |
 # --- frames --------------------------------------------------------------------------------------------------------
 
 encode_frame = msgspec.msgpack.Encoder().encode
-_decode_to_node = msgspec.msgpack.Decoder(list[ToNode]).decode
-_decode_to_manager = msgspec.msgpack.Decoder(list[ToManager]).decode
-
-
-def decode_to_node(frame: bytes) -> list[ToNode]:
-    """Decodes a frame from a manager. Raises ProtocolError."""
-    try:
-        return _decode_to_node(frame)
-    except msgspec.MsgspecError as error:
-        raise ProtocolError(f"not a frame for a node: {error}") from error
-
-
-def decode_to_manager(frame: bytes) -> list[ToManager]:
-    """Decodes a frame from a node. Raises ProtocolError."""
-    try:
-        return _decode_to_manager(frame)
-    except msgspec.MsgspecError as error:
-        raise ProtocolError(f"not a frame for a manager: {error}") from error
+decode_to_node = peer_decoder(list[ToNode], "a frame for a node")
+decode_to_manager = peer_decoder(list[ToManager], "a frame for a manager")

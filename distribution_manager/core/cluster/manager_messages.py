@@ -12,8 +12,8 @@ import msgspec
 
 from distribution_manager.core.cluster.records import ManagerProcess
 from shadowq.protocol.commands import Command, Result, ShardKey, Summary, Value
-from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.node_messages import Faults
+from shadowq.protocol.value import peer_decoder
 
 
 class Greeting(Value, frozen=True, tag=1):
@@ -189,12 +189,4 @@ ManagerMessage = (
 )
 
 encode_manager_frame = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(list[ManagerMessage]).decode
-
-
-def decode_manager_frame(frame: bytes) -> list[ManagerMessage]:
-    """Raises ProtocolError."""
-    try:
-        return _decode(frame)
-    except msgspec.MsgspecError as error:
-        raise ProtocolError(f"not a frame of a manager: {error}") from error
+decode_manager_frame = peer_decoder(list[ManagerMessage], "a frame of a manager")
