@@ -47,6 +47,7 @@ from shadow_nodes.transfer.recovery_routes import RecoveryRoutes
 from shadow_nodes.transfer.restore_routes import RestoreRoutes
 from shadowq.net.certificates import Certificates, client_tls, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
+from shadowq.net.frame_writer import FrameWriter
 from shadowq.net.health import HealthListener, health_answer
 from shadowq.net.link_listener import BoundedRunner
 from shadowq.net.link_socket import LinkSocket, accept_link
@@ -58,7 +59,6 @@ from shadowq.now import utc_text
 from shadowq.protocol import versions
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import ConfigError, ProtocolError
-from shadowq.protocol.frames import FrameWriter
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.joining import IDENTITY_PATH, Announcement, Identity
 from shadowq.protocol.limits import SILENCE_BOUND_MS

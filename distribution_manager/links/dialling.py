@@ -29,10 +29,10 @@ from distribution_manager.links.settings import (
     LinkSettings,
 )
 from shadowq.net.connection_errors import explain
+from shadowq.net.frame_writer import FrameWriter
 from shadowq.net.link_socket import LinkSocket
 from shadowq.net.name_resolution import Endpoint, Resolver, is_fixed
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.frames import FrameWriter
 from shadowq.protocol.versions import OLDEST, WrongReleaseError
 
 Out = TypeVar("Out")

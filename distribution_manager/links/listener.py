@@ -19,8 +19,8 @@ from distribution_manager.core.cluster.manager_messages import (
 from distribution_manager.core.environment import ConnectionId
 from distribution_manager.links.manager_links import check_greeting
 from distribution_manager.links.settings import PING_AFTER_S, LinkSettings
+from shadowq.net.frame_writer import FrameWriter
 from shadowq.net.link_socket import LinkSocket, accept_link
-from shadowq.protocol.frames import FrameWriter
 from shadowq.protocol.versions import OLDEST
 
 

@@ -6,7 +6,7 @@ import ssl
 from dataclasses import dataclass, field
 
 from shadowq.net.cluster_secret import ClusterSecret
-from shadowq.protocol.frames import WAITING_BYTES_MAX_DEFAULT
+from shadowq.net.frame_writer import WAITING_BYTES_MAX_DEFAULT
 from shadowq.protocol.limits import SILENCE_BOUND_MS
 
 DIAL_TIMEOUT_S = 3.0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shadowq.protocol.frames import FrameWriter
+from shadowq.net.frame_writer import FrameWriter
 
 
 class Socket:
