@@ -3,14 +3,14 @@
 Model: a frame carries a list of messages. It is handed to the transport at once.
 Invariant: the bytes that wait for one peer are bounded. If more than ``waiting_bytes_max`` wait when a frame is to be
 sent, the link is aborted, and its reader sees it closed.
-The socket is net/link_socket.py's.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Generic, TypeVar
 
+from shadowq.net.link_socket import LinkSocket
 from shadowq.protocol.limits import FRAME_BYTES_MAX, MIB
 
 M = TypeVar("M")
@@ -19,31 +19,16 @@ WAITING_BYTES_MAX_DEFAULT = 32 * MIB
 """Bytes that may wait for a slow peer. With more, the link is dropped together with its backlog."""
 
 
-class Transport(Protocol):
-    """The methods of an asyncio transport that are used here."""
-
-    def get_write_buffer_size(self) -> int: ...
-    def is_closing(self) -> bool: ...
-    def abort(self) -> None: ...
-
-
-class Socket(Protocol):
-    @property
-    def transport(self) -> Transport: ...
-    def send(self, frame: bytes) -> None: ...
-
-
 class FrameWriter(Generic[M]):
     """Sends messages over one WebSocket. ``broken`` is the reason why the link has failed; "" while it works."""
 
     def __init__(
         self,
-        socket: Socket,
+        socket: LinkSocket,
         encode: Callable[[list[M]], bytes],
         waiting_bytes_max: int = WAITING_BYTES_MAX_DEFAULT,
     ) -> None:
         self.broken = ""
-        self.frames = 0
         self._socket = socket
         self._transport = socket.transport
         self._encode = encode
@@ -81,7 +66,6 @@ class FrameWriter(Generic[M]):
             self.abort(f"{waiting} bytes wait for the peer, more than {self._waiting_bytes_max}")
             return
         self._socket.send(frame)
-        self.frames += 1
 
     def abort(self, reason: str) -> None:
         """Drops the link and its backlog. The link's reader sees a closed connection."""
