@@ -380,17 +380,12 @@ class ManagerCore:
             self._queue_records.hear(message)
         elif isinstance(message, Inspected) and message.request == ORPHANS_REQUEST:
             self._orphans.inspected(message)
-        elif isinstance(message, Shards):
-            self._listed(node, message)
-        elif isinstance(message, Sources):
-            self._source_cleanup.hear(node, message)
-
-    def _listed(self, node: str, page: Shards) -> None:
-        unexpected = self._inventory.hear(node, page)
-        if unexpected is not None:
+        elif isinstance(message, Shards) and (unexpected := self._inventory.hear(node, message)) is not None:
             self.unlisted.hear(node, unexpected)
             self._deleted_queues.hear(node, unexpected)
             self._orphans.hear(node, unexpected)
+        elif isinstance(message, Sources):
+            self._source_cleanup.hear(node, message)
 
     def _greeted_again(self, node: str, messages: list[ToManager]) -> None:
         """After a second Welcome, the node's store has another incarnation: it counts as another store."""

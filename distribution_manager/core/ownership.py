@@ -9,7 +9,7 @@ one. A wrong guess here costs time, never safety.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
@@ -76,6 +76,10 @@ class Ownership:
     def leaders(self) -> list[Leader]:
         """The leaders of all shards that this process serves."""
         return [owner.leader for owner in self.owners.values() if owner.leader is not None]
+
+    def some_leaders(self, scan: ShardScan) -> Iterator[Leader]:
+        """Those among the shards that the scan looks at in this tick."""
+        return filter(None, map(self.leader, scan.take(self.owners, self._env.idleness.shards_per_tick)))
 
     # --- link events -----------------------------------------------------------------------------------------------
 

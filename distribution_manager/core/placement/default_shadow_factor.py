@@ -74,11 +74,9 @@ class Growth:
         """Looks at a few shards of this manager, and raises the factor of those that may grow."""
         if self._raising:
             return
-        shards = self._scan.take(self._ownership.owners, self._env.idleness.shards_per_tick)
-        leaders = filter(None, map(self._ownership.leader, shards))
         due = [
             queue_id_of(leader.shard)
-            for leader in leaders
+            for leader in self._ownership.some_leaders(self._scan)
             if not leader.queue_record_is_outdated and self.is_due(leader.shard, leader.record)
         ]
         if due:

@@ -136,11 +136,10 @@ class Promoter:
         owners = self._ownership.owners
         if self._scan.at_start:
             self._watched = {shard: watched for shard, watched in self._watched.items() if shard in owners}
-        for shard in self._scan.take(owners, self._env.idleness.shards_per_tick):
-            leader = self._ownership.leader(shard)
-            metadata = self._env.directory.metadata(shard)
-            if leader is not None and metadata is not None and not leader.sealed:
-                self._check(leader, for_shard(metadata, shard))
+        for leader in self._ownership.some_leaders(self._scan):
+            metadata = self._env.directory.metadata(leader.shard)
+            if metadata is not None and not leader.sealed:
+                self._check(leader, for_shard(metadata, leader.shard))
 
     def readings(self, shard: ShardKey) -> list[SignalReading]:
         """The signals that have a threshold, as the last check found them."""

@@ -97,11 +97,10 @@ class Repair:
         set. To be called at every tick."""
         env = self._env
         self._note_links()
-        for shard in self._scan.take(self._ownership.owners, env.idleness.shards_per_tick):
-            leader = self._ownership.leader(shard)
-            if leader is not None and (self._has_work(leader) or leader.unix_time_was_set):
+        for leader in self._ownership.some_leaders(self._scan):
+            if self._has_work(leader) or leader.unix_time_was_set:
                 env.idleness.note_change()  # other shards are likely to need the same
-                env.wake(shard, env.now.monotonic_ms)
+                env.wake(leader.shard, env.now.monotonic_ms)
 
     def _has_work(self, leader: Leader) -> bool:
         """A shard whose former replicas have all retired is idle again."""

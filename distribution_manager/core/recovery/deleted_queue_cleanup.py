@@ -17,7 +17,7 @@ from distribution_manager.core.limits import TOMBSTONE_KEPT_MS, TOMBSTONE_KEPT_M
 from distribution_manager.core.metadata.queue_transactions import READS_MAX
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import Erase, Shards
+from shadowq.protocol.node_messages import Erase
 
 
 class DeletedQueues:
@@ -39,10 +39,10 @@ class DeletedQueues:
         named = {queue_id: shards_of(queue_id, one.shards) for queue_id, one in tombstones if node in one.replicas}
         self._erase_if_deleted(node, named)
 
-    def hear(self, node: str, message: Shards) -> None:
+    def hear(self, node: str, shards: list[ShardKey]) -> None:
         """The node holds these shards. A tombstone that was written into a restored etcd may not count them all."""
         held: dict[str, list[ShardKey]] = {}
-        for shard in sorted(shard for shard in message.shards if queue_id_of(shard) in self._env.directory.tombstones):
+        for shard in sorted(shard for shard in shards if queue_id_of(shard) in self._env.directory.tombstones):
             held.setdefault(queue_id_of(shard), []).append(shard)
         to_erase = dict(held)
         for queue_id, holders in list(self._holders.items()):

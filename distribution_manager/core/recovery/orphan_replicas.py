@@ -12,7 +12,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.shard.takeover import Takeover
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import Inspect, Inspected, Shards
+from shadowq.protocol.node_messages import Inspect, Inspected
 
 ORPHANS_REQUEST = -1
 """The number of our Inspects. See also INSPECT_REQUEST in stale_queue_records.py."""
@@ -24,10 +24,10 @@ class OrphanReplicas:
         self._ownership = ownership
         self._found: dict[ShardKey, set[str]] = {}
 
-    def hear(self, node: str, message: Shards) -> None:
+    def hear(self, node: str, shards: list[ShardKey]) -> None:
         """The node holds these shards. The autoscaler may be about to write a missing record, with an old set."""
         directory = self._env.directory
-        for shard in message.shards:
+        for shard in shards:
             known = directory.shards.get(shard)
             if directory.metadata(shard) is not None and (known is None or node not in known[0].followers):
                 self._found.setdefault(shard, set()).add(node)
@@ -40,14 +40,11 @@ class OrphanReplicas:
 
     def inspected(self, message: Inspected) -> None:
         for item in message.shards:
-            takeover = self._misled_takeover(item.shard)
-            if takeover is not None and item.queue is not None and not item.quarantined:
-                takeover.hear_of_set(item.queue.replica_set)
-
-    def _misled_takeover(self, shard: ShardKey) -> Takeover | None:
-        owner = self._ownership.owners.get(shard)
-        state = None if owner is None else owner.state
-        return state if isinstance(state, Takeover) and state.has_met_tombstone else None
+            owner = self._ownership.owners.get(item.shard)
+            if owner is None or item.queue is None or item.quarantined:
+                continue
+            if isinstance(owner.state, Takeover) and owner.state.has_met_tombstone:
+                owner.state.hear_of_set(item.queue.replica_set)
 
     def retire(self, shard: ShardKey) -> None:
         """To be called when an owner begins to serve the shard."""

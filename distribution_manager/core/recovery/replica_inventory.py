@@ -31,7 +31,7 @@ class ReplicaInventory:
     def node_up(self, node: str) -> None:
         self._next_ms.pop(node, None)
 
-    def hear(self, node: str, page: Shards) -> Shards | None:
+    def hear(self, node: str, page: Shards) -> list[ShardKey] | None:
         """After the last page, returns the node's shards that it should not hold, according to etcd."""
         if page.first:
             self._unexpected[node] = {}
@@ -40,7 +40,7 @@ class ReplicaInventory:
             return None
         found.update((shard, None) for shard in page.shards if not self._is_expected(node, shard))
         if not page.more:
-            return Shards(list(self._unexpected.pop(node)))
+            return list(self._unexpected.pop(node))
         if node in self._next_ms:  # a long list must not be cut short by the next regular question
             self._next_ms[node] = self._env.now.monotonic_ms + SHARD_LISTS_INTERVAL_MS
         return None

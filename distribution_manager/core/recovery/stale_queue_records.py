@@ -38,10 +38,9 @@ class QueueRecords:
         self._scan = ShardScan()
 
     def tick(self) -> None:
-        for shard in self._scan.take(self._ownership.owners, self._env.idleness.shards_per_tick):
-            leader = self._ownership.leader(shard)
-            if leader is not None and leader.queue_record_is_outdated:
-                self._env.send(leader.replication.acting, Inspect(INSPECT_REQUEST, [shard], queue=True))
+        for leader in self._ownership.some_leaders(self._scan):
+            if leader.queue_record_is_outdated:
+                self._env.send(leader.replication.acting, Inspect(INSPECT_REQUEST, [leader.shard], queue=True))
 
     def hear(self, message: Inspected) -> None:
         """A replica's answer."""

@@ -14,7 +14,6 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import QueuesUnlisted
 from distribution_manager.core.limits import UNLISTED_LOOK_MS
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import Shards
 
 
 class UnlistedQueues:
@@ -71,10 +70,10 @@ class UnlistedQueues:
             self._look_ms = now_ms + UNLISTED_LOOK_MS
             self._look()
 
-    def hear(self, node: str, message: Shards) -> None:
+    def hear(self, node: str, shards: list[ShardKey]) -> None:
         """The node holds these shards."""
         self._answered.add(node)
-        self._reported[node] = self._unlisted(message.shards)
+        self._reported[node] = self._unlisted(shards)
         if not self._reported[node]:
             del self._reported[node]
 
