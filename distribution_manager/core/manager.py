@@ -134,7 +134,7 @@ class ManagerCore:
         self.router.refuses = self.reach.refuses
         self._heartbeats = Heartbeats(env, self.router.go_around)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
-        self.topology = Topology(config.manager, config.region, self.directory, env.links)
+        self.topology = Topology(env)
         self.handoffs = Handoffs(env, self.ownership)
         self.views = HealthReports(env, self.router, self.ownership)
         self.etcd_loss = EtcdLoss(env, self.views, self.router, self.ownership, self.handoffs)
@@ -178,7 +178,7 @@ class ManagerCore:
             "snapshot": self._snapshot_read,
             "unreadable": self._readability_changed,
         }
-        self._latency_report = LatencyReport(config.manager, config.region, self.directory, env.links)
+        self._latency_report = LatencyReport(env)
         self._read_index = ReadIndexRounds(env, self.ownership.leader)
         self._in_question: set[ShardKey] = set()
         self._managers_in_question: set[str] = set()
@@ -265,7 +265,8 @@ class ManagerCore:
         self.etcd_loss.tick()
         self._heartbeats.tick()
         self.env.idleness.tick(has_requests=self._heartbeats.are_quick)
-        self._report_latencies()
+        self.topology.refresh()
+        self._latency_report.tick()
         self.ownership.record_claims()
         self.ownership.tell_a_few()
         self.ownership.adopt_orphans(self._needs_owner)
@@ -305,13 +306,6 @@ class ManagerCore:
     def judge(self) -> Judge:
         return Judge(self.env, self.views, self.recoveries)
 
-    def _report_latencies(self) -> None:
-        self.topology.refresh()
-        now, report = self.env.now, self._latency_report
-        transaction = report.due(now)
-        if transaction is not None:
-            self.env.transact(transaction, lambda outcome: report.finished(self.env.now, known=outcome is not None))
-
     # --- nodes -----------------------------------------------------------------------------------------------------
 
     def node_up(self, node: str, welcome: Welcome) -> None:
@@ -322,8 +316,7 @@ class ManagerCore:
         self.env.links.node_up(node, welcome, self.env.now.monotonic_ms)
         self._inventory.node_up(node)
         self.unlisted.node_up(node)
-        if self.upgrade.learn(welcome.shards_version):
-            self.env.link_events.version_risen()
+        self.upgrade.learn(welcome.shards_version)
         self.env.link_events.link_up(node)
         self._spread_link_events()
         self._deleted_queues.node_up(node)
@@ -387,17 +380,12 @@ class ManagerCore:
             self._queue_records.hear(message)
         elif isinstance(message, Inspected) and message.request == ORPHANS_REQUEST:
             self._orphans.inspected(message)
-        elif isinstance(message, Shards):
-            self._listed(node, message)
-        elif isinstance(message, Sources):
-            self._source_cleanup.hear(node, message)
-
-    def _listed(self, node: str, page: Shards) -> None:
-        unexpected = self._inventory.hear(node, page)
-        if unexpected is not None:
+        elif isinstance(message, Shards) and (unexpected := self._inventory.hear(node, message)) is not None:
             self.unlisted.hear(node, unexpected)
             self._deleted_queues.hear(node, unexpected)
             self._orphans.hear(node, unexpected)
+        elif isinstance(message, Sources):
+            self._source_cleanup.hear(node, message)
 
     def _greeted_again(self, node: str, messages: list[ToManager]) -> None:
         """After a second Welcome, the node's store has another incarnation: it counts as another store."""
@@ -615,7 +603,6 @@ class ManagerCore:
 
     def _version_changed(self, _: str) -> None:
         if self.upgrade.learn_from_etcd():
-            self.env.link_events.version_risen()
             self._spread_link_events()
 
     def _manager_changed(self, manager: str) -> None:

@@ -9,7 +9,7 @@ one. A wrong guess here costs time, never safety.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
@@ -76,6 +76,10 @@ class Ownership:
     def leaders(self) -> list[Leader]:
         """The leaders of all shards that this process serves."""
         return [owner.leader for owner in self.owners.values() if owner.leader is not None]
+
+    def some_leaders(self, scan: ShardScan) -> Iterator[Leader]:
+        """Those among the shards that the scan looks at in this tick."""
+        return filter(None, map(self.leader, scan.take(self.owners, self._env.idleness.shards_per_tick)))
 
     # --- link events -----------------------------------------------------------------------------------------------
 
@@ -273,10 +277,9 @@ class Ownership:
             others = env.directory.managers.keys() - {env.me.manager}
             if any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others):
                 return True
-        if record.owner is not None and (link := env.links.managers.get(record.owner.manager)) is not None:
-            process = ManagerProcess(manager=record.owner.manager, process_id=link.process_id)
-            if not env.links.owner_gone(record, process, env.now.monotonic_ms):
-                return True
+        link = None if record.owner is None else env.links.managers.get(record.owner.manager)
+        if link is not None and not env.links.owner_gone(record, link.process, env.now.monotonic_ms):
+            return True
         return len(self._adopting) >= ADOPTIONS_MAX and not env.reaches_quorum(record)
 
     # --- taking turns ----------------------------------------------------------------------------------------------
@@ -297,8 +300,8 @@ class Ownership:
     def _before_us(self, record: ShardRecord) -> list[ManagerProcess]:
         """The living managers that try first."""
         env, names = self._env, successors(self._env, record)
-        linked = ((name, env.links.managers.get(name)) for name in names[: names.index(env.me.manager)])
-        processes = [ManagerProcess(manager=name, process_id=link.process_id) for name, link in linked if link]
+        links = map(env.links.managers.get, names[: names.index(env.me.manager)])
+        processes = [link.process for link in links if link]
         if not can_be_claimed(env, record):
             return processes
         return [one for one in processes if not env.links.suspected(record, one, env.now.monotonic_ms)]

@@ -11,11 +11,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ReplicasMissing
-from distribution_manager.core.limits import (
-    LEARNER_SLOT_MS,
-    LEARNER_TIMEOUT_MS,
-    LEARNERS_MAX,
-)
+from distribution_manager.core.limits import LEARNER_SLOT_MS, LEARNER_TIMEOUT_MS, LEARNERS_MAX
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.queue_preferences import for_shard, preferences_of
@@ -75,8 +71,7 @@ class Repair:
         """
         if self._heal_after_ms <= 0:
             return frozenset()
-        nodes = {replica.node for replica in record.replicas}
-        gone = {node for node in nodes if self._away_ms(node) >= self._heal_after_ms}
+        gone = {node for node in record.nodes if self._away_ms(node) >= self._heal_after_ms}
         if record.learner and self._away_ms(record.learner) >= LEARNER_TIMEOUT_MS:
             gone.add(record.learner)
         return frozenset(gone)
@@ -102,11 +97,10 @@ class Repair:
         set. To be called at every tick."""
         env = self._env
         self._note_links()
-        for shard in self._scan.take(self._ownership.owners, env.idleness.shards_per_tick):
-            leader = self._ownership.leader(shard)
-            if leader is not None and (self._has_work(leader) or leader.unix_time_was_set):
+        for leader in self._ownership.some_leaders(self._scan):
+            if self._has_work(leader) or leader.unix_time_was_set:
                 env.idleness.note_change()  # other shards are likely to need the same
-                env.wake(shard, env.now.monotonic_ms)
+                env.wake(leader.shard, env.now.monotonic_ms)
 
     def _has_work(self, leader: Leader) -> bool:
         """A shard whose former replicas have all retired is idle again."""

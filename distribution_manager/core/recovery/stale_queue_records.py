@@ -14,11 +14,11 @@ import msgspec
 from distribution_manager.core.cluster.records import (
     QueueMetadata,
     UnreadableValueError,
-    encode_record,
+    compare_and_swap,
     meta_key,
     queue_id_of,
 )
-from distribution_manager.core.cluster.transactions import Compare, KeyValue, Outcome, Put, Transaction
+from distribution_manager.core.cluster.transactions import KeyValue, Outcome, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import QueueRecordRestored
 from distribution_manager.core.ownership import Ownership
@@ -38,10 +38,9 @@ class QueueRecords:
         self._scan = ShardScan()
 
     def tick(self) -> None:
-        for shard in self._scan.take(self._ownership.owners, self._env.idleness.shards_per_tick):
-            leader = self._ownership.leader(shard)
-            if leader is not None and leader.queue_record_is_outdated:
-                self._env.send(leader.replication.acting, Inspect(INSPECT_REQUEST, [shard], queue=True))
+        for leader in self._ownership.some_leaders(self._scan):
+            if leader.queue_record_is_outdated:
+                self._env.send(leader.replication.acting, Inspect(INSPECT_REQUEST, [leader.shard], queue=True))
 
     def hear(self, message: Inspected) -> None:
         """A replica's answer."""
@@ -58,8 +57,7 @@ class QueueRecords:
             found = None if outcome is None else outcome.found.get(key)
             newest = None if found is None else _newest(found, logged, shard)
             if found is not None and newest is not None:
-                put = Put(key, encode_record(newest))
-                self._env.transact(Transaction([Compare(key, found.mod_revision)], [put], [key]), written)
+                self._env.transact(compare_and_swap(key, found.mod_revision, newest), written)
 
         def written(outcome: Outcome | None) -> None:
             """If it failed, a later tick tries again."""

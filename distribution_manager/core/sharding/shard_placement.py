@@ -54,15 +54,15 @@ class Planner:
 
     def managers(self, queue: QueueMetadata) -> dict[str, list[ManagerProcess]]:
         """By region: those that could own a shard of the queue, beside a node."""
-        allowed = preferences_of(queue).allowed_regions
+        preferences = preferences_of(queue)
         regions = sorted({site.region for site in self._topology.sites() if not site.unfit})
-        found = {region: self._managers_in(region) for region in regions if not allowed or region in allowed}
+        found = {region: self._managers_in(region) for region in regions if preferences.allows(region)}
         return {region: managers for region, managers in found.items() if managers}
 
     def _managers_in(self, region: str) -> list[ManagerProcess]:
         others = self._handoffs.managers_in(region)
         me = [self._env.me] if region == self._env.region else []
-        return me + [ManagerProcess(manager=one.manager, process_id=one.process_id) for one in others]
+        return me + [one.process for one in others]
 
     def next_region(self, queue: QueueMetadata, taken: Sequence[ShardPlace], clients: Mapping[str, float]) -> str:
         managers, shards = self.managers(queue), Counter(place.region for place in taken)
