@@ -17,14 +17,14 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from shadowq.admin import routes
+from shadowq.client.backoff import Backoff, pauses
 from shadowq.net.name_resolution import Endpoint
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol.answers import decode_json
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.joining import Announcement
 
-RETRY_SECONDS_START = 0.1
-RETRY_SECONDS_MAX = 2.0
+BACKOFF = Backoff(0.1, 2.0)
 REPEAT_SECONDS = 30.0
 """The time until the next announcement after an accepted one."""
 ANSWER_SECONDS_MAX = 10.0
@@ -51,18 +51,17 @@ class Joining:
         self._last_reason = ""
 
     async def run(self) -> None:
-        pause = RETRY_SECONDS_START
+        backoff = pauses(BACKOFF)
         while True:
             reason = await self._announce()
             if not reason:
-                self._last_reason, pause = "", RETRY_SECONDS_START
+                self._last_reason, backoff = "", pauses(BACKOFF)
                 await asyncio.sleep(REPEAT_SECONDS * random.uniform(0.5, 1.0))
                 continue
             if reason != self._last_reason:
                 self._last_reason = reason
                 log.warning("not joined, retrying: %s", reason)
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))
-            pause = min(2 * pause, RETRY_SECONDS_MAX)
+            await asyncio.sleep(next(backoff))
 
     async def _announce(self) -> str:
         """Returns why no manager has accepted; "" if one has."""

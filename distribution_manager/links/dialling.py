@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections import deque
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
@@ -21,13 +20,14 @@ from typing import Generic, TypeVar
 import aiohttp
 
 from distribution_manager.links.settings import (
+    BACKOFF,
     BACKOFF_MAX_S,
-    BACKOFF_MIN_S,
     DIAL_TIMEOUT_S,
     PING_AFTER_S,
     STABLE_AFTER_S,
     LinkSettings,
 )
+from shadowq.client.backoff import pauses
 from shadowq.net.connection_errors import explain
 from shadowq.net.frame_writer import FrameWriter
 from shadowq.net.link_socket import LinkSocket
@@ -182,7 +182,7 @@ class Dialler(Generic[Out, In, Own, Welcome]):
     # --- one peer --------------------------------------------------------------------------------------------------
 
     async def _keep_connected(self, peer: str, address: str) -> None:
-        pause = BACKOFF_MIN_S
+        backoff = pauses(BACKOFF)
         while True:
             lasted = 0.0
             try:
@@ -203,9 +203,8 @@ class Dialler(Generic[Out, In, Own, Welcome]):
             except Exception:
                 log.exception("link to %s failed with an unexpected error; connecting again", peer)
             if lasted > STABLE_AFTER_S:
-                pause = BACKOFF_MIN_S
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))
-            pause = min(2 * pause, BACKOFF_MAX_S)
+                backoff = pauses(BACKOFF)
+            await asyncio.sleep(next(backoff))
 
     async def _serve(
         self, peer: str, address: str, dialled: _Dialled[In, Welcome], watch: _AddressWatch[In, Welcome]

@@ -1,4 +1,4 @@
-"""Exponential backoff with jitter, for every retry in the clients and tools: of a call, a session or a task.
+"""Exponential backoff with jitter, for retries of calls, sessions, links and tasks.
 
 Jitter keeps clients that failed together from retrying together.
 Invariant: a pause is at least half of ``first_s``, and at most ``longest_s``, after any number of failures.

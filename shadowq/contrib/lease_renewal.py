@@ -19,9 +19,10 @@ from typing import Final, NamedTuple
 
 from shadowq.client.backoff import Backoff
 from shadowq.client.leases import Lease, LeaseTable
-from shadowq.contrib.queues import BATCH_MAX, Delivery
+from shadowq.contrib.queues import Delivery
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import Pool
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 LEASE_S: Final = 10
 LEASE_S_RANGE: Final = range(2, 3601)
@@ -212,4 +213,8 @@ def _batches(steps: _Batch) -> list[_Batch]:
     alike = defaultdict(list)
     for message, step in steps:
         alike[step.visibility_s is None].append((message, step))
-    return [some[start : start + BATCH_MAX] for some in alike.values() for start in range(0, len(some), BATCH_MAX)]
+    return [
+        some[start : start + BATCH_MESSAGES_MAX]
+        for some in alike.values()
+        for start in range(0, len(some), BATCH_MESSAGES_MAX)
+    ]

@@ -23,10 +23,11 @@ from typing import Final
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.connections import HangUp
 from shadowq.contrib.lease_renewal import LeaseRenewer
-from shadowq.contrib.queues import BATCH_MAX, Delivery, Queues
+from shadowq.contrib.queues import Delivery, Queues
 from shadowq.contrib.read_ahead import ReadAhead
 from shadowq.contrib.sqs_client import NoSuchQueueError, UnavailableError
 from shadowq.contrib.threads import in_parallel
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 POLL_S: Final = 10
 RECEIVES_MAX: Final = 16
@@ -187,10 +188,10 @@ class Inbox:
         if subscription.cancelled or len(subscription.asked) >= subscription.width:
             return 0
         if not subscription.asked and not subscription.waiting:  # whatever other queues bring, or they could starve it
-            return min(max(subscription.room() - subscription.delivering, 0), BATCH_MAX)
+            return min(max(subscription.room() - subscription.delivering, 0), BATCH_MESSAGES_MAX)
         if subscription.width == 1:
             return 0
-        free, ahead, worthwhile = subscription.room(), subscription.ahead, min(subscription.coming, BATCH_MAX)
+        free, ahead, worthwhile = subscription.room(), subscription.ahead, min(subscription.coming, BATCH_MESSAGES_MAX)
         for one in self._subscriptions:
             if one.room == subscription.room:
                 free -= one.coming + one.delivering
@@ -198,7 +199,7 @@ class Inbox:
                     ahead = one.ahead
             if free + ahead < worthwhile:
                 return 0
-        return min(free + ahead, BATCH_MAX)
+        return min(free + ahead, BATCH_MESSAGES_MAX)
 
     def _ask(self, subscription: Subscription, count: int) -> None:
         subscription.asked.append(count)

@@ -20,13 +20,15 @@ from typing import Any, Final
 from shadowq.client.tracing import current_trace
 from shadowq.contrib.connections import HangUp
 from shadowq.contrib.sqs_client import TIMEOUT_S, NoSuchQueueError, RefusedError, SqsClient, UnavailableError
+from shadowq.protocol.limits import (
+    BATCH_MESSAGES_MAX,
+    QUEUE_NAME_CHARACTERS_MAX,
+    RETENTION_SECONDS_MAX,
+    RETENTION_SECONDS_MIN,
+)
 
-BATCH_MAX: Final = 10
-NAME_CHARACTERS_MAX: Final = 80
 DIGEST_CHARACTERS: Final = 12
 RETENTION: Final = "MessageRetentionPeriod"
-RETENTION_S_MIN: Final = 60
-RETENTION_S_MAX: Final = 14 * 86_400
 UNIQUE_S: Final = 120
 """Longer than all attempts of one send."""
 DUE: Final = "shadowq-due"
@@ -63,7 +65,7 @@ class Queues:
     def __init__(self, managers: SqsClient, attributes: Mapping[str, object]) -> None:
         """``attributes``: for the queues that it creates."""
         self.managers = managers
-        self._attributes = {RETENTION: RETENTION_S_MAX, "UniqueSeconds": UNIQUE_S, **attributes}
+        self._attributes = {RETENTION: RETENTION_SECONDS_MAX, "UniqueSeconds": UNIQUE_S, **attributes}
         self._rules_until: dict[str, tuple[tuple[str, ...], float]] = {}
 
     def name_for(self, name: str) -> str:
@@ -71,14 +73,14 @@ class Queues:
         prefix = self.managers.address.prefix
         name = f"{prefix}-{name}" if prefix else name
         allowed = re.sub(r"[^\w-]", "-", name, flags=re.ASCII)
-        if allowed == name and 0 < len(name) <= NAME_CHARACTERS_MAX:
+        if allowed == name and 0 < len(name) <= QUEUE_NAME_CHARACTERS_MAX:
             return name
-        return f"{allowed[: NAME_CHARACTERS_MAX - DIGEST_CHARACTERS - 1]}-{digest(name)}"
+        return f"{allowed[: QUEUE_NAME_CHARACTERS_MAX - DIGEST_CHARACTERS - 1]}-{digest(name)}"
 
     def create(self, queue: str, retention_s: float = 0, tags: Mapping[str, str] | None = None) -> None:
         wanted = {name: _attribute_text(value) for name, value in self._attributes.items()}
         if retention_s:
-            wanted[RETENTION] = str(min(max(round(retention_s), RETENTION_S_MIN), RETENTION_S_MAX))
+            wanted[RETENTION] = str(min(max(round(retention_s), RETENTION_SECONDS_MIN), RETENTION_SECONDS_MAX))
         try:
             self.managers.call("CreateQueue", QueueName=queue, Attributes=wanted, tags=tags or {})
         except RefusedError as error:
@@ -116,7 +118,9 @@ class Queues:
     def send(self, queue: str, body: str, attributes: Mapping[str, object], due_unix_s: float = 0) -> None:
         asked = {"shadowq.unique-key": uuid.uuid4().hex, **attributes}
         if (delay_s := due_unix_s - time.time()) > 0:
-            if delay_s > RETENTION_S_MIN and delay_s > (longest_s := int(self.attributes(queue, RETENTION)[RETENTION])):
+            if delay_s > RETENTION_SECONDS_MIN and delay_s > (
+                longest_s := int(self.attributes(queue, RETENTION)[RETENTION])
+            ):
                 asked[DUE], delay_s = due_unix_s, longest_s
             asked["shadowq.delay-seconds"] = f"{delay_s:.3f}"
         typed = {name: {"DataType": "String", "StringValue": str(value)} for name, value in asked.items()}
@@ -134,7 +138,7 @@ class Queues:
             timeout_s=wait_s + TIMEOUT_S,
             hang_up=hang_up,
             QueueUrl=queue,
-            MaxNumberOfMessages=min(count, BATCH_MAX),
+            MaxNumberOfMessages=min(count, BATCH_MESSAGES_MAX),
             VisibilityTimeout=lease_s,
             WaitTimeSeconds=wait_s,
             MessageAttributeNames=["All"],

@@ -12,7 +12,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from shadowq.contrib.queues import BATCH_MAX, Delivery
+from shadowq.contrib.queues import Delivery
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 TURNOVER_S_MAX: Final = 0.5
 """A slower consumer does not read ahead."""
@@ -42,4 +43,4 @@ class ReadAhead:
         if len(self._acknowledged_s) <= prefetch or (turnover_s := now_s - self._acknowledged_s[0]) > TURNOVER_S_MAX:
             return 0
         expected = prefetch if round_trip_s >= turnover_s else int(prefetch * round_trip_s / turnover_s)
-        return min(expected, BYTES_MAX // max(self._largest_bytes)) // BATCH_MAX * BATCH_MAX
+        return min(expected, BYTES_MAX // max(self._largest_bytes)) // BATCH_MESSAGES_MAX * BATCH_MESSAGES_MAX

@@ -15,7 +15,7 @@ from typing import Literal
 
 import msgspec
 
-from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
+from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES, RETENTION_SECONDS_DEFAULT, VISIBILITY_SECONDS_DEFAULT
 from shadowq.protocol.tasks import NO_RULES, Loan, Status, Subscriber, TaskOptions, TaskRules, WorkReport
 from shadowq.protocol.value import Value as Value  # noqa: PLC0414
 
@@ -55,9 +55,9 @@ class Settings(Value, frozen=True):
 
     version: int = 0
     fifo: bool = False
-    visibility_timeout_ms: int = 30_000
+    visibility_timeout_ms: int = 1000 * VISIBILITY_SECONDS_DEFAULT
     delay_ms: int = 0
-    retention_ms: int = 345_600_000
+    retention_ms: int = 1000 * RETENTION_SECONDS_DEFAULT
     max_receive_count: int = 0
     dead_letter_queue: str = ""
     content_based_deduplication: bool = False

@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from hashlib import sha256
 from itertools import takewhile
 
+from shadowq.protocol.limits import RETENTION_SECONDS_MAX
 from shadowq.v1 import DECLARATIONS, FUNCTIONS, FUNCTIONS_BYTES_MAX
 from shadowq.worker.channels import ClientError
 from shadowq.worker.client import Client, NewTask
 
 SCHEDULE_PREFIX = "Schedule.function-"
-DEAD_LETTER_RETENTION_S = 14 * 86_400
 DECLARATIONS_MAX = 10
 
 log = logging.getLogger("shadowq.worker")
@@ -98,7 +98,7 @@ class Declaration:
         await _create_if_missing(client, self.queue, **{name: text for name, text in self.attributes.items() if text})
 
     async def _create_dead_letter_queue(self, client: Client) -> None:
-        await _create_if_missing(client, self.dead_letter_queue, MessageRetentionPeriod=DEAD_LETTER_RETENTION_S)
+        await _create_if_missing(client, self.dead_letter_queue, MessageRetentionPeriod=RETENTION_SECONDS_MAX)
 
 
 def names_in(attributes: dict[str, str], name: str) -> list[str]:

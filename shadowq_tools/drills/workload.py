@@ -20,9 +20,9 @@ import boto3  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[import-untyped]
 
+from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX
 from shadowq_tools.drills.history import DRAINED, CallOutcome, ReceivedCopy, RecordedCall, Recorder
 
-RECEIVE_MESSAGES_MAX: Final = 10
 BATCH_MESSAGES: Final = 5
 BATCH_SHARE: Final = 0.2
 """The share of calls that are batches."""

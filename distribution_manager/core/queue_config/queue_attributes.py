@@ -36,7 +36,7 @@ from distribution_manager.core.queue_config.task_attributes import (
 )
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import Settings, ShardKey
-from shadowq.protocol.limits import MESSAGE_BYTES_MAX
+from shadowq.protocol.limits import MESSAGE_BYTES_MAX, RETENTION_SECONDS_DEFAULT, VISIBILITY_SECONDS_DEFAULT
 
 SHADOW_FACTOR = "ShadowFactor"
 """ShadowQ's own attribute: the number of shadows."""
@@ -80,9 +80,9 @@ DEFAULTS: Mapping[str, str] = {
     "DelaySeconds": "0",
     FAILBACK: "false",
     "MaximumMessageSize": str(MESSAGE_BYTES_MAX),
-    "MessageRetentionPeriod": "345600",
+    "MessageRetentionPeriod": str(RETENTION_SECONDS_DEFAULT),
     "ReceiveMessageWaitTimeSeconds": "0",
-    "VisibilityTimeout": "30",
+    "VisibilityTimeout": str(VISIBILITY_SECONDS_DEFAULT),
 }
 DEFAULTS_FIFO: Mapping[str, str] = {
     **DEFAULTS,

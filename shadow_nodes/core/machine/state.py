@@ -2,8 +2,8 @@
 
 Model: the parts are simple data structures; each has its own invariant in its own file.
 Invariant: a message is either in ``tail``, or in both ``table`` and ``order``: these two are the window. The methods
-below change both together. ``window`` and ``receipt_handles`` do the same without them. In task mode a message may be
-in ``index`` instead: see ``tasks/``.
+below change both together. ``window`` and ``delete_and_visibility`` do the same without them. In task mode a message
+may be in ``index`` instead: see ``tasks/``.
 """
 
 from __future__ import annotations

@@ -27,8 +27,8 @@ from kombu.utils.functional import retry_over_time
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.celery.chords import Header, Run
 from shadowq.contrib.celery.store import Store
-from shadowq.contrib.queues import RETENTION_S_MAX
 from shadowq.contrib.sqs_client import DEFAULT_REGION, Address, managers_at
+from shadowq.protocol.limits import RETENTION_SECONDS_MAX
 
 BACKOFF: Final = Backoff(2, 4)
 EXPIRED: Final = "The chord {} is no longer stored. If it needs more time, raise result_chord_expires."
@@ -148,9 +148,9 @@ class Backend(KeyValueStoreBackend):
 @functools.cache
 def _store_at(address: Address, lifetime_s: float) -> Store:
     """Celery makes a backend for each thread."""
-    if lifetime_s > RETENTION_S_MAX:
+    if lifetime_s > RETENTION_SECONDS_MAX:
         log.warning("ShadowQ keeps results for 14 days at most, which is less than result_expires asks for.")
-    return Store(managers_at(address), math.ceil(min(lifetime_s, RETENTION_S_MAX)))
+    return Store(managers_at(address), math.ceil(min(lifetime_s, RETENTION_SECONDS_MAX)))
 
 
 def _seconds(value: Any, setting: str) -> float:

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from shadowq.contrib.celery.store import Store, batches
-from shadowq.contrib.queues import BATCH_MAX
 from shadowq.contrib.threads import PARALLEL_CALLS_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 
 CACHED_HEADERS_MAX: Final = 8
 
@@ -85,13 +85,15 @@ class Run:
         """In random order, most tasks find a missing part with one call, however the header is worked through."""
         ids = list(task_ids(members))
         random.shuffle(ids)
-        rounds = [ids[:BATCH_MAX], *batches(ids[BATCH_MAX:], BATCH_MAX * PARALLEL_CALLS_MAX)]
+        rounds = [ids[:BATCH_MESSAGES_MAX], *batches(ids[BATCH_MESSAGES_MAX:], BATCH_MESSAGES_MAX * PARALLEL_CALLS_MAX)]
         return all(self.store.has_all([self._part_key(one) for one in some]) for some in rounds)
 
     def _added(self) -> list[Header]:
         added: list[Header] = []
         while True:
-            for value in self.store.get_many([f"{self.id} added {len(added) + step}" for step in range(BATCH_MAX)]):
+            for value in self.store.get_many(
+                [f"{self.id} added {len(added) + step}" for step in range(BATCH_MESSAGES_MAX)]
+            ):
                 if not value:
                     return added
                 added.append(json.loads(value))

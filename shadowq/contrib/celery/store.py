@@ -20,9 +20,10 @@ from typing import Final, TypeVar
 from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import EncodeError, OperationalError
 
-from shadowq.contrib.queues import BATCH_MAX, Queues
+from shadowq.contrib.queues import Queues
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import in_parallel
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.v1 import TEXT_BYTES_MAX
 
 QUEUE: Final = "celery-results"
@@ -144,7 +145,7 @@ class Store:
             raise ImproperlyConfigured(f"The result backend cannot use the queue {self._queue}: {error}") from error
 
 
-def batches(items: Sequence[T], size: int = BATCH_MAX) -> list[Sequence[T]]:
+def batches(items: Sequence[T], size: int = BATCH_MESSAGES_MAX) -> list[Sequence[T]]:
     return [items[start : start + size] for start in range(0, len(items), size)]
 
 

@@ -22,10 +22,11 @@ from shadowq.contrib.kombu.events import Event
 from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.kombu.topology import Binding, Declaration
 from shadowq.contrib.prefetch import Subscription
-from shadowq.contrib.queues import BATCH_MAX, Delivery
+from shadowq.contrib.queues import Delivery
 from shadowq.contrib.read_ahead import ReadAhead
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, UnavailableError
 from shadowq.contrib.threads import in_parallel
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX
 
 EXCHANGE_TYPES: Final = frozenset({"direct", "topic", "fanout"})
@@ -58,7 +59,7 @@ class QoS(virtual.QoS):
         self.read_ahead = ReadAhead(lambda: self.prefetch_count)
 
     def room(self) -> int:
-        return int(self.prefetch_count - len(self.unacknowledged) if self.prefetch_count else BATCH_MAX)
+        return int(self.prefetch_count - len(self.unacknowledged) if self.prefetch_count else BATCH_MESSAGES_MAX)
 
     def can_consume(self) -> bool:
         return self.room() > 0
@@ -218,7 +219,7 @@ class Channel(virtual.Channel):
         self.basic_cancel(consumer_tag)
         subscription = self._subscriptions[consumer_tag] = Subscription(
             name,
-            room=(lambda: BATCH_MAX) if no_ack else self._qos.room,
+            room=(lambda: BATCH_MESSAGES_MAX) if no_ack else self._qos.room,
             create=lambda: session.topology.create(name),
             deliver=lambda delivery: callback(self._hand_out(delivery, no_ack)),
             lingers=bool(no_ack),

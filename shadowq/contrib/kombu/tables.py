@@ -9,14 +9,15 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from shadowq.contrib.queues import NAME_CHARACTERS_MAX, Queues, digest
+from shadowq.contrib.queues import Queues, digest
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError
+from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX
 
 ROWS_PER_PAGE: Final = 40
 """Less than 50, which leaves room for writers that fill a page at the same time."""
 PAGES_MAX: Final = 100
 VALUE_CHARACTERS_MAX: Final = 256
-_STEM_CHARACTERS_MAX: Final = NAME_CHARACTERS_MAX - 20
+_STEM_CHARACTERS_MAX: Final = QUEUE_NAME_CHARACTERS_MAX - 20
 
 
 class Table:

@@ -92,7 +92,6 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
     unix_offset_ms = state.unix_offset_ms
     wanted, again = min(command.max_messages, RECEIVE_MESSAGES_MAX, room), command.again
     horizon_ms = now_ms - settings.retention_ms
-    deliveries_max = dead_letters.receives_max(state)
     in_flight = until_ms > now_ms
     first = Delivery(1, now_ms, now_ms, until_ms)
     taken = _give_again(state, command, until_ms) if again else []
@@ -104,7 +103,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
         number = delivery.number
         if again and (message.key, number) in again:
             number -= 1
-        if message.sent_ms <= horizon_ms or 0 < deliveries_max <= number:
+        if message.sent_ms <= horizon_ms or (number and dead_letters.is_exhausted(state, number)):
             if not state.budget:
                 order.keep_visible(message)
                 break

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
-
 from shadow_nodes.core.machine import fan_out
 from shadow_nodes.core.machine.backlog import window
 from shadow_nodes.core.machine.backlog.message import FRESH, Delivery, Past
-from shadow_nodes.core.machine.idempotency import retries
+from shadow_nodes.core.machine.idempotency import fifo_deduplication, retries
 from shadow_nodes.core.machine.idempotency.call_log import Record, SentItem
-from shadow_nodes.core.machine.idempotency.dedup_window import Duplicate
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import dependencies, enqueue
 from shadowq.protocol import versions
@@ -132,26 +129,24 @@ def _first_delivery(state: State, content: Content) -> Delivery:
 
 
 def send_fifo(state: State, command: Send, session: int, counter: int, first_index: int = 0) -> Sent:
-    now_ms, settings = state.now_ms, state.settings
-    state.duplicates.sweep(now_ms, SWEPT_PER_SEND_MAX)
+    state.duplicates.sweep(state.now_ms, SWEPT_PER_SEND_MAX)
     batch: dependencies.Batch = []
     outcomes: list[tuple[int, tuple[int, int, int]] | Refusal] = []
     for index, content in enumerate(command.messages, first_index):
         if not content.group_id:
             outcomes.append(Refusal.GROUP_ID_MISSING)
             continue
-        name = _deduplication_id(state, content)
+        name = fifo_deduplication.id_of(state, content)
         if not name:
             outcomes.append(Refusal.DEDUPLICATION_ID_MISSING)
             continue
-        duplicate = _find_duplicate(state, content, name)
+        duplicate = fifo_deduplication.original_of(state, content, name)
         if duplicate is not None:
             outcomes.append((duplicate.number, (duplicate.session, duplicate.counter, duplicate.index)))
             continue
         message_id = (session, counter, index)
         key = _add(state, content, message_id, batch)
-        scoped = _scoped(content, name, settings.deduplication_scope_group)
-        state.duplicates.put(Duplicate(key, scoped, now_ms, session, counter, index))
+        fifo_deduplication.remember(state, content, name, key, message_id)
         outcomes.append((key, message_id))
     dependencies.link(state, batch)
     return Sent(outcomes)
@@ -160,31 +155,8 @@ def send_fifo(state: State, command: Send, session: int, counter: int, first_ind
 def is_duplicate(state: State, content: Content) -> bool:
     """Whether a send of this message would add nothing."""
     if state.settings.fifo:
-        return _find_duplicate(state, content, _deduplication_id(state, content)) is not None
+        return fifo_deduplication.original_of(state, content, fifo_deduplication.id_of(state, content)) is not None
     return state.task_mode and enqueue.holder_of_unique_key(state, content) is not None
-
-
-def _deduplication_id(state: State, content: Content) -> str:
-    if content.deduplication_id or not state.settings.content_based_deduplication:
-        return content.deduplication_id
-    return hashlib.sha256(content.body.encode("utf-8", "surrogatepass")).hexdigest()
-
-
-def _find_duplicate(state: State, content: Content, name: str) -> Duplicate | None:
-    """After a change of DeduplicationScope, ids from before still count, in their old scope. Version 1 forgets them."""
-    now_ms, per_group = state.now_ms, state.settings.deduplication_scope_group
-    duplicate = state.duplicates.get(_scoped(content, name, per_group), now_ms)
-    if duplicate is None and now_ms < state.scopes_mixed_until_ms and state.version >= versions.SQS_DEDUPLICATION:
-        return state.duplicates.get(_scoped(content, name, not per_group), now_ms)
-    return duplicate
-
-
-def _scoped(content: Content, name: str, per_group: bool) -> str:
-    """The deduplication id, with the group id if the scope is the group.
-
-    The length makes (group, id) pairs unique. No id of SQS has a NUL, so they never equal an id without a group.
-    """
-    return f"\0{len(content.group_id)}:{content.group_id}{name}" if per_group else name
 
 
 def accept(state: State, command: Accept, session: int, counter: int) -> int:

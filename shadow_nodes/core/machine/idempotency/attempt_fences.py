@@ -1,4 +1,4 @@
-"""The bars of one kind of call: for each call that was retried lately, the lowest attempt that still counts.
+"""Attempt fences, stored and sent as *bars*: for each call retried lately, the lowest attempt that still counts.
 
 Sends and receives have a table each. Hundreds of workers that fail over retry thousands of receives, which must not
 displace the bar that keeps a send from being stored twice.
