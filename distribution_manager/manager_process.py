@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from distribution_manager.access.access_control import AccessControl
-from distribution_manager.access.issuers import Issuers
 from distribution_manager.access.key_sources import make_key_ring, open_keys_file, read_cipher
 from distribution_manager.access.keys import KeyRing
+from distribution_manager.access.oidc_issuers import Issuers
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.role_sessions import RoleSessions
 from distribution_manager.access.roles import read_roles_file

@@ -4,7 +4,7 @@ Such a copy may mix pages of different moments, each with good checksums. It the
 Model: a node starts from *originals*, or from a copy that fits its *seal*: the checksum of a stopped node's files.
 - The *running mark*, the file ``running``, has the seal. It also has its own inode number and time, which a crash and a
 snapshot of the disk keep. A copy has others, unless it is written over the originals.
-- The *witness* (storage/witness.py) shows older files that were copied back.
+- The *witness* (storage/last_write_marker.py) shows older files that were copied back.
 - Release 0.1 renews neither. A copy of its files into another directory shows by the times of their creation. A copy
 over the originals does not, nor one on a file system without these times. So its store is read completely before it is
 used. That changes nothing, except that a store with proven damage is condemned.
@@ -47,7 +47,7 @@ from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.sqlite_files import format_of, refuse_broken_structure
 from shadow_nodes.storage.database.tables import FORMAT_VERSION
 from shadow_nodes.storage.database.wal_mark import LogState, read_mark
-from shadow_nodes.storage.witness import WITNESSED, Witness, renew_witness, witnesses
+from shadow_nodes.storage.last_write_marker import WITNESSED, Witness, renew_witness, witnesses
 from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.errors import ConfigError, CorruptError, UnreadableError
 from shadowq.protocol.limits import MIB

@@ -18,14 +18,14 @@ from typing import NamedTuple
 import msgspec
 
 from distribution_manager.access.access_control import AccessDeniedError
-from distribution_manager.access.issuers import Identity, Issuers
+from distribution_manager.access.bearer_tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.access.keys import AccessKey, KeyRing
+from distribution_manager.access.oidc_issuers import Identity, Issuers
 from distribution_manager.access.patterns import any_matcher
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ClientConnection
 from distribution_manager.access.roles import SESSION_S_MAX, Role, Roles
 from distribution_manager.access.signing_keys import SigningKeys
-from distribution_manager.access.tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.core.cluster.records import AccessKeyRecord
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.text.quoting import excerpt

@@ -15,7 +15,7 @@ import time
 
 from aiohttp import WSCloseCode, web
 
-from distribution_manager.access.tokens import Claims
+from distribution_manager.access.bearer_tokens import Claims
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code
 from distribution_manager.frontends.calls.watching import queue_changes, task_changes

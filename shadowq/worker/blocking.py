@@ -1,4 +1,4 @@
-"""The client for code without an event loop. It holds no connection: fork_safety.py does, for the whole process."""
+"""The client for code without an event loop. It holds no connection: background_loop.py does, for the whole process."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar, Unpack
 
+from shadowq.worker.background_loop import Call, begin
 from shadowq.worker.client import PATIENCE_S, Client, Counts, NewTask, Options, Status, Target
 from shadowq.worker.current import TARGET
-from shadowq.worker.fork_safety import Call, begin
 from shadowq.worker.task import text_of
 from shadowq.worker.tokens import Key
 

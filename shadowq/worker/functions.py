@@ -1,6 +1,6 @@
 """Functions as tasks: several on one queue, with typed arguments and results.
 
-Model: a call is a task whose metadata names the function, and whose body has the arguments (signatures.py). It waits
+Model: a call is a task whose metadata names the function, and whose body has the arguments (serialization.py). It waits
 for the tasks whose results it takes, and its worker reads those from their statuses.
 Invariant: a task can run only a function that was registered on its queue.
 """
@@ -17,13 +17,13 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar, Unpack, overload
 from shadowq.client.backoff import Backoff
 from shadowq.text.quoting import excerpt
 from shadowq.v1 import FUNCTION, FUNCTIONS
+from shadowq.worker.background_loop import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
 from shadowq.worker.declarations import SCHEDULE_PREFIX, Declaration, names_in
-from shadowq.worker.fork_safety import Call
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, NotHere, check_function, check_range
 from shadowq.worker.jobs import Job
-from shadowq.worker.signatures import Signature, json_text, read_body
+from shadowq.worker.serialization import Signature, json_text, read_body
 from shadowq.worker.task import Fail, Task, text_of
 
 ATTEMPTS_DEFAULT = 5

@@ -19,7 +19,7 @@ from shadowq.now import utc_text
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.version import VERSION
-from shadowq_tools.backup.cut import consistent_cut, effects_in
+from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.manifest import Manifest, ShardCopy
 from shadowq_tools.backup.repository import Repository, Writer, writing

@@ -22,12 +22,12 @@ from shadowq.protocol.commands import Entry, Operation, Restore, Session, ShardK
 from shadowq.protocol.copies import STEP_SECONDS_MAX, ApplyEntries, InstallRows, LogEntry, RestoreStep, StageRows
 from shadowq.protocol.errors import ShadowQError
 from shadowq.protocol.ids import SESSION_BITS
+from shadowq_tools.backup.check_and_prune import damaged_chunks
 from shadowq_tools.backup.create import read_catalog
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.new_records import placed_anywhere, renamed
 from shadowq_tools.backup.repository import Repository
 from shadowq_tools.backup.restore_plan import Plan, ShardPlan, Wish, make_plan
-from shadowq_tools.backup.upkeep import damaged_chunks
 from shadowq_tools.backup.work import Work
 
 GO_ON = "rerun the command with the same backup, or discard the remaining queues with shadowq restore --abort"

@@ -14,7 +14,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.now import utc_text
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
-from shadowq_tools.backup.cut import consistent_cut, effects_in, seq_at
+from shadowq_tools.backup.consistent_cut import consistent_cut, effects_in, seq_at
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.manifest import LogPiece, Manifest, ShardCopy, Snapshot
 from shadowq_tools.backup.repository import Repository

@@ -13,7 +13,7 @@ from shadowq.client.admin import Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
 from shadowq.text.terminal import fail, notify
-from shadowq_tools.backup import upkeep
+from shadowq_tools.backup import check_and_prune
 from shadowq_tools.backup.create import create
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.key_file import read_spellings
@@ -190,7 +190,7 @@ def run_list(options: argparse.Namespace) -> int:
 
 def run_check(options: argparse.Namespace) -> int:
     with _working() as work:
-        problems = upkeep.check(_repository(options), work)
+        problems = check_and_prune.check(_repository(options), work)
     intact = [number for number, problem in problems.items() if not problem]
     damaged = {number: problem for number, problem in problems.items() if problem}
     print_result(options, {"intact": intact, "damaged": damaged}, f"intact backups: {_listed(intact)}")
@@ -202,9 +202,9 @@ def run_check(options: argparse.Namespace) -> int:
 
 def run_prune(options: argparse.Namespace) -> int:
     options.goes_on = "the backups that are left are complete. Rerun the command to free the space"
-    keep = upkeep.Keep(options.keep_last, options.keep_daily)
+    keep = check_and_prune.Keep(options.keep_last, options.keep_daily)
     with _working() as work:
-        kept, removed = upkeep.prune(_repository(options), keep, work, dry_run=options.dry_run)
+        kept, removed = check_and_prune.prune(_repository(options), keep, work, dry_run=options.dry_run)
     text = f"{'would remove' if options.dry_run else 'removed'}: {_listed(removed)}\nkept: {_listed(kept)}"
     print_result(options, {"kept": kept, "removed": removed, "dry_run": options.dry_run}, text)
     return 0

@@ -34,8 +34,8 @@ from shadow_nodes.storage.data_directory import (
     DirectoryLock,
 )
 from shadow_nodes.storage.database.tables import PAGE_BYTES
+from shadow_nodes.storage.last_write_marker import witnesses
 from shadow_nodes.storage.opening import open_locked
-from shadow_nodes.storage.witness import witnesses
 from shadowq.protocol.commands import (
     Batch,
     ChangeVisibility,

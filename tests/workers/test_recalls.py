@@ -8,7 +8,7 @@ from collections import deque
 import pytest
 
 from distribution_manager.frontends.grpc.flow_control import Demand, Receive, Source
-from distribution_manager.frontends.grpc.retry_lookup import searches
+from distribution_manager.frontends.grpc.stream_recovery import searches
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.stream_recovery import Seen
 

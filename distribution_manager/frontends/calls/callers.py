@@ -19,9 +19,9 @@ from dataclasses import KW_ONLY, dataclass, field
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
+from distribution_manager.access.bearer_tokens import Claims, UnauthenticatedError, key_id_in
 from distribution_manager.access.keys import AccessKey, KeyRing
 from distribution_manager.access.principals import INTERNAL, Principal
-from distribution_manager.access.tokens import Claims, UnauthenticatedError, key_id_in
 from distribution_manager.core.cluster.manager_messages import Origin
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.driver import ORIGIN

@@ -5,8 +5,8 @@ from __future__ import annotations
 import enum
 
 from distribution_manager.access.access_control import AccessDeniedError
+from distribution_manager.access.bearer_tokens import UnauthenticatedError
 from distribution_manager.access.rate_limits import ThrottledError
-from distribution_manager.access.tokens import UnauthenticatedError
 from distribution_manager.queues import errors
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import shortened

@@ -5,7 +5,7 @@ wants by their weights (stride scheduling). Each other queue has one receive tha
 that receive is not set against what the worker wants, or an empty queue would keep the worker idle.
 A receive has the lowest number of its queue that is neither under way nor has brought tasks.
 Invariant: with one queue, a worker never gets more than it wants. With several, at most one more from each.
-Recalled tasks (retry_lookup.py) may come on top: they are leased already.
+Recalled tasks (stream_recovery.py) may come on top: they are leased already.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Model: a lease is a visibility timeout, and a heartbeat renews it. So the queue knows who has what, and the stream knows
 nothing that another manager would need. If it fails, the next one recalls the tasks that were on their way
-(retry_lookup.py). One task reads, one writes, and each call of the queue service has its own.
+(stream_recovery.py). One task reads, one writes, and each call of the queue service has its own.
 Invariants: a stream that ends in order has handed over all tasks whose leases last, and answered all reports.
 A worker that does not read makes the manager hold the tasks that it has asked for, until their leases end.
 """
@@ -22,7 +22,7 @@ from distribution_manager.core.queue_config.queue_attributes import redrive_poli
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code, check_range, invalid
 from distribution_manager.frontends.calls.watching import check_name
-from distribution_manager.frontends.grpc import reports, retry_lookup
+from distribution_manager.frontends.grpc import reports, stream_recovery
 from distribution_manager.frontends.grpc.codec import seconds_of, task_of
 from distribution_manager.frontends.grpc.flow_control import Demand, Receive, Source
 from distribution_manager.frontends.trace_parents import from_w3c
@@ -79,7 +79,7 @@ class WorkStream:
         self._ending = False
         self._id = ""
         """Empty: its receives cannot be recalled."""
-        self._searches: set[retry_lookup.Search] = set()
+        self._searches: set[stream_recovery.Search] = set()
         self._search_turns = asyncio.Semaphore(SEARCHES_MAX)
         self._recalls_first = False
         self._owes_recalled = False
@@ -122,7 +122,7 @@ class WorkStream:
                 check_range(f"queues[{name}]", weight, 1, v1.WEIGHT_MAX)
                 # a worker runs its tasks side by side, so it must not get two of one FIFO group
                 self._demand.sources.append(Source(name, weight, 1 if queue.fifo else BATCH_MESSAGES_MAX))
-        searches = set(retry_lookup.searches(first.recalls))
+        searches = set(stream_recovery.searches(first.recalls))
         if self._caller.gate.queues.knows_retries:
             self._id = secrets.token_hex(16) if first.recallable else ""
             self._searches, self._owes_recalled = searches, bool(first.recalls)
@@ -214,7 +214,7 @@ class WorkStream:
             return await self._call_queue(
                 call,
                 await call.queue(receive.source.queue),
-                retry_lookup.invocation(key, self._id, receive.number) if self._id else NO_INVOCATION,
+                stream_recovery.invocation(key, self._id, receive.number) if self._id else NO_INVOCATION,
                 tasks=receive.tasks,
                 wait_ms=LONG_POLL_SLICE_MS if receive.waits else 0,
             )
@@ -255,7 +255,7 @@ class WorkStream:
         self._recalls_first = False
         self._changed.set()
 
-    async def _recall(self, search: retry_lookup.Search) -> None:
+    async def _recall(self, search: stream_recovery.Search) -> None:
         """It gives up when the leases have ended. If the stream ends before, the next one begins again."""
         until_s = time.monotonic() + self._lease_ms / 1000
         while search.numbers:
@@ -286,11 +286,11 @@ class WorkStream:
         self._searches.remove(search)
         self._changed.set()
 
-    async def _recall_next(self, search: retry_lookup.Search) -> list[list[pb.Task]]:
+    async def _recall_next(self, search: stream_recovery.Search) -> list[list[pb.Task]]:
         """The tasks of those receives that have any. It waits for all even if one fails, or they would pile up."""
         with self._caller.call("ReceiveMessage") as call:
             queue, key = await call.queue(search.queue), self._caller.principal.access_key_id
-            retries = [retry_lookup.invocation(key, search.stream, number, retry=True) for number in search.numbers]
+            retries = [stream_recovery.invocation(key, search.stream, number, retry=True) for number in search.numbers]
             calls = [asyncio.create_task(self._call_queue(call, queue, retry, tasks=0)) for retry in retries]
             await asyncio.gather(*calls, return_exceptions=True)
             return [tasks for one in calls if (tasks := one.result())]

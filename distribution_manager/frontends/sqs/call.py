@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 
 from distribution_manager.access.access_control import AccessDeniedError
+from distribution_manager.access.bearer_tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
-from distribution_manager.access.tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.http.messages import HttpRequest, Respond
 from distribution_manager.frontends.sqs import errors

@@ -19,13 +19,8 @@ from shadowq.protocol.tasks import Phase
 NEVER_RELEASED = "its retention period ended while it waited for dependencies"
 
 
-def receives_max(state: State) -> int:
-    """0: no limit."""
-    return state.settings.max_receive_count if state.settings.dead_letter_queue else 0
-
-
 def is_exhausted(state: State, receives: int) -> bool:
-    return 0 < receives_max(state) <= receives
+    return bool(state.settings.dead_letter_queue) and 0 < state.settings.max_receive_count <= receives
 
 
 def move_popped(state: State, command: Receive, message: Message) -> None:

@@ -31,7 +31,7 @@ from shadow_nodes.core.machine.commands import (
 )
 from shadow_nodes.core.machine.commands.redrive import redrive
 from shadow_nodes.core.machine.commands.restore import restore
-from shadow_nodes.core.machine.commands.send_run import SendRun, plain_send
+from shadow_nodes.core.machine.commands.send_batching import SendRun, plain_send
 from shadow_nodes.core.machine.diagnostics import browsing
 from shadow_nodes.core.machine.diagnostics.consumption import consumption
 from shadow_nodes.core.machine.idempotency import retries, session_results

@@ -22,7 +22,7 @@ from shadow_nodes.core.machine.checkpoints.rows import IndexRow, RetriesRow, Row
 from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
 from shadow_nodes.core.machine.idempotency.attempt_fences import AttemptFenceTable
 from shadow_nodes.core.machine.idempotency.call_log import CallLog
-from shadow_nodes.core.machine.idempotency.dedup_window import Attempt, DedupWindow, Duplicate
+from shadow_nodes.core.machine.idempotency.expiring_records import Attempt, DedupWindow, Duplicate
 from shadow_nodes.core.machine.idempotency.sessions import Sessions
 from shadow_nodes.core.machine.ordering.fifo import FifoOrder
 from shadow_nodes.core.machine.ordering.fifo_round_robin import Turns

@@ -17,7 +17,7 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.checkpoints.rows import AcceptedRow, HeaderRow, KeptBatch, Kind, MessageRow, SessionRow
-from shadow_nodes.core.machine.idempotency.dedup_window import Duplicate
+from shadow_nodes.core.machine.idempotency.expiring_records import Duplicate
 from shadow_nodes.core.store_interface import LogEntry, Row
 from shadow_nodes.storage.data_directory import DATABASE
 from shadow_nodes.storage.database.sqlite import SqliteStore

@@ -54,7 +54,7 @@ from shadow_nodes.storage.database.wal_mark import (
 )
 from shadow_nodes.storage.database.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BYTES, WalScan, scan_wal
 from shadow_nodes.storage.database.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
-from shadow_nodes.storage.witness import overwriting_database
+from shadow_nodes.storage.last_write_marker import overwriting_database
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.runtime import disk
 from shadowq.runtime.private_files import FILE_MODE

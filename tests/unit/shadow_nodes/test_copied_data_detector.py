@@ -17,12 +17,12 @@ import pytest
 from shadow_nodes import copied_data_detector
 from shadow_nodes.copied_data_detector import RunningMark, refuse_live_copy
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
-from shadow_nodes.storage import witness
+from shadow_nodes.storage import last_write_marker
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, MARK, RUNNING, WAL
 from shadow_nodes.storage.database.sqlite import SqliteStore
+from shadow_nodes.storage.last_write_marker import overwriting_database, renew_witness
 from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import COPYING, adopt_copy
-from shadow_nodes.storage.witness import overwriting_database, renew_witness
 from shadowq.protocol.errors import ConfigError
 from shadowq.protocol.node_messages import Position
 from tests.small_disks import mounted
@@ -354,7 +354,7 @@ def test_a_fold_outdates_copies_of_its_own_tick(coarse_disk: Path) -> None:
         with overwriting_database(node.data):
             (node.data / DATABASE).write_text("torn")
             noted_ns = (node.data / DATABASE).stat().st_mtime_ns
-        assert witness.witnesses(node.data)[0].written_ns[DATABASE] > noted_ns
+        assert last_write_marker.witnesses(node.data)[0].written_ns[DATABASE] > noted_ns
 
 
 @pytest.mark.parametrize("has_mark", [False, True], ids=["never upgraded", "rolled back"])
@@ -365,7 +365,7 @@ def test_a_database_of_the_former_release_that_is_older_than_its_log(
     monkeypatch.setattr(copied_data_detector, "_born_ns", lambda _: 0)
     if has_mark:
         writer.mark()
-    monkeypatch.setattr(witness, "_outdate_copies", lambda *_: None)
+    monkeypatch.setattr(last_write_marker, "_outdate_copies", lambda *_: None)
     writer.write(*range(100, 200), folds=True)
     early = (writer.data / DATABASE).read_bytes()
     writer.store.write([ShardWrite(SHARD, checkpoint=Checkpoint(Position(1, 3, 0), RowChanges(drop=[(1, 60)])))])

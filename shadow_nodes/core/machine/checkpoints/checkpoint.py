@@ -33,7 +33,7 @@ from shadow_nodes.core.machine.checkpoints.rows import (
 )
 from shadow_nodes.core.machine.idempotency import session_results
 from shadow_nodes.core.machine.idempotency.call_log import CallLog
-from shadow_nodes.core.machine.idempotency.dedup_window import Attempt, Bar, Duplicate
+from shadow_nodes.core.machine.idempotency.expiring_records import Attempt, Bar, Duplicate
 from shadow_nodes.core.machine.idempotency.sessions import SessionState
 from shadow_nodes.core.machine.outbox import Outbox
 from shadow_nodes.core.machine.state import State

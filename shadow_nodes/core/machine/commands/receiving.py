@@ -15,7 +15,7 @@ from shadow_nodes.core.machine.backlog.message import Delivery, Message
 from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.idempotency import retries
 from shadow_nodes.core.machine.idempotency.call_log import is_bundle
-from shadow_nodes.core.machine.idempotency.dedup_window import Attempt
+from shadow_nodes.core.machine.idempotency.expiring_records import Attempt
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import bridge_loans, dequeue
 from shadow_nodes.core.machine.tasks.task_index import Task

@@ -7,7 +7,7 @@ Invariant: which bars a table has depends only on the log. Rows of forgotten one
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine.idempotency.dedup_window import Bar, DedupWindow
+from shadow_nodes.core.machine.idempotency.expiring_records import Bar, DedupWindow
 from shadowq.protocol.limits import BAR_BYTES, BARS_BYTES_MAX, RETRY_WINDOW_MS
 
 SWEPT_PER_BAR_MAX = 2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 
-from shadow_nodes.core.machine.idempotency.dedup_window import Duplicate
+from shadow_nodes.core.machine.idempotency.expiring_records import Duplicate
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol import versions
 from shadowq.protocol.commands import Content

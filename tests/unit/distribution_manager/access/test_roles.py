@@ -18,14 +18,14 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as SdkCredentials
 
-from distribution_manager.access import issuers
+from distribution_manager.access import oidc_issuers
 from distribution_manager.access.access_control import AccessDeniedError
-from distribution_manager.access.issuers import REFRESH_S, RETRY_S, Issuers, IssuerUnreachableError
+from distribution_manager.access.bearer_tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.access.keys import KeyRing
+from distribution_manager.access.oidc_issuers import REFRESH_S, RETRY_S, Issuers, IssuerUnreachableError
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.access.role_sessions import Credentials, RoleSessions, SessionKey
 from distribution_manager.access.roles import read_roles_file
-from distribution_manager.access.tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
@@ -151,7 +151,7 @@ async def test_known_keys_outlast_a_broken_issuer(
 
 
 async def test_a_silent_issuer(manager: Manager, issuer: LocalIssuer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(issuers, "FETCH_S_MAX", 0.1)
+    monkeypatch.setattr(oidc_issuers, "FETCH_S_MAX", 0.1)
     issuer.fall_silent()
     with pytest.raises(IssuerUnreachableError):
         await manager.assume(issuer.token())

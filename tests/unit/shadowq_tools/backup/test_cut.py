@@ -14,7 +14,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.commands import Accept, Command, Entry, Operation, Receive, Settle, encode
 from shadowq.protocol.copies import LogEntry
 from shadowq.protocol.node_messages import Position
-from shadowq_tools.backup.cut import Effect, consistent_cut
+from shadowq_tools.backup.consistent_cut import Effect, consistent_cut
 from shadowq_tools.backup.manifest import LogPiece, Manifest, ShardCopy, Snapshot
 from shadowq_tools.backup.repository import writing
 from shadowq_tools.backup.restore_plan import Wish, make_plan

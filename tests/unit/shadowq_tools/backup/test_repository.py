@@ -11,12 +11,12 @@ import pytest
 
 from distribution_manager.admin.backup_messages import Access
 from shadowq_tools.backup import lock
+from shadowq_tools.backup.check_and_prune import DAY_MS
 from shadowq_tools.backup.errors import BackupError, DamagedError
 from shadowq_tools.backup.manifest import Manifest, ShardCopy, Snapshot
 from shadowq_tools.backup.repository import LABEL, Writer, chunk_name, manifest_name, writing
 from shadowq_tools.backup.shard_copier import in_stable_chunks
 from shadowq_tools.backup.targets import DirectoryTarget
-from shadowq_tools.backup.upkeep import DAY_MS
 from tests.backups import Place
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from shadowq_tools import cli
-from shadowq_tools.cli import restored
+from shadowq_tools.cli import rollbacks
 from shadowq_tools.cli.arguments import ATTENTION
 
 
@@ -47,7 +47,7 @@ def test_which_queues_are_put_back(
 ) -> None:
     """None, if one of them is not clear."""
     admin = Admin()
-    monkeypatch.setattr(restored, "admin_client", lambda _: admin)
+    monkeypatch.setattr(rollbacks, "admin_client", lambda _: admin)
     arguments = [*(["--put-back", *wanted] if wanted else []), *(["--as", name] if name else [])]
     assert cli.main(["restored", *arguments]) == (0 if put else 1)
     assert admin.put == [(queue_id, name) for queue_id in put]
@@ -89,7 +89,7 @@ class Restored:
 def test_the_exit_status_says_whether_somebody_has_to_decide(
     able: list[bool], lost: int, arguments: list[str], status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(restored, "admin_client", lambda _: Restored(able, lost))
+    monkeypatch.setattr(rollbacks, "admin_client", lambda _: Restored(able, lost))
     assert cli.main(["restored", *arguments]) == status
 
 
@@ -99,7 +99,7 @@ def test_queues_are_left_out_while_a_node_is_away(
     """The way out is named: the node may have what these queues lack."""
     admin = Restored([], 0)
     admin.restored = lambda **_: [waiting("q0", True), waiting("q1", False, "b", "a")]  # type: ignore[method-assign]
-    monkeypatch.setattr(restored, "admin_client", lambda _: admin)
+    monkeypatch.setattr(rollbacks, "admin_client", lambda _: admin)
     assert cli.main(["restored", "--accept"]) == ATTENTION
     assert "q1. Unreachable nodes" in (text := capsys.readouterr().err)
     assert "--without a b" in text

@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from shadow_nodes.core.machine.backlog import paged_queue, window
-from shadow_nodes.core.machine.commands.send_run import RUN_SENDS_MAX, SEND_BYTES_MAX
+from shadow_nodes.core.machine.commands.send_batching import RUN_SENDS_MAX, SEND_BYTES_MAX
 from shadow_nodes.core.machine.idempotency import call_log
 from shadowq.protocol.commands import (
     FINGERPRINT_BYTES,

@@ -24,7 +24,7 @@ import msgspec
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from distribution_manager.access.tokens import CLOCK_SKEW_S, ExpiredError, UnauthenticatedError
+from distribution_manager.access.bearer_tokens import CLOCK_SKEW_S, ExpiredError, UnauthenticatedError
 from shadowq.net.connection_errors import explain
 from shadowq.protocol.addresses import Address
 from shadowq.protocol.errors import RejectedError

@@ -28,7 +28,7 @@ from shadowq.worker.client import Client, Target
 CLIENTS_MAX = 16
 """For different targets. The others lose their connections."""
 _LENGTH_BYTES = 8
-_DELEGATE = "import sys; sys.path[:] = sys.argv[1:]; from shadowq.worker.fork_safety import serve; serve()"
+_DELEGATE = "import sys; sys.path[:] = sys.argv[1:]; from shadowq.worker.background_loop import serve; serve()"
 
 T = TypeVar("T")
 Call = Callable[[Client], Awaitable[T]]
