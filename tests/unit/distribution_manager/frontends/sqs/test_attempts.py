@@ -278,7 +278,7 @@ def test_a_stalled_manager_drops_a_change_whose_client_has_left(server: ShadowQ)
 
 def test_a_purge_without_etcd_spares_a_new_queue_of_the_same_name(server: ShadowQ) -> None:
     home = server._server.clusters.default
-    etcd, call = home.coordination.cluster, Call(server, "PurgeQueue")
+    etcd, call = home._coordination.cluster, Call(server, "PurgeQueue")
     held(server)
     etcd.available = False
     call.ok(SECOND)

@@ -326,7 +326,7 @@ def test_connections_per_key(client: Client) -> None:
 
 def test_the_request_log_names_the_key_that_is_throttled(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     logged = []
-    monkeypatch.setattr(SqsEndpoint, "_log", lambda _self, record, *_: logged.append(record))
+    monkeypatch.setattr(SqsEndpoint, "_end_without_call", lambda _self, record, *_: logged.append(record))
     slow = client("slow")
     slow.list_queues()
     slow.list_queues()
