@@ -25,7 +25,7 @@ from botocore.credentials import Credentials
 
 from benchmarks.measuring import python_build
 from distribution_manager.access.access_control import AccessControl
-from distribution_manager.access.keys import KeyRing
+from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.core.cluster.records import AccessKeyRecord, QueueMetadata
 from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.messages import Headers, HttpRequest

@@ -16,31 +16,31 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from distribution_manager.access.access_control import AccessControl
+from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.key_sources import make_key_ring, open_keys_file, read_cipher
-from distribution_manager.access.keys import KeyRing
 from distribution_manager.access.oidc_issuers import Issuers
 from distribution_manager.access.principals import Principal
-from distribution_manager.access.role_sessions import RoleSessions
 from distribution_manager.access.roles import read_roles_file
+from distribution_manager.access.temporary_credentials import RoleSessions
 from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.api import AdminApi
 from distribution_manager.admin.cluster.node_registry import Nodes
-from distribution_manager.admin.disasters.backup import BackupApi
+from distribution_manager.admin.disasters.backup_api import BackupApi
 from distribution_manager.admin.disasters.recovery import RecoveryApi
 from distribution_manager.admin.disasters.restore import RestoreApi
 from distribution_manager.admin.disasters.salvage import SalvageApi
 from distribution_manager.admin.handlers import AdminContext
-from distribution_manager.admin.inspector import Inspector
 from distribution_manager.admin.monitoring.activity import ActivityApi
-from distribution_manager.admin.monitoring.doctor import CheckupApi
+from distribution_manager.admin.monitoring.checkup_api import CheckupApi
 from distribution_manager.admin.monitoring.drills_api import DrillsApi
-from distribution_manager.admin.monitoring.health import ManagerHealth
 from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.requests_api import RequestsApi
-from distribution_manager.admin.monitoring.usage import UsageApi
-from distribution_manager.admin.outages import HeardPeers
+from distribution_manager.admin.monitoring.usage_api import UsageApi
+from distribution_manager.admin.outage_deadlines import HeardPeers
 from distribution_manager.admin.queues.queue_settings import QueueSettingsApi
 from distribution_manager.admin.queues.queues_api import QueuesApi
+from distribution_manager.admin.replica_inspector import Inspector
 from distribution_manager.config import ManagerConfig
 from distribution_manager.console.server import Console
 from distribution_manager.coordination.etcd import EtcdCoordination
@@ -50,9 +50,9 @@ from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.events import Event, ReachChanged
 from distribution_manager.core.limits import LONG_POLL_SLICE_MS
 from distribution_manager.core.manager import CoreConfig
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.learned_forecast import Network
 from distribution_manager.core.placement.load_signals import SignalTiming, Thresholds
-from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.callers import Gate
 from distribution_manager.frontends.grpc.load_reports import LoadMeter
@@ -67,8 +67,8 @@ from distribution_manager.frontends.sqs.web_identity import WebIdentity
 from distribution_manager.frontends.websocket import WebSocketServer
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
-from distribution_manager.queues.deletion_recovery import DeletionRecovery
-from distribution_manager.queues.redrive import RedriveRunner
+from distribution_manager.queues.interrupted_deletions import DeletionRecovery
+from distribution_manager.queues.redrive_runner import RedriveRunner
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import RequestLog
 from distribution_manager.usage.ledger import Ledger

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.protocol.recovery import given_up_text
 
 READY_WRITE_SECONDS_MAX = 5.0

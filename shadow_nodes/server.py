@@ -32,17 +32,17 @@ from shadow_nodes.capacity.memory_limits import MemoryLimits
 from shadow_nodes.capacity.memory_meter import SCARCE_INTERVAL_SECONDS, MemoryMeter
 from shadow_nodes.config import NodeSettings
 from shadow_nodes.core.node import NodeConfig, NodeCore
-from shadow_nodes.core.pending import LinkId
+from shadow_nodes.core.pending_output import LinkId
 from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.deprecated import deprecated_gauges
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadow_nodes.health import NodeHealth
 from shadow_nodes.joining import Joining
 from shadow_nodes.metrics import InDatabase, NodeMetrics
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.opening import allow_new_format, in_new_format
-from shadow_nodes.transfer.catch_up import CatchUp
+from shadow_nodes.transfer.catch_up_download import CatchUp
 from shadow_nodes.transfer.catch_up_routes import ReplicaRoutes
 from shadow_nodes.transfer.recovery_routes import RecoveryRoutes
 from shadow_nodes.transfer.restore_routes import RestoreRoutes

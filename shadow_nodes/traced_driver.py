@@ -13,9 +13,9 @@ from opentelemetry.trace import SpanKind
 
 from shadow_nodes.config import NodeSettings
 from shadow_nodes.core.node import NodeCore
-from shadow_nodes.core.pending import LinkId
+from shadow_nodes.core.pending_output import LinkId
 from shadow_nodes.core.replica_catch_up import Pull
-from shadow_nodes.driver import LinkWriter, Metrics, NodeDriver
+from shadow_nodes.group_commit_driver import LinkWriter, Metrics, NodeDriver
 from shadowq.protocol.node_messages import Append, Hello, ToManager, ToNode
 from shadowq.telemetry.tracing import OpenSpans, Tracing
 

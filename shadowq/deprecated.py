@@ -46,7 +46,7 @@ MODULES: Final = {
     **{f"shadowq.{name}": f"shadowq.{room}.{name}" for room, names in _ROOMS.items() for name in names},
     "shadowq_dev.home": "shadowq_dev.account_region",
     "shadowq.client.suspects": "shadowq.client.poison_tasks",
-    "shadowq.contrib.inbox": "shadowq.contrib.prefetch",
+    "shadowq.contrib.inbox": "shadowq.contrib.multi_queue_poll",
     "shadowq.contrib.leases": "shadowq.contrib.lease_renewal",
     "shadowq.contrib.managers": "shadowq.contrib.sqs_client",
     "shadowq.contrib.traces": "shadowq.client.tracing",
@@ -69,6 +69,15 @@ MODULES: Final = {
     "shadowq_tools.bridge.sqs.targets": "shadowq_tools.bridge.sqs.target_failover",
     "shadowq_tools.proxy.budget": "shadowq_tools.proxy.memory_budget",
     "shadowq_tools.proxy.managers": "shadowq_tools.proxy.forwarding",
+    "shadowq_tools.cli.manager_options": "shadowq_tools.cli.cluster_selection",
+    "shadowq_tools.cli.contexts": "shadowq_tools.cli.context_file",
+    "shadowq_tools.cli.queues": "shadowq_tools.cli.queue_moves",
+    "shadowq_tools.cli.processes": "shadowq_tools.cli.run_manager",
+    "shadowq_tools.cli.members": "shadowq_tools.cli.local_processes",
+    "shadowq_tools.cli.diagnosis": "shadowq_tools.cli.doctor_checks",
+    "shadowq.worker.run": "shadowq.worker.run_and_shutdown",
+    "shadowq.worker.declarations": "shadowq.worker.queue_declarations",
+    "shadowq.contrib.kombu.topology": "shadowq.contrib.kombu.exchanges_and_queues",
 }
 """Each with all that is in it. The first that matches counts."""
 

@@ -29,12 +29,12 @@ from distribution_manager.driver import ManagerDriver
 from distribution_manager.event_log import log_event
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
-from distribution_manager.queues.deletion_recovery import DeletionRecovery
 from distribution_manager.queues.errors import NoSuchQueueError
-from distribution_manager.queues.redrive import RedriveRunner
+from distribution_manager.queues.interrupted_deletions import DeletionRecovery
+from distribution_manager.queues.redrive_runner import RedriveRunner
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.store_interface import ShardWrite
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import ToManager
@@ -132,7 +132,7 @@ class Cluster:
 
 
 class NoMetrics:
-    """Implements shadow_nodes.driver.Metrics: nobody reads them here."""
+    """Implements shadow_nodes.group_commit_driver.Metrics: nobody reads them here."""
 
     def __init__(self) -> None:
         self.sends: Counter[type[ToManager]] = Counter()

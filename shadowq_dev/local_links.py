@@ -14,7 +14,7 @@ from typing import cast
 from distribution_manager.core.cluster.manager_messages import Greeting, ManagerMessage
 from distribution_manager.core.environment import ConnectionId
 from distribution_manager.links.interface import LinkEvents
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.protocol.node_messages import Hello, ToManager, ToNode, Welcome
 
 
@@ -77,7 +77,7 @@ class NodeLink:
 
 
 class NodeEnd:
-    """The node's end of one connection. Implements shadow_nodes.driver.LinkWriter."""
+    """The node's end of one connection. Implements shadow_nodes.group_commit_driver.LinkWriter."""
 
     def __init__(self, links: LocalLinks, name: str, number: int) -> None:
         self.up = False

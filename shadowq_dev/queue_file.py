@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from distribution_manager.core.queue_config.schedules import SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES, is_task_attribute
 from distribution_manager.queues.attribute_validation import SETTABLE
 from distribution_manager.queues.tags import is_own_tag

@@ -15,9 +15,9 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from datetime import UTC, datetime
 
-from distribution_manager.access.conditions import Context, PolicyError, ValueTooLongError
 from distribution_manager.access.ineffective_denies import ineffective_denies
 from distribution_manager.access.policy import AccessRequest, Decision, KeptPolicies, Policy, read_policy
+from distribution_manager.access.policy_conditions import Context, PolicyError, ValueTooLongError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata
 from shadowq.protocol.errors import RejectedError

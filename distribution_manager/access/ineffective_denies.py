@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from distribution_manager.access.conditions import read_operator
-from distribution_manager.access.keys import is_queue_pattern
-from distribution_manager.access.patterns import any_matcher, matcher
+from distribution_manager.access.iam_wildcards import any_matcher, matcher
+from distribution_manager.access.key_cache import is_queue_pattern
 from distribution_manager.access.policy import ACTIONS, BATCHES, names_queues
+from distribution_manager.access.policy_conditions import read_operator
 from distribution_manager.access.principal_arns import read_arn
 from shadowq.text.quoting import excerpt
 

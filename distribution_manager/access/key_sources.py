@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from distribution_manager.access.keys import KeyRing, read_keys_file
+from distribution_manager.access.key_cache import KeyRing, read_keys_file
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.config import ManagerConfig
 from distribution_manager.core.cluster.records import AccessKeyRecord

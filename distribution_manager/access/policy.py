@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from distribution_manager.access.conditions import Condition, Context, PolicyError, read_conditions
-from distribution_manager.access.patterns import Matcher, any_matcher, matcher
+from distribution_manager.access.iam_wildcards import Matcher, any_matcher, matcher
+from distribution_manager.access.policy_conditions import Condition, Context, PolicyError, read_conditions
 from distribution_manager.access.principal_arns import read_arn
 from shadowq.protocol.versions import WIDER_ATTRIBUTES, WIDER_POLICIES
 from shadowq.text.json_bounds import check_json_bounds

@@ -6,7 +6,7 @@ import copy
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from distribution_manager.access.patterns import Matcher, any_matcher
+from distribution_manager.access.iam_wildcards import Matcher, any_matcher
 from distribution_manager.core.cluster.records import Grant
 
 ALLOWED_CACHE_MAX = 10_000

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from distribution_manager.access.keys import USER, check_grant, is_queue_pattern, nonempty
+from distribution_manager.access.key_cache import USER, check_grant, is_queue_pattern, nonempty
 from distribution_manager.access.oidc_issuers import Issuer, check_fetchable, public_keys
 from distribution_manager.core.cluster.records import Grant
 from shadowq.text.quoting import excerpt

@@ -16,9 +16,9 @@ from typing import Final
 
 import msgspec
 
-from distribution_manager.access.keys import InvalidKeyError, check_record
+from distribution_manager.access.key_cache import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
-from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import AccessKeyRecord, access_key_key, encode_record
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
 from distribution_manager.driver import ManagerDriver

@@ -10,26 +10,26 @@ from typing import cast
 
 from aiohttp import web
 
-from distribution_manager.admin.cluster.draining import DrainApi
+from distribution_manager.admin.cluster.drain_api import DrainApi
 from distribution_manager.admin.cluster.explain_placement import GeographyApi
-from distribution_manager.admin.cluster.promotion import PromotionApi
-from distribution_manager.admin.cluster.rebalance import BalanceApi
-from distribution_manager.admin.cluster.upgrade import UpgradeApi
+from distribution_manager.admin.cluster.manual_promotion import PromotionApi
+from distribution_manager.admin.cluster.rebalance_api import BalanceApi
+from distribution_manager.admin.cluster.upgrade_api import UpgradeApi
 from distribution_manager.admin.disasters.rollbacks import RestoredApi, UnlistedApi
 from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.inspector import INSPECT_SHARDS_MAX
 from distribution_manager.admin.monitoring.availability_counts import Tally, shown_verdict
-from distribution_manager.admin.monitoring.health import ManagerHealth
 from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.regions import RegionsApi
 from distribution_manager.admin.operation_log.log_api import LogApi
 from distribution_manager.admin.operation_log.replay import ReplayApi
-from distribution_manager.admin.operators import Operators
-from distribution_manager.admin.outages import answer_in_time
-from distribution_manager.admin.queues.bridge import BridgeApi
+from distribution_manager.admin.operator_auth import Operators
+from distribution_manager.admin.outage_deadlines import answer_in_time
+from distribution_manager.admin.queues.kafka_bridge_api import BridgeApi
 from distribution_manager.admin.queues.messages_api import MessagesApi
 from distribution_manager.admin.queues.shards_api import ShardsApi
-from distribution_manager.admin.server import Call, Slowly, add_routes, handles
+from distribution_manager.admin.replica_inspector import INSPECT_SHARDS_MAX
+from distribution_manager.admin.route_dispatch import Call, Slowly, add_routes, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy

@@ -5,8 +5,8 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import NamedTuple, TypeVar
 
-from distribution_manager.admin.inspector import Inspector
-from distribution_manager.admin.server import RefusalError
+from distribution_manager.admin.replica_inspector import Inspector
+from distribution_manager.admin.route_dispatch import RefusalError
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.queues.service import QueueService

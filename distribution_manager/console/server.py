@@ -19,7 +19,7 @@ from typing import Final
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from distribution_manager.admin.server import refusal
+from distribution_manager.admin.route_dispatch import refusal
 from distribution_manager.config import ManagerConfig
 from distribution_manager.console.sessions import Sessions
 from distribution_manager.driver import ManagerDriver

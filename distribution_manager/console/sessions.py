@@ -14,7 +14,7 @@ from typing import Final, Literal
 import msgspec
 from aiohttp import web
 
-from distribution_manager.admin.operators import Caller, Operators
+from distribution_manager.admin.operator_auth import Caller, Operators
 from distribution_manager.core.cluster.records import OperatorRecord, decode_record, encode_record, operator_key
 from distribution_manager.core.cluster.transactions import Compare, Put, Transaction
 

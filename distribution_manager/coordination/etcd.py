@@ -26,9 +26,9 @@ from distribution_manager.coordination.etcd_connection import (
     key_text,
     kv_range,
 )
-from distribution_manager.coordination.etcd_names import EtcdNames
-from distribution_manager.coordination.etcd_probe import EtcdProbe
-from distribution_manager.coordination.etcd_session import EtcdSession
+from distribution_manager.coordination.etcd_dns import EtcdNames
+from distribution_manager.coordination.etcd_failover import EtcdProbe
+from distribution_manager.coordination.etcd_lease import EtcdSession
 from distribution_manager.coordination.etcd_settings import EtcdSettings
 from distribution_manager.coordination.etcd_watch import EtcdWatch, prefix_end
 from distribution_manager.coordination.interface import CoordinationUnavailable, Counters, check_transaction

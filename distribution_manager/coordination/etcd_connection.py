@@ -2,10 +2,10 @@
 
 Model: all calls go to one endpoint until a call gets no answer. Then it is suspect, and a probe finds another.
 (gRPC's round robin would send every n-th call to a member that is frozen or has lost its peers.) Endpoints are IP
-addresses; etcd_names.py sets them, and may change them at any time.
+addresses; etcd_dns.py sets them, and may change them at any time.
 Invariant: calls are sent only on a trusted connection, whose last call was answered. Otherwise they wait, at no cost,
-until etcd_probe.py has found one. So during an outage transactions fail before they are sent. Only those that were in
-flight when the outage began have an unknown outcome.
+until etcd_failover.py has found one. So during an outage transactions fail before they are sent. Only those that were
+in flight when the outage began have an unknown outcome.
 Errors are classified by gRPC's status code, and by a few messages that etcd defines for its clients.
 """
 

@@ -77,7 +77,7 @@ class Environment:
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
         self.away_windows_bytes = 0
-        """What all owners keep of their logs for unreachable replicas: see shard/replication.py."""
+        """What all owners keep of their logs for unreachable replicas: see shard/replication_and_commit.py."""
         self.transactions_under_way = 0
         self.leaving_until_ms = 0
         """Until then, this process is about to stop: it acknowledges no send before its commit."""

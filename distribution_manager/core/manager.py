@@ -55,15 +55,15 @@ from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTE
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.outbox_delivery import deliver
 from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.placement.automatic_promotion import Promoter, PromotionConfig
 from distribution_manager.core.placement.default_shadow_factor import Growth
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.latency_report import LatencyReport
 from distribution_manager.core.placement.node_balance import NodeBalance
 from distribution_manager.core.placement.owner_balancer import OwnerBalancer
-from distribution_manager.core.placement.promoter import Promoter, PromotionConfig
 from distribution_manager.core.placement.repair import Repair
 from distribution_manager.core.placement.topology import Topology
-from distribution_manager.core.queue_config.schedules import SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.recovery.deleted_queue_cleanup import DeletedQueues
 from distribution_manager.core.recovery.orphan_replicas import ORPHANS_REQUEST, OrphanReplicas
 from distribution_manager.core.recovery.recovery_fencing import Recoveries

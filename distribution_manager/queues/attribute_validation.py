@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
-from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.policy import read_policy
+from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.config import NAME_PATTERN
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import (
@@ -30,7 +30,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
     is_number,
     region_names,
 )
-from distribution_manager.core.queue_config.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.schedule_attributes import PAUSED_SCHEDULES, SCHEDULE_PREFIX
 from distribution_manager.core.queue_config.shard_layout import (
     ACKNOWLEDGE,
     ON_FULL,

@@ -28,7 +28,7 @@ from distribution_manager.queues.errors import InvalidMessageError, OperationRef
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.service import QueueService
-from distribution_manager.queues.shards import together
+from distribution_manager.queues.shard_calls import together
 from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed

@@ -48,11 +48,11 @@ class InvalidQueueNameError(RejectedError):
 
 
 class InvalidMessageError(RejectedError):
-    """A message cannot be sent to this queue: see ``queues/message_rules.py``."""
+    """A message cannot be sent to this queue: see ``queues/message_validation.py``."""
 
 
 class InvalidReceiveError(RejectedError):
-    """A receive asks for too much: see ``queues/message_rules.py``."""
+    """A receive asks for too much: see ``queues/message_validation.py``."""
 
 
 class InvalidCharactersError(InvalidMessageError):

@@ -30,8 +30,7 @@ from distribution_manager.queues.errors import (
     OperationRefusedError,
     QueueUnavailableError,
 )
-from distribution_manager.queues.finder import QueueFinder
-from distribution_manager.queues.message_rules import (
+from distribution_manager.queues.message_validation import (
     check_receive,
     check_references,
     check_task_texts,
@@ -39,10 +38,11 @@ from distribution_manager.queues.message_rules import (
     errors_of,
 )
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
-from distribution_manager.queues.receipts import Handle, handles_by_shard, set_outcomes
+from distribution_manager.queues.queue_lookup import QueueFinder
+from distribution_manager.queues.receipt_routing import Handle, handles_by_shard, set_outcomes
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation, without
-from distribution_manager.queues.shards import batched, references_by_shard, together
+from distribution_manager.queues.shard_calls import batched, references_by_shard, together
 from distribution_manager.queues.task_checks import Asker, TaskChecks
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
@@ -73,8 +73,9 @@ from shadowq.protocol.commands import (
     Submit,
 )
 from shadowq.protocol.errors import RejectedError
-from shadowq.protocol.ids import SHARDS_CACHED_MAX, encode_handle, is_of_loan, message_id, message_ids
+from shadowq.protocol.ids import message_id, message_ids
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
+from shadowq.protocol.receipt_handles import SHARDS_CACHED_MAX, encode_handle, is_of_loan
 from shadowq.protocol.tasks import BORROWER, Status, WorkReport
 
 NO_CONDITIONS: Mapping[str, str] = {}

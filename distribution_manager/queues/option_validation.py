@@ -17,7 +17,7 @@ from distribution_manager.core.queue_config.task_options import (
     with_own_names,
 )
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_rules import unpack_attributes
+from distribution_manager.queues.message_validation import unpack_attributes
 from distribution_manager.queues.text_validation import utf8_length
 from shadowq.protocol.commands import Content
 from shadowq.protocol.tasks import PRIORITY_NORMAL, TaskOptions

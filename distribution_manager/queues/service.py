@@ -3,7 +3,8 @@
 Model: a front end authenticates its client, which gives it a Principal (``access/``). It gets a queue from
 ``open_queue``, which checks the permission for one action, and passes that queue to the method for the action.
 Arguments and results are plain values (``results.py``, ``Content``); errors are in ``errors.py``.
-This file changes queues. The service inherits the rest from ``message_calls.py``, ``finder.py`` and ``shards.py``.
+This file changes queues. The service inherits the rest from ``message_calls.py``, ``queue_lookup.py`` and
+``shard_calls.py``.
 Invariant: an operation happens at most once, however often it is repeated inside. With an ``invocation``, that holds
 for its client's attempts, too (docs/design/retries.md).
 """
@@ -14,7 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from uuid import UUID
 
-from distribution_manager.access.conditions import PolicyError
+from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import QueueMetadata, shard_record_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
@@ -32,7 +33,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
     region_names,
     settings_of,
 )
-from distribution_manager.core.queue_config.schedules import schedules_of
+from distribution_manager.core.queue_config.schedule_attributes import schedules_of
 from distribution_manager.core.queue_config.shard_layout import SHARD_ATTRIBUTES, conflict
 from distribution_manager.queues.attribute_validation import (
     check_attributes,
@@ -55,7 +56,7 @@ from distribution_manager.queues.message_calls import NO_CONDITIONS, MessageCall
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE
 from distribution_manager.queues.record_limits import check_growth
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
-from distribution_manager.queues.shards import together
+from distribution_manager.queues.shard_calls import together
 from distribution_manager.queues.tags import attributes_in, attributes_without, check_tags, is_own_tag
 from distribution_manager.queues.task_checks import Asker
 from distribution_manager.queues.text_validation import is_queue_name

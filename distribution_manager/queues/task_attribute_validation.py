@@ -8,7 +8,7 @@ import msgspec
 
 from distribution_manager.core.queue_config.cron import is_plain
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, region_names
-from distribution_manager.core.queue_config.schedules import (
+from distribution_manager.core.queue_config.schedule_attributes import (
     PAUSED_SCHEDULES,
     SCHEDULE_PREFIX,
     Schedule,
@@ -23,7 +23,7 @@ from distribution_manager.core.queue_config.task_attributes import (
     subscribers_of,
 )
 from distribution_manager.core.queue_config.task_options import own_name
-from distribution_manager.queues import message_rules
+from distribution_manager.queues import message_validation
 from distribution_manager.queues.errors import InvalidAttributeError, InvalidMessageError
 from distribution_manager.queues.option_validation import with_options
 from distribution_manager.queues.text_validation import is_name, is_queue_name, is_xml_text, utf8_length
@@ -144,10 +144,10 @@ def _check_schedule(name: str, schedule: Schedule, queue: Mapping[str, str], uni
     if not schedule.body:
         raise ValueError("Its body may not be empty.")
     content = schedule.message(name, unix_ms, fifo=fifo)
-    message_rules.check_characters(content.body)
-    message_rules.check_attributes(message_rules.unpack_attributes(content.attributes))
+    message_validation.check_characters(content.body)
+    message_validation.check_attributes(message_validation.unpack_attributes(content.attributes))
     if content.group_id:
-        message_rules.check_id(content.group_id, "groupId")
+        message_validation.check_id(content.group_id, "groupId")
     options = content.task or NO_OPTIONS
     if options.after or options.delay_until_unix_ms or options.expires_unix_ms:
         raise ValueError("shadowq.after, shadowq.delay-until and shadowq.expires-at fit only a single message.")

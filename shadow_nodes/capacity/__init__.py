@@ -1,1 +1,1 @@
-"""Measures whether the node has enough disk space and memory. core/space_reclaimer.py acts on it."""
+"""Measures whether the node has enough disk space and memory. core/checkpoint_scheduler.py acts on it."""

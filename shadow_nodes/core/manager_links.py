@@ -7,7 +7,7 @@ Invariant: a node that may have stalled, or that hears nobody, suspects nobody. 
 
 from __future__ import annotations
 
-from shadow_nodes.core.pending import LinkId, Pending
+from shadow_nodes.core.pending_output import LinkId, Pending
 from shadowq.now import Now
 from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS

@@ -15,10 +15,11 @@ import msgspec
 from msgspec.structs import replace
 
 from shadow_nodes.core.async_losses import Losses
+from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_budget import PLENTY, MemoryBudget
-from shadow_nodes.core.pending import (
+from shadow_nodes.core.pending_output import (
     SMALL_RESULTS_BYTES_MAX,
     TURN_OUTBOX_BYTES_MAX,
     TURN_RESULTS_BYTES_MAX,
@@ -30,7 +31,6 @@ from shadow_nodes.core.replica import EntryResults, Replica
 from shadow_nodes.core.replica_catch_up import Copies, SnapshotLoad
 from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.response_size import result_bytes
-from shadow_nodes.core.space_reclaimer import SpaceReclaimer
 from shadow_nodes.core.store_generation import StoreGeneration
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
 from shadowq.now import Now

@@ -21,9 +21,9 @@ import msgspec
 
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.log_index import LogIndex
+from shadow_nodes.core.logged_outcomes import OUTCOME_BYTES_MAX, Outcomes, outcomes_between
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.checkpoints.rows import READ_ON_DEMAND, StoredRows
-from shadow_nodes.core.outcomes import OUTCOME_BYTES_MAX, Outcomes, outcomes_between
 from shadow_nodes.core.response_size import first_that_fit, result_bytes
 from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, ShardWrite, Store

@@ -12,7 +12,7 @@ import msgspec
 
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
-from shadow_nodes.core.pending import LinkId, Pending
+from shadow_nodes.core.pending_output import LinkId, Pending
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import LogEntry
 from shadowq.protocol.commands import ShardKey

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from heapq import nlargest
 
-from shadow_nodes.core.pending import Pending
+from shadow_nodes.core.pending_output import Pending
 from shadow_nodes.core.replica import Replica
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.versions import OLDEST

@@ -111,7 +111,7 @@ class RowChanges(msgspec.Struct, frozen=True):
 
 
 class Checkpoint(msgspec.Struct, frozen=True):
-    """``outcomes``: (seq, chunk) of the operations' outcomes since the last checkpoint; see outcomes.py.
+    """``outcomes``: (seq, chunk) of the operations' outcomes since the last checkpoint; see logged_outcomes.py.
 
     A chunk is deleted together with the log entry at its seq.
     """

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import chain, zip_longest
 
-from shadow_nodes.core.outcomes import outcomes_between
+from shadow_nodes.core.logged_outcomes import outcomes_between
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.chunks import in_chunks
 from shadowq.protocol.errors import UnreadableError

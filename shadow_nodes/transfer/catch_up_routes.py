@@ -17,7 +17,7 @@ from aiohttp import web
 
 from shadow_nodes.core.machine.checkpoints.rows import rows_version
 from shadow_nodes.core.store_interface import LogEntry, Store
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.net.copy_stream import SnapshotEnd, SnapshotHead, SnapshotRows, pack, pack_log
 from shadowq.protocol.browsing import decode_browse
 from shadowq.protocol.commands import ShardKey, encode

@@ -11,7 +11,7 @@ from aiohttp import web
 from shadow_nodes.core.machine.checkpoints.rows import queue_name
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.salvage import salvage
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.protocol.commands import encode
 from shadowq.protocol.recovery import RECOVERED_PATH, Recovery
 from shadowq.protocol.salvage import SALVAGE_PATH, HeldShard, Salvage

@@ -20,7 +20,7 @@ from shadow_nodes.capacity.copy_limits import Claim, CopyRoom
 from shadow_nodes.core.machine.checkpoints.rows import check_version, rows_version
 from shadow_nodes.core.memory_budget import needed_bytes
 from shadow_nodes.core.replica import Replica
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.protocol.commands import encode
 from shadowq.protocol.copies import (
     STEP_BYTES_MAX,

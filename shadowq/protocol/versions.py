@@ -46,7 +46,7 @@ SHARDED_QUEUES = 2
 ASYNCHRONOUS_QUEUES = 2
 """One replica may acknowledge a send (Entry.first_node)."""
 DEEP_QUEUES = 2
-"""Deep queues have a tail (machine/backlog/window.py)."""
+"""Deep queues have a tail (machine/backlog/memory_window.py)."""
 TASKS = 2
 """Tasks, fair queues, copies, schedules and repairs of messages (tasks.py)."""
 BRIDGES = 2

@@ -36,5 +36,5 @@ FUNCTION = "function"
 FUNCTIONS = "Functions"
 """The queue attribute that lists the values which FUNCTION may have."""
 DECLARATIONS = "Declarations"
-"""The queue attribute by which workers tell old code from new: shadowq/worker/declarations.py."""
+"""The queue attribute by which workers tell old code from new: shadowq/worker/queue_declarations.py."""
 FUNCTIONS_BYTES_MAX = 4_096

@@ -1,4 +1,4 @@
-"""The worker library. ``run.py`` runs tasks, ``work_stream.py`` gets and reports them, ``client.py`` submits."""
+"""The worker library. run_and_shutdown.py runs tasks, work_stream.py gets and reports them, client.py submits."""
 
 from shadowq.client.backoff import Backoff
 from shadowq.worker.blocking import BlockingClient

@@ -20,9 +20,9 @@ from shadowq.v1 import FUNCTION, FUNCTIONS
 from shadowq.worker.background_loop import Call
 from shadowq.worker.blocking import BlockingClient, run, run_async
 from shadowq.worker.client import Client, NewTask, Options, redrive_policy
-from shadowq.worker.declarations import SCHEDULE_PREFIX, Declaration, names_in
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, NotHere, check_function, check_range
 from shadowq.worker.jobs import Job
+from shadowq.worker.queue_declarations import SCHEDULE_PREFIX, Declaration, names_in
 from shadowq.worker.serialization import Signature, json_text, read_body
 from shadowq.worker.task import Fail, Task, text_of
 

@@ -1,4 +1,4 @@
-"""The Worker: handlers and functions by queue. run.py runs them."""
+"""The Worker: handlers and functions by queue. run_and_shutdown.py runs them."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import TypeVar
 from shadowq import v1
 from shadowq.client.backoff import Backoff
 from shadowq.worker.client import Client
-from shadowq.worker.declarations import Declaration
 from shadowq.worker.functions import Queue
 from shadowq.worker.handler import DEFAULT_BACKOFF, Handler, check_function, check_range
-from shadowq.worker.run import Middleware, Run
-from shadowq.worker.run import Next as Next  # noqa: PLC0414
+from shadowq.worker.queue_declarations import Declaration
+from shadowq.worker.run_and_shutdown import Middleware, Run
+from shadowq.worker.run_and_shutdown import Next as Next  # noqa: PLC0414
 from shadowq.worker.task import Task
 
 RESULTS_S = 7 * 86_400

@@ -24,7 +24,7 @@ from shadowq_tools.backup.restore_plan import Wish
 from shadowq_tools.backup.targets import DirectoryTarget
 from shadowq_tools.backup.work import Work
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, is_age, positive_number, print_result, time_ms
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.local_cluster.status import table
 

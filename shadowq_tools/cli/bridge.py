@@ -15,7 +15,7 @@ from shadowq.protocol.errors import ConfigError
 from shadowq.telemetry.logs import log_to_stderr
 from shadowq.text.terminal import MISUSED, fail
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client, choose_cluster
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client, choose_cluster
 from shadowq_tools.cli.sqs_options import add_visibility_option, need_extra, queue_url
 
 DEPTH_MAX_DEFAULT: Final = 100_000

@@ -1,4 +1,4 @@
-"""``shadowq context list|add|use|remove``: names for clusters. contexts.py has the file."""
+"""``shadowq context list|add|use|remove``: names for clusters. context_file.py has the file."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import msgspec
 
 from shadowq.client.admin import ClusterError
 from shadowq_tools.cli.arguments import DATA_DEFAULT, print_result
-from shadowq_tools.cli.contexts import LOCAL, Context, load_contexts, save_contexts
-from shadowq_tools.cli.manager_options import ChosenCluster, add_place_options, given_settings
+from shadowq_tools.cli.cluster_selection import ChosenCluster, add_place_options, given_settings
+from shadowq_tools.cli.context_file import LOCAL, Context, load_contexts, save_contexts
 from shadowq_tools.local_cluster.status import table
 
 

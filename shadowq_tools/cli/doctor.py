@@ -1,7 +1,7 @@
 """``shadowq doctor``: asks every manager of a cluster, and says what is wrong, where, and what to do.
 
 Model: the managers that the context names are asked directly, and others that they know of through them. This happens
-twice, and diagnosis.py compares the two looks. During an outage there is no time for the second.
+twice, and doctor_checks.py compares the two looks. During an outage there is no time for the second.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from shadowq.admin.checkup import Checkup
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
-from shadowq_tools.cli.diagnosis import diagnose, diagnose_outage
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
+from shadowq_tools.cli.doctor_checks import diagnose, diagnose_outage
 from shadowq_tools.cli.findings import Finding, Look
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import left_out
 
 THREADS_MAX: Final = 32

@@ -1,4 +1,4 @@
-"""What the checks of ``shadowq doctor`` look at, and what they find. diagnosis.py has the model."""
+"""What the checks of ``shadowq doctor`` look at, and what they find. doctor_checks.py has the model."""
 
 from __future__ import annotations
 

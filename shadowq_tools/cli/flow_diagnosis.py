@@ -1,4 +1,4 @@
-"""Why a queue's messages do not get where they should, or get there twice. A part of diagnosis.py.
+"""Why a queue's messages do not get where they should, or get there twice. A part of doctor_checks.py.
 
 Invariant: a trouble counts only if both looks have it. A queue at a limit of its own is healthy: only ``shadowq why``
 names that.

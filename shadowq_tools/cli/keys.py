@@ -16,7 +16,7 @@ from shadowq.admin.access import GrantRow, KeyRow, NewKey
 from shadowq.client.admin import ClusterError
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.deprecated.keys_options import add_deprecated_options, keys_in_etcd
 
 ID_PREFIX = "SQKA"
@@ -73,7 +73,7 @@ def _grant(text: str) -> GrantRow | None:
     actions, colon, queues = text.partition(":")
     if not colon:
         raise argparse.ArgumentTypeError(f"{text!r} is not ACTIONS:QUEUES")
-    from distribution_manager.access.keys import is_queue_pattern  # noqa: PLC0415 - slow, and only needed here
+    from distribution_manager.access.key_cache import is_queue_pattern  # noqa: PLC0415 - slow, and only needed here
 
     patterns = [pattern.strip() for pattern in queues.split(",")]
     if not all(map(is_queue_pattern, patterns)):

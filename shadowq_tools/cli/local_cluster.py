@@ -19,7 +19,7 @@ from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.telemetry.telemetry_settings import TelemetrySettings
 from shadowq.text.terminal import fail, notify, say
 from shadowq_tools.cli.arguments import add_local_command, port_number, positive_number, print_result
-from shadowq_tools.cli.manager_options import (
+from shadowq_tools.cli.cluster_selection import (
     ChosenCluster,
     add_manager_options,
     add_process_command,

@@ -22,7 +22,7 @@ from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import notify, say
 from shadowq.text.text_files import FILE_BYTES_MAX, TextFileError, decode, within_limit
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.operation_log import all_logs, operation_line
 from shadowq_tools.cli.progress import ProgressBar
 

@@ -14,7 +14,7 @@ from shadowq.client.admin import AdminClient, ClusterError, Record
 from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import add_local_command, positive_number, print_result, time_ms, whole_number
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client, choose_cluster
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client, choose_cluster
 from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.cli.recent_requests import list_requests
 

@@ -16,7 +16,7 @@ from shadowq.admin.access import NewOperator
 from shadowq.client.admin import ClusterError
 from shadowq.text.terminal import FAILED, fail, notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 
 TOKEN_PREFIX = "sqop_"
 """Tools that search for leaked secrets know them by such a beginning."""

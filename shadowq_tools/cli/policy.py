@@ -7,7 +7,7 @@ from typing import Any
 
 from shadowq.text.terminal import notify
 from shadowq_tools.cli.arguments import add_local_command, print_result
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 
 
 def add_commands(commands: Any) -> None:

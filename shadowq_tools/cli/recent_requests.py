@@ -12,7 +12,7 @@ from shadowq.admin.traffic import RequestRow, RequestsQuery
 from shadowq.client.admin import ClusterError
 from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import notify, say
-from shadowq_tools.cli.manager_options import admin_client
+from shadowq_tools.cli.cluster_selection import admin_client
 
 X_RAY_ID = re.compile(r"\b1-([0-9a-f]{8})-([0-9a-f]{24})\b")
 """A trace id as consumers see it, in AWSTraceHeader."""

@@ -14,7 +14,7 @@ from shadowq.now import utc_text
 from shadowq.text.terminal import fail, notify, say
 from shadowq_tools import recovery
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import first_names, table
 
 COLUMNS: Final = ("QUEUE", "GOES ON FROM", "COMPLETE UNTIL", "MESSAGES")

@@ -26,7 +26,7 @@ from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import fail
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import table
 
 KEY_WAIT_MS: Final = 200

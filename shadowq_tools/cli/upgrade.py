@@ -11,7 +11,7 @@ from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.protocol.versions import NEWEST
 from shadowq.text.terminal import fail
 from shadowq_tools.cli.arguments import add_local_command, print_result
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.progress import STALLED_S, ProgressBar, polls
 
 PAUSE_S: Final = 0.2

@@ -23,7 +23,7 @@ from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.now import utc_text
 from shadowq.text.terminal import notify, say
 from shadowq_tools.cli.arguments import add_local_command, print_csv, print_result, time_ms
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.progress import ProgressBar
 from shadowq_tools.local_cluster.status import table
 

@@ -25,12 +25,12 @@ from shadowq.client.admin import ClusterError
 from shadowq.text.terminal import FAILED
 from shadowq_tools import verdict_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
-from shadowq_tools.cli.diagnosis import limits
+from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.doctor import finding_text, look_twice
+from shadowq_tools.cli.doctor_checks import limits
 from shadowq_tools.cli.findings import Look
 from shadowq_tools.cli.flow_diagnosis import own_limits, troubles
 from shadowq_tools.cli.geography import ms_text
-from shadowq_tools.cli.manager_options import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import ShardOfQueue, shard_of, table
 
 NEAR_MS: Final = 10.0

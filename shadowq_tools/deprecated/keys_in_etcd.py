@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
-from distribution_manager.access.keys import InvalidKeyError, check_record
+from distribution_manager.access.key_cache import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.access_keys import shown
 from distribution_manager.coordination.etcd import EtcdCoordination
@@ -28,7 +28,7 @@ from shadowq.client.admin import ClusterError
 from shadowq.protocol.addresses import parse_dns_servers, parse_peers
 from shadowq.protocol.errors import ConfigError
 from shadowq.text.text_files import read_text
-from shadowq_tools.cli.manager_options import choose_cluster
+from shadowq_tools.cli.cluster_selection import choose_cluster
 from shadowq_tools.local_cluster.state import load_state
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from distribution_manager.access.conditions import PolicyError
+from distribution_manager.access.policy_conditions import PolicyError
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge.sqs.endpoint import Endpoint, InvalidRequestError
 from shadowq_tools.migration.plan import POLICIES, SETTINGS, Move, read

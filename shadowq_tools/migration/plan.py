@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
-from distribution_manager.access.conditions import PolicyError
 from distribution_manager.access.ineffective_denies import ineffective_denies
+from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.core.queue_config.queue_attributes import SHADOW_FACTOR, TAGS
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, STATUS_RETENTION
 from shadowq.protocol.errors import ConfigError

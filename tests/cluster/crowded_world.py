@@ -21,7 +21,7 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.events import MoveStage, ReplicaMove
-from distribution_manager.core.placement.promoter import PromotionConfig
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Content, Result, Send, ShardKey, Summary
 from tests.cluster.cluster import SHARD

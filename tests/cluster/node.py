@@ -1,7 +1,7 @@
 """A node of a virtual cluster: the production core over a store in memory.
 
-Model: it is driven as ``shadow_nodes/driver.py`` drives it, one batch at a time, and copies from other nodes as
-``shadow_nodes/transfer/catch_up.py`` does.
+Model: it is driven as ``shadow_nodes/group_commit_driver.py`` drives it, one batch at a time, and copies from other
+nodes as ``shadow_nodes/transfer/catch_up_download.py`` does.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any
 from shadow_nodes.capacity.disk_and_cpu_meter import short_of_memory
 from shadow_nodes.core.memory_budget import PLENTY, needed_bytes
 from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
-from shadow_nodes.core.pending import Outgoing
+from shadow_nodes.core.pending_output import Outgoing
 from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import LogEntry, Row
 from shadowq.protocol.commands import ShardKey
@@ -175,7 +175,7 @@ class Node(Process):
         self.timer(PULL_TIMEOUT_US, self._time_out, pull)
 
     def _time_out(self, pull: Pull) -> None:
-        """As in catch_up.py, only silence ends a copy. A snapshot that is being staged may take longer."""
+        """As in catch_up_download.py, only silence ends a copy. A snapshot that is being staged may take longer."""
         if self._staging.get(pull.shard) is not pull:
             self.pull_ended(pull, True)
 

@@ -10,8 +10,8 @@ import msgspec
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import encode_record, meta_key
 from distribution_manager.core.events import PrimaryMove
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.load_signals import SignalTiming, Thresholds
-from distribution_manager.core.placement.promoter import PromotionConfig
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.versions import OLDEST
 from tests.cluster.virtual_cluster import Answer, World

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, encode_record, meta_key
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.load_signals import SignalTiming
-from distribution_manager.core.placement.promoter import PromotionConfig
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.versions import NEWEST
 from tests.cluster.cluster import QUEUE_ID

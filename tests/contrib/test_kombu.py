@@ -12,8 +12,8 @@ from amqp.exceptions import NotFound, PreconditionFailed
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
-from shadowq.contrib.kombu.topology import EXPIRY_S_MIN, topic_matches
-from shadowq.protocol.ids import decode_handle
+from shadowq.contrib.kombu.exchanges_and_queues import EXPIRY_S_MIN, topic_matches
+from shadowq.protocol.receipt_handles import decode_handle
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.ports import free_ports
 from tests.contrib.conftest import WAIT_S, queues_at

@@ -15,7 +15,7 @@ import pytest
 from kombu import Connection, Queue
 
 from shadowq.client.retry_policy import SQS_CALL
-from shadowq.contrib.kombu.topology import EXPIRY_S_MIN
+from shadowq.contrib.kombu.exchanges_and_queues import EXPIRY_S_MIN
 from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.queues import DUE
 from shadowq.contrib.sqs_client import UnavailableError

@@ -99,7 +99,7 @@ def numbers(queue: Queue) -> list[int]:
 def test_a_prefetch_is_refilled_in_one_round_trip_and_goes_back_at_close(
     url: str, one: Connection, calls: Calls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("shadowq.contrib.prefetch.HANG_UP_S", WAIT_S)
+    monkeypatch.setattr("shadowq.contrib.multi_queue_poll.HANG_UP_S", WAIT_S)
     fill(url, "q", 200)
     got, closing = consume(one, "q", 66, prefetch_count=66), threading.Thread(target=one.close)
     (subscription,) = one.default_channel._subscriptions.values()

@@ -11,7 +11,7 @@ from unittest.mock import Mock, patch
 import pytest
 from kombu import Connection, Queue
 
-from shadowq.contrib import prefetch as prefetching
+from shadowq.contrib import multi_queue_poll as prefetching
 from shadowq.contrib import read_ahead
 from shadowq.contrib.kombu import transport
 from shadowq.contrib.queues import Delivery, Queues

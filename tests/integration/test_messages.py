@@ -17,7 +17,7 @@ import pytest
 from benchmarks.client import SqsClient
 from benchmarks.measuring import run_concurrently
 from shadowq.client.admin import AdminClient, ClusterError
-from shadowq_tools.cli.manager_options import admin_client
+from shadowq_tools.cli.cluster_selection import admin_client
 from shadowq_tools.cli.program import build_parser, main
 from shadowq_tools.drills import faults
 from shadowq_tools.local_cluster.cluster import LocalCluster

@@ -9,11 +9,11 @@ from typing import Any
 from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector
 from distribution_manager.core.placement import node_balance, node_imbalance, node_rates, repair
-from distribution_manager.core.shard import async_acks, log_fetch, membership, replication, sequencer
+from distribution_manager.core.shard import async_acks, log_fetch, membership_changes, replication_and_commit, sequencer
 from distribution_manager.core.sharding import autoscaler
 from shadow_nodes.core import node, replica, replica_catch_up
 from shadow_nodes.core.machine import machine, outbox, state
-from shadow_nodes.core.machine.backlog import paged_queue, window
+from shadow_nodes.core.machine.backlog import memory_window, paged_queue
 from shadow_nodes.core.machine.checkpoints import btree
 from shadow_nodes.core.machine.commands import receiving
 from shadow_nodes.core.machine.idempotency import session_results
@@ -25,8 +25,8 @@ from shadow_nodes.storage.log import segments
 
 PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
-    "window_bytes": [(replication, "WINDOW_BYTES_MAX"), (replication, "AWAY_WINDOW_BYTES_MAX")],
-    "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication, "APPEND_BYTES_MAX")],
+    "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
+    "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication_and_commit, "APPEND_BYTES_MAX")],
     "ahead_ms": [(async_acks, "AHEAD_MS_MAX")],
     "ahead_messages": [(async_acks, "AHEAD_MESSAGES_MAX")],
     "fetch_entries": [(log_fetch, "FETCH_ENTRIES_MAX")],
@@ -37,8 +37,8 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "large_bytes": [(state, "LARGE_BYTES"), (receiving, "LARGE_BYTES"), (session_results, "LARGE_BYTES")],
     "outbox_kept_bytes": [(outbox, "KEPT_BYTES_MAX")],
     "outbox_encoded_bytes": [(outbox, "ENCODED_AT_ONCE_BYTES_MAX")],
-    "window_messages": [(window, "FIFO_WINDOW_MESSAGES"), (window, "STANDARD_WINDOW_MESSAGES")],
-    "refill_messages": [(window, "REFILL_MESSAGES")],
+    "window_messages": [(memory_window, "FIFO_WINDOW_MESSAGES"), (memory_window, "STANDARD_WINDOW_MESSAGES")],
+    "refill_messages": [(memory_window, "REFILL_MESSAGES")],
     "page_messages": [(paged_queue, "PAGE_MESSAGES")],
     "page_items": [(btree, "PAGE_ITEMS_MAX")],
     "pages_cached": [(btree, "PAGES_CACHED_MAX")],
@@ -47,9 +47,9 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "outbox_full": [(task_timers, "OUTBOX_FULL_MESSAGES"), (worker_reports, "OUTBOX_FULL_MESSAGES")],
     "learner_timeout_ms": [(repair, "LEARNER_TIMEOUT_MS")],
     "commit_notice_ms": [(commit_notices, "COMMIT_NOTICE_MS")],
-    "set_logged_ms": [(membership, "SET_LOGGED_TIMEOUT_MS")],
-    "settle_after_ms": [(membership, "SETTLE_AFTER_MS")],
-    "membership_retry_ms": [(membership, "MEMBERSHIP_RETRY_MS")],
+    "set_logged_ms": [(membership_changes, "SET_LOGGED_TIMEOUT_MS")],
+    "settle_after_ms": [(membership_changes, "SETTLE_AFTER_MS")],
+    "membership_retry_ms": [(membership_changes, "MEMBERSHIP_RETRY_MS")],
     "first_links_ms": [(failure_detector, "FIRST_LINKS_MS")],
     "shards_at_once": [
         (ownership, "IDLE_OWNERS_TOLD_MAX"),

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from distribution_manager.core.cluster.manager_messages import Handoff, Verdict
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.manager import CoreConfig
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.load_signals import SignalTiming, Thresholds
-from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer
 from shadowq.protocol.commands import Command, Result, Send, ShardKey, Summary

@@ -41,7 +41,7 @@ MUTATIONS = (
     ),
     Mutation(
         "commit of an old epoch's entry",
-        f"{MANAGER}/shard/replication.py",
+        f"{MANAGER}/shard/replication_and_commit.py",
         "if position is None or position.epoch != self.token.epoch:",
         "if position is None:",
     ),
@@ -56,7 +56,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a new FIFO message overtakes the tail",
-        f"{NODE}/machine/backlog/window.py",
+        f"{NODE}/machine/backlog/memory_window.py",
         "full = state.tail.count or len(table.messages) >= FIFO",
         "full = len(table.messages) >= FIFO",
         "deep",
@@ -142,7 +142,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a lost store counts for commits",
-        f"{MANAGER}/shard/replication.py",
+        f"{MANAGER}/shard/replication_and_commit.py",
         "if stores.get(one.node) == one.incarnation]",
         "if one.node in stores]",
         "deserters",
@@ -175,7 +175,7 @@ MUTATIONS = (
     ),
     Mutation(
         "messages expire too early",
-        f"{NODE}/machine/retention.py",
+        f"{NODE}/machine/retention_and_purge.py",
         "    horizon_ms = state.now_ms - state.settings.retention_ms\n",
         "    horizon_ms = state.now_ms - state.settings.retention_ms // 2\n",
     ),
@@ -269,13 +269,13 @@ MUTATIONS = (
     ),
     Mutation(
         "messages are returned after their visibility timeout has run out",
-        f"{MANAGER}/routing/long_poll.py",
+        f"{MANAGER}/routing/receive_call.py",
         "            too_late = now_ms + request.stopped_ms(self.env.now) >= request.visible_ms\n",
         "            too_late = False\n",
     ),
     Mutation(
         "a result is given out after a pause of the manager's machine",
-        f"{MANAGER}/routing/long_poll.py",
+        f"{MANAGER}/routing/receive_call.py",
         "now_ms + request.stopped_ms(self.env.now) >= request.visible_ms",
         "now_ms >= request.visible_ms",
         "time",
@@ -340,21 +340,21 @@ MUTATIONS = (
     ),
     Mutation(
         "a change of the set does not need the old set's quorum",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "            self._replication.set_voters(self.record.replicas, wanted.record.replicas)\n",
         "            self._replication.set_voters(wanted.record.replicas)\n",
         "relearn",
     ),
     Mutation(
         "a change of the set does not need the new set's quorum",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "            self._replication.set_voters(self.record.replicas, wanted.record.replicas)\n",
         "            self._replication.set_voters(self.record.replicas)\n",
         "relearn",
     ),
     Mutation(
         "a newcomer is admitted before it has caught up",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "if follower.incarnation == incarnation and caught_up:",
         "if follower.incarnation == incarnation:",
         "deserters",
@@ -424,21 +424,21 @@ MUTATIONS = (
     ),
     Mutation(
         "a set changes again before the log has the first change",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "return not (self._transacting or self._logging_seq) and",
         "return not self._transacting and",
         "restores",
     ),
     Mutation(
         "a replica is replaced before the log has the change",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "        self._former = () if always_meet(former, self.record.replicas) else former\n",
         "        self._former = ()\n",
         "restores",
     ),
     Mutation(
         "a node retires before the remaining nodes know the new set",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "            self._make_known()\n            if self._is_known:\n",
         "            if former_members:\n",
         "restores",
@@ -496,7 +496,7 @@ MUTATIONS = (
         "healing",
         (
             (
-                f"{MANAGER}/shard/membership.py",
+                f"{MANAGER}/shard/membership_changes.py",
                 "        if self._replication.holds(record.replicas):\n",
                 "        if True:\n",
             ),
@@ -504,7 +504,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a FIFO group goes on while one of its messages is in flight",
-        f"{NODE}/machine/ordering/fifo.py",
+        f"{NODE}/machine/ordering/fifo_groups.py",
         "            while at < len(items) and items[at].delivery is GONE:\n",
         "            while at < len(items) and (items[at].delivery is GONE or items[at].delivery.until_ms > now_ms):\n",
     ),

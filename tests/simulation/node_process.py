@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
 from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
-from shadow_nodes.core.pending import Outgoing
+from shadow_nodes.core.pending_output import Outgoing
 from shadowq.protocol.errors import CorruptError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from tests.cluster.faulty_store import FaultyStore, Ticket

@@ -40,9 +40,9 @@ from distribution_manager.core.cluster.transactions import Put, Transaction
 from distribution_manager.core.limits import STALL_MS
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.change_reasons import BUSIER_NODE, CLAIMED, FULLER_NODE
-from distribution_manager.core.shard.membership import Membership, RecordChange
+from distribution_manager.core.shard.membership_changes import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.idempotency.session_results import with_contents

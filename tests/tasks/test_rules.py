@@ -16,7 +16,7 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.core.queue_config.schedules import Schedule
+from distribution_manager.core.queue_config.schedule_attributes import Schedule
 from shadowq_dev.testing import ShadowQ
 from tests.tasks.client import Queue, attribute, bodies, entry
 

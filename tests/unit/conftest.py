@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shadowq.net.name_resolution import Resolver
-from shadowq_tools.cli.manager_options import CONTEXT_VARIABLE, VARIABLES
+from shadowq_tools.cli.cluster_selection import CONTEXT_VARIABLE, VARIABLES
 from tests.dns_server import DnsServer
 
 

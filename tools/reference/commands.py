@@ -13,7 +13,7 @@ from unittest import mock
 
 from shadowq.text.terminal import FAILED, MISUSED
 from shadowq_tools.cli.arguments import ATTENTION, PROGRAMS
-from shadowq_tools.cli.manager_options import add_manager_options
+from shadowq_tools.cli.cluster_selection import add_manager_options
 from shadowq_tools.cli.overview import PURPOSES
 from shadowq_tools.cli.program import build_parser
 from tools.reference.markdown import code, page, prose, table

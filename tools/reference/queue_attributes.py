@@ -10,7 +10,7 @@ from pathlib import Path
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS_FIFO, TAGS, effective
-from distribution_manager.core.queue_config.schedules import SCHEDULE_PREFIX
+from distribution_manager.core.queue_config.schedule_attributes import SCHEDULE_PREFIX
 from distribution_manager.core.queue_config.shard_layout import shard_defaults
 from distribution_manager.core.queue_config.task_attributes import TASK_ATTRIBUTES, TASK_CHOICES, TASK_NUMBERS
 from distribution_manager.frontends.sqs.task_forms import STATUS

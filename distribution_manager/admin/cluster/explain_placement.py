@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from itertools import combinations
 
 from distribution_manager.admin.handlers import Handlers
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord, shard_record_key
 from distribution_manager.core.placement.latency_report import effective_ms
 from distribution_manager.core.placement.placement import (
@@ -20,7 +20,7 @@ from distribution_manager.core.placement.placement import (
 )
 from distribution_manager.core.placement.queue_preferences import for_shard, preferences_of
 from distribution_manager.core.placement.topology import MeasuredLink, median_link
-from distribution_manager.queues.shards import named_shard
+from distribution_manager.queues.shard_calls import named_shard
 from shadowq.admin import routes
 from shadowq.admin.placement import CandidateRow, Explanation, Latency, LinkRow, RegionPair, ShardQuery
 from shadowq.admin.route import Empty

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from distribution_manager.admin.server import Call, Errors, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.config import NAME_PATTERN
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.records import (

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from distribution_manager.admin.disasters.recovery_survey import Survey, missing_access, row_of_cuts, survey
 from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.server import Call, Slowly, handles
+from distribution_manager.admin.route_dispatch import Call, Slowly, handles
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
 from distribution_manager.core.cluster.records import (
     CUTS_PREFIX,

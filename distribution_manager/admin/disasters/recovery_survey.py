@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.replica_inspector import Inspector
 from distribution_manager.core.cluster.records import (
     CutRecord,
     QueueMetadata,

@@ -14,11 +14,11 @@ from http import HTTPStatus
 
 from msgspec.structs import replace
 
-from distribution_manager.access.keys import InvalidKeyError, check_record
+from distribution_manager.access.key_cache import InvalidKeyError, check_record
 from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
 from distribution_manager.admin.backup_messages import Access, LoadAnswer, decode
 from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.server import Call, Errors, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.core.cluster import records
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import (

@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from msgspec.structs import asdict
 
 from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.usage.counts import COUNTERS, ROWS_MAX, Counts, busiest
 from distribution_manager.usage.meter import Meter
 from shadowq.admin import routes

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from distribution_manager.admin.server import Call, Errors, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.records import decode_record
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction

@@ -15,7 +15,7 @@ from typing import Final
 
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.cluster.records import number_of
 from shadowq.admin import routes
 from shadowq.admin.route import Empty

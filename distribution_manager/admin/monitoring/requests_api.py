@@ -12,7 +12,7 @@ from http import HTTPStatus
 from typing import Final, cast
 
 from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.request_log import RequestLog, RequestRecord
 from shadowq.admin import routes
 from shadowq.admin.traffic import RecentRequests, RequestFields, RequestRow, RequestsQuery

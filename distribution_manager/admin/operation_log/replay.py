@@ -23,12 +23,12 @@ from msgspec.structs import replace
 from distribution_manager.admin.handlers import Handlers
 from distribution_manager.admin.operation_log.log_api import DIGITS_MAX, LOG_ERRORS, Write, line_writer, locate
 from distribution_manager.admin.operation_log.log_reader import LogError, LoggedEntry, LogReader, MistakeError
-from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.queues.errors import NoSuchQueueError, OperationRefusedError, QueueUnavailableError
 from distribution_manager.queues.service import QueueService
-from distribution_manager.queues.shards import named_shard
+from distribution_manager.queues.shard_calls import named_shard
 from shadowq.admin import routes
 from shadowq.admin.log import ReplayLine, ReplayQuery
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Recur, Refused, Send, Sent

@@ -14,11 +14,16 @@ import msgspec
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.handlers import AdminContext, Handlers
-from distribution_manager.admin.server import Call, Errors, handles
+from distribution_manager.admin.route_dispatch import Call, Errors, handles
 from distribution_manager.core.queue_config.task_attributes import KEEP_ORIGINALS
 from distribution_manager.queues.browser import Job, MessageBrowser, Step
 from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
-from distribution_manager.queues.message_rules import Attribute, check_attributes, pack_attributes, unpack_attributes
+from distribution_manager.queues.message_validation import (
+    Attribute,
+    check_attributes,
+    pack_attributes,
+    unpack_attributes,
+)
 from shadowq.admin import routes
 from shadowq.admin.messages import (
     PAGE_MESSAGES_MAX,

@@ -15,8 +15,8 @@ from typing import Final
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.handlers import Handlers
-from distribution_manager.admin.server import Call, RefusalError, handles
-from distribution_manager.core.queue_config.schedules import running_schedules, schedules_of
+from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
+from distribution_manager.core.queue_config.schedule_attributes import running_schedules, schedules_of
 from distribution_manager.core.queue_config.task_attributes import COPY_TO, KEEP_ORIGINALS, subscribers_of
 from distribution_manager.queues.errors import NoSuchQueueError
 from shadowq.admin import routes

@@ -12,7 +12,7 @@ import msgspec
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.activity import NAMED_MAX, ActivityApi, named_queues
 from distribution_manager.admin.monitoring.availability_counts import shown_verdict
-from distribution_manager.admin.server import Call, RefusalError, handles
+from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS, redrive_policy
 from distribution_manager.queues.errors import TRY_AGAIN, AttributesDifferError, InvalidQueueNameError

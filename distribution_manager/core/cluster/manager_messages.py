@@ -77,7 +77,7 @@ class Origin(Value, frozen=True):
 
     ``client``: an IP address. ``prefix`` is random for each manager process, which counts its requests by ``number``.
     ``trace``: see shadowq/telemetry/tracing.py; "" if the request is not traced.
-    ``bundled``: the numbers of further requests that share the operation: see frontends/sqs/bundles.py.
+    ``bundled``: the numbers of further requests that share the operation: see frontends/sqs/request_bundling.py.
     """
 
     client: str = ""

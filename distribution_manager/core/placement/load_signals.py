@@ -3,7 +3,7 @@
 Model: a signal is *over* from the moment its value reaches the threshold until it falls below the lower release value
 (hysteresis). A forecast counts like a value. A signal is *pressing* once it has been over for SignalTiming.after_ms. So
 a load that swings around its threshold is over only once, and a short spike is not pressing.
-Invariant: nothing here decides to move a shard; see promoter.py.
+Invariant: nothing here decides to move a shard; see automatic_promotion.py.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from distribution_manager.core.cluster.records import QueueMetadata, decode_record, meta_key, unreadable
-from distribution_manager.core.queue_config.schedules import running_schedules, schedules_of
+from distribution_manager.core.queue_config.schedule_attributes import running_schedules, schedules_of
 from distribution_manager.core.queue_config.shard_layout import (
     SHARD_BYTES,
     SHARD_NUMBERS,

@@ -11,7 +11,11 @@ from collections.abc import Iterable, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from distribution_manager.core.queue_config.schedules import PAUSED_SCHEDULES, SCHEDULE_PREFIX, running_schedules
+from distribution_manager.core.queue_config.schedule_attributes import (
+    PAUSED_SCHEDULES,
+    SCHEDULE_PREFIX,
+    running_schedules,
+)
 from shadowq.protocol.commands import Settings
 from shadowq.protocol.limits import IN_FLIGHT_MAX_STANDARD, RETENTION_SECONDS_MAX
 from shadowq.protocol.tasks import NO_RULES, STRICT_ADVANTAGE_MS, Action, Limits, Subscriber, TaskRules

@@ -28,7 +28,7 @@ from shadowq.protocol.commands import QueueRecord, ShardKey
 from shadowq.protocol.node_messages import Inspect, Inspected
 
 INSPECT_REQUEST = 0
-"""The number of our Inspects. Those for operators begin at 1 (admin/inspector.py)."""
+"""The number of our Inspects. Those for operators begin at 1 (admin/replica_inspector.py)."""
 
 
 class QueueRecords:

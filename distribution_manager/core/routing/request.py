@@ -44,7 +44,7 @@ class Request(msgspec.Struct, eq=False):
     """A receive from a FIFO queue met dead letters, and the messages behind them can be received now."""
     size_bytes: int = 0
     admitted_bytes: int = 0
-    """See waiting_bytes.py."""
+    """See backpressure.py."""
     unreached_ms: float = inf
     """Since when it has found no way to the owner, on the monotonic clock."""
     needs_result: bool = False

@@ -23,8 +23,8 @@ from distribution_manager.core.limits import (
     UNREACHED_MS,
 )
 from distribution_manager.core.queue_config.shard_layout import further_shards
+from distribution_manager.core.routing.backpressure import WaitingBytes
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.routing.waiting_bytes import WaitingBytes
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Batch,

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, RESULT_BOUND_MS
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.replication_and_commit import Replication
 
 
 class Pacer:

@@ -43,10 +43,11 @@ from distribution_manager.core.routing.request import Request, if_it_names_shard
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.housekeeping import Housekeeping
-from distribution_manager.core.shard.membership import Deposed, Membership, RecordChange
+from distribution_manager.core.shard.membership_changes import Deposed, Membership, RecordChange
 from distribution_manager.core.shard.membership_steps import MembershipStep
 from distribution_manager.core.shard.read_index import ReadIndex
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.ready_watchers import Watchers
+from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.results import Results
 from distribution_manager.core.shard.schedule_runs import ScheduleRuns
 from distribution_manager.core.shard.sequencer import Sequencer, UnderWay
@@ -54,7 +55,6 @@ from distribution_manager.core.shard.succession import holder_of
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
-from distribution_manager.core.shard.watchers import Watchers
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     ANSWERED_BY_COMMIT,
@@ -113,7 +113,7 @@ class Leader:
         self.serving = False
         self.deposed = False
         self.ack_latencies: AckLatencies | None = None
-        """placement/promoter.py sets it, if the queue has a threshold for them."""
+        """placement/automatic_promotion.py sets it, if the queue has a threshold for them."""
         self.replication = Replication(self.shard, self.token, env, takeover.log.base, takeover.log.entries)
         self._env = env
         self._began_ms = takeover.began_ms
@@ -391,7 +391,7 @@ class Leader:
             results.choose()
             self._env.flush_soon(self.shard)
         if not kept_up:
-            # it has just caught up; a change of the replica set may wait for that: see membership.py
+            # it has just caught up; a change of the replica set may wait for that: see membership_changes.py
             self._env.wake(self.shard, self._env.now.monotonic_ms)
         if not kept_up or not self.serving or (committed and self._waits_for_commits()):
             self._env.flush_soon(self.shard)

@@ -6,7 +6,7 @@ Invariant: ``entries`` follow ``base`` without a gap.
 
 from __future__ import annotations
 
-from distribution_manager.core.shard.replication import WindowEntry
+from distribution_manager.core.shard.replication_and_commit import WindowEntry
 from shadowq.protocol.commands import Configure, Note, Open, decode_entry
 from shadowq.protocol.node_messages import Fenced, Log, Position
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.replication_and_commit import Replication
 
 
 class ReadIndex:

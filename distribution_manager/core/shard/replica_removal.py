@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Retire
 

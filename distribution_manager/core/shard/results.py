@@ -22,7 +22,7 @@ from distribution_manager.core.limits import (
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.commands import Accept, Batch, Result, Summary
 from shadowq.protocol.node_messages import Answered, AnswerState, Applied, Ask
 

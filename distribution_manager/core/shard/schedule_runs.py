@@ -14,7 +14,7 @@ from math import inf
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import RESULT_BOUND_MS, SCHEDULE_CHECK_MS
 from distribution_manager.core.queue_config.queue_attributes import settings_of
-from distribution_manager.core.queue_config.schedules import running_schedules
+from distribution_manager.core.queue_config.schedule_attributes import running_schedules
 from distribution_manager.core.shard.sequencer import Sequencer
 from shadowq.protocol.commands import Recur, Summary
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX

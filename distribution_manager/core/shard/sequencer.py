@@ -29,7 +29,7 @@ from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.attempt_fences import AttemptFences
 from distribution_manager.core.shard.logged_callers import Callers
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Accept,

@@ -2,7 +2,7 @@
 
 Model: a replica's last ``summary`` says how many messages it had ready. Entries that it has not applied yet will change
 that. Both together give ``estimate``: what a receive would probably find. If that is nothing, the receive waits here.
-When its client hangs up (core/routing/long_poll.py), its request is finished, and it takes no messages.
+When its client hangs up (core/routing/receive_call.py), its request is finished, and it takes no messages.
 Invariant: a receive is answered with "empty" only from a state that is no older than the receive, and only by an owner
 that a quorum still follows (read_index.py).
 """

@@ -27,8 +27,8 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import LayoutChanged
 from distribution_manager.core.limits import DEMAND_CHECK_MS, LAYOUT_CHECK_MS, LAYOUT_STEP_MS, SHARD_SILENT_MS
 from distribution_manager.core.ownership import Ownership
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.placement import NotEnoughRegionsError
-from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
 from distribution_manager.core.queue_config.shard_layout import QUEUE_SHARDS_MAX, most_shards, wanted_shards
 from distribution_manager.core.routing.request import Request

@@ -1,6 +1,6 @@
 """A client's receive from a queue, however many shards that has.
 
-Model: with one shard, the receive waits at its owner (routing/long_poll.py). With several, it waits at this manager
+Model: with one shard, the receive waits at its owner (routing/receive_call.py). With several, it waits at this manager
 (receive_dispatcher.py), and visits shards that have messages. It goes over to that if it hears of more shards.
 Invariant: it takes new messages from one shard at a time, and ends with the first that it gets.
 """
@@ -15,7 +15,7 @@ from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import SHARD_SILENT_MS
 from distribution_manager.core.queue_config.shard_layout import live_shards_with
-from distribution_manager.core.routing.long_poll import LongPoll
+from distribution_manager.core.routing.receive_call import LongPoll
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.routing.router import OnAnswer
 from distribution_manager.core.sharding.receive_dispatcher import NOTHING, Consumer, Dispatchers

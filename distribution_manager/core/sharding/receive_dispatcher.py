@@ -1,6 +1,6 @@
 """Sends this manager's consumers of a queue to the shards that have messages.
 
-Model: consumers wait here, in order. One Watch for each shard says when messages are ready (shard/watchers.py). A
+Model: consumers wait here, in order. One Watch for each shard says when messages are ready (shard/ready_watchers.py). A
 consumer whose time is up draws a *ticket*. A shard confirms all tickets that were drawn before it was asked, by a
 summary without ready messages or by an empty receive. Both are linearizable. The home shard's answers name the
 other shards, so none is left out because this manager's copy of etcd is old.

@@ -17,9 +17,9 @@ from collections.abc import Collection, Container, Mapping
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.records import QueueMetadata, ShardPlace
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.load_signals import LoadForecast
 from distribution_manager.core.placement.placement import NotEnoughRegionsError
-from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.queue_config.shard_layout import (
     QUEUE_SHARDS_MAX,
     SHARD_BYTES,

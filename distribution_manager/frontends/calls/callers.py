@@ -20,7 +20,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 from distribution_manager.access.bearer_tokens import Claims, UnauthenticatedError, key_id_in
-from distribution_manager.access.keys import AccessKey, KeyRing
+from distribution_manager.access.key_cache import AccessKey, KeyRing
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.manager_messages import Origin
 from distribution_manager.core.cluster.records import QueueMetadata

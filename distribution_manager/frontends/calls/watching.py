@@ -15,7 +15,7 @@ from distribution_manager.core.queue_config.task_attributes import STATUS_RETENT
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, Code, check_range, invalid
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_rules import check_references
+from distribution_manager.queues.message_validation import check_references
 from distribution_manager.queues.results import Counts
 from distribution_manager.request_log import shortened
 from shadowq.protocol.limits import ID_CHARACTERS_MAX

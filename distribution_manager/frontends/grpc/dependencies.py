@@ -14,7 +14,7 @@ from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.queue_attributes import DEFAULTS
 from distribution_manager.core.queue_config.task_attributes import STATUS_RETENTION
 from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX
-from distribution_manager.queues.shards import batched, together
+from distribution_manager.queues.shard_calls import batched, together
 from shadowq.protocol.commands import Content
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, RETRY_WINDOW_MS
 from shadowq.protocol.tasks import NO_OPTIONS, Phase, Status

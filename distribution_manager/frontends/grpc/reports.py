@@ -11,7 +11,7 @@ from distribution_manager.frontends.calls.callers import Caller
 from distribution_manager.frontends.calls.errors import CallError, call_error, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import seconds_of
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_rules import check_task_texts
+from distribution_manager.queues.message_validation import check_task_texts
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import Course, WorkReport
 from shadowq.v1 import ERROR_BYTES_MAX, RETRY_S_MAX, TRACEBACK_BYTES_MAX

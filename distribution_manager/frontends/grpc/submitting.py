@@ -18,7 +18,7 @@ from distribution_manager.frontends.calls.errors import CallError, check_range, 
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
 from distribution_manager.frontends.grpc.dependencies import Dependencies
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_rules import content_bytes
+from distribution_manager.queues.message_validation import content_bytes
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation, invocation_of
 from shadowq.protocol.commands import FIRST_ATTEMPT, Content, encode

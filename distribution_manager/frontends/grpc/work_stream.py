@@ -27,7 +27,7 @@ from distribution_manager.frontends.grpc.codec import seconds_of, task_of
 from distribution_manager.frontends.grpc.flow_control import Demand, Receive, Source
 from distribution_manager.frontends.trace_parents import from_w3c
 from distribution_manager.queues.errors import InvalidMessageError
-from distribution_manager.queues.message_rules import content_bytes
+from distribution_manager.queues.message_validation import content_bytes
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation
 from shadowq import v1
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX

@@ -2,7 +2,7 @@
 
 Model: an SDK changes only the values from call to call. So a head that llhttp has accepted becomes a regular expression
 with a group for each value. That saves the parser's calls into Python, which are a dozen and more for each request.
-Invariant: a shape matches only requests that reader.py would read in just the same way. Only POSTs with one
+Invariant: a shape matches only requests that request_parser.py would read in just the same way. Only POSTs with one
 Content-Length, on a connection that stays open, have a shape.
 """
 

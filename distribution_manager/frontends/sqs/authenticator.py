@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING
 
-from distribution_manager.access.keys import AccessKey, KeyRing
+from distribution_manager.access.key_cache import AccessKey, KeyRing
 from distribution_manager.access.principals import Principal
 from distribution_manager.frontends.http.messages import HttpRequest
 from distribution_manager.frontends.sqs import errors
@@ -22,7 +22,7 @@ from distribution_manager.frontends.sqs.signature_v4 import (
 )
 
 if TYPE_CHECKING:
-    from distribution_manager.access.role_sessions import RoleSessions, SessionKey
+    from distribution_manager.access.temporary_credentials import RoleSessions, SessionKey
 
 
 @dataclass(eq=False)

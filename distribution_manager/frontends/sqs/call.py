@@ -132,7 +132,7 @@ class Call(msgspec.Struct, eq=False):
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
     work_alone: Later[None] | None = None
-    """Set if the call has waited for a bundle, and then had to go alone: see bundles.py."""
+    """Set if the call has waited for a bundle, and then had to go alone: see request_bundling.py."""
     bundle: SharedWork | None = None
     """Set if the call is a receive that has been in a bundle."""
 

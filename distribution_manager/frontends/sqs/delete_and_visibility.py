@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.frontends.sqs import errors
-from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import TOTAL_TOO_LONG, Call, refusal_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.models import (
@@ -19,11 +18,12 @@ from distribution_manager.frontends.sqs.models import (
     IdEntry,
     QueueRequest,
 )
+from distribution_manager.frontends.sqs.request_bundling import Bundling, Outcome
+from distribution_manager.frontends.sqs.request_parameters import check_batch, check_visibility
 from distribution_manager.frontends.sqs.sends import failed_entry
 from distribution_manager.frontends.sqs.task_forms import delete_or_cancel, split_texts
-from distribution_manager.frontends.sqs.validation import check_batch, check_visibility
 from distribution_manager.later import Later
-from distribution_manager.queues.receipts import handle_of
+from distribution_manager.queues.receipt_routing import handle_of
 from distribution_manager.queues.results import RefusalReason
 from shadowq.protocol.commands import ShardKey
 

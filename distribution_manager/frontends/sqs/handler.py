@@ -23,12 +23,12 @@ from distribution_manager.frontends.http.application import Cancellable, respond
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
-from distribution_manager.frontends.sqs.bundles import Bundles, Outcome
 from distribution_manager.frontends.sqs.call import Call, Shared
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import Inflater
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
+from distribution_manager.frontends.sqs.request_bundling import Bundles, Outcome
 from distribution_manager.frontends.sqs.responses import Observe, Responses, error_response
 from distribution_manager.later import Later
 from distribution_manager.queues.service import QueueService

@@ -27,7 +27,7 @@ from distribution_manager.frontends.sqs.models import (
     StartMessageMoveTaskRequest,
     StartMessageMoveTaskResult,
 )
-from distribution_manager.frontends.sqs.validation import check_range
+from distribution_manager.frontends.sqs.request_parameters import check_range
 from distribution_manager.queues.attribute_validation import is_queue_arn
 from distribution_manager.queues.errors import NoSuchRedriveError, RedriveRunningError
 from shadowq.protocol.answers import decode_json

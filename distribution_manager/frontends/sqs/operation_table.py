@@ -18,8 +18,8 @@ from distribution_manager.frontends.sqs import (
     sends,
     tags_and_permissions,
 )
-from distribution_manager.frontends.sqs.bundles import Bundling
 from distribution_manager.frontends.sqs.call import Call
+from distribution_manager.frontends.sqs.request_bundling import Bundling
 from distribution_manager.later import Later
 
 Run = Callable[[Call, Any], Awaitable[models.ApiResult | None]]

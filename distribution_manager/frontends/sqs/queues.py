@@ -26,7 +26,7 @@ from distribution_manager.frontends.sqs.models import (
     Scalars,
     SetQueueAttributesRequest,
 )
-from distribution_manager.frontends.sqs.validation import check_range
+from distribution_manager.frontends.sqs.request_parameters import check_range
 from distribution_manager.queues.attribute_validation import COUNTS, READABLE, unknown_attribute
 from distribution_manager.queues.errors import AttributesDifferError
 from distribution_manager.queues.text_validation import is_queue_name

@@ -1,4 +1,4 @@
-"""ReceiveMessage, alone or in a bundle (bundles.py).
+"""ReceiveMessage, alone or in a bundle (request_bundling.py).
 
 Model: equal receives of one message each become one short poll for as many messages. Its first message is for the first
 call, and so on. Calls that are left without one go on alone, for the rest of their wait.
@@ -14,7 +14,6 @@ from hashlib import sha256
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.task_options import PROGRESS
-from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import NAMES_MAX, Call, SharedWork, check_count
 from distribution_manager.frontends.sqs.md5_digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.models import (
@@ -23,10 +22,11 @@ from distribution_manager.frontends.sqs.models import (
     ReceiveMessageRequest,
     ReceiveMessageResult,
 )
-from distribution_manager.frontends.sqs.validation import TRACE_HEADER, check_range, check_visibility
+from distribution_manager.frontends.sqs.request_bundling import Bundling, Outcome
+from distribution_manager.frontends.sqs.request_parameters import TRACE_HEADER, check_range, check_visibility
 from distribution_manager.later import Later
 from distribution_manager.queues.attribute_validation import READABLE, unknown_attribute
-from distribution_manager.queues.message_rules import (
+from distribution_manager.queues.message_validation import (
     Attribute,
     check_id,
     content_bytes,

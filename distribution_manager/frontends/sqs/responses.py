@@ -18,10 +18,10 @@ from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
-from distribution_manager.frontends.sqs.bundles import Outcome
 from distribution_manager.frontends.sqs.call import Call, sqs_error
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
+from distribution_manager.frontends.sqs.request_bundling import Outcome
 from distribution_manager.queues.errors import drop_tracebacks
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts

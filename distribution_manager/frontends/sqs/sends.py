@@ -1,4 +1,4 @@
-"""SendMessage, alone or in a bundle (bundles.py), and SendMessageBatch."""
+"""SendMessage, alone or in a bundle (request_bundling.py), and SendMessageBatch."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import TypeAlias
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.shard_layout import has_size
 from distribution_manager.frontends.sqs import errors
-from distribution_manager.frontends.sqs.bundles import Bundling, Outcome
 from distribution_manager.frontends.sqs.call import Call, refusal_error, sqs_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.md5_digests import attributes_md5, text_md5
@@ -20,7 +19,8 @@ from distribution_manager.frontends.sqs.models import (
     SendMessageResult,
     SendResultEntry,
 )
-from distribution_manager.frontends.sqs.validation import (
+from distribution_manager.frontends.sqs.request_bundling import Bundling, Outcome
+from distribution_manager.frontends.sqs.request_parameters import (
     TRACE_HEADER,
     attributes_size,
     check_batch,
@@ -32,7 +32,7 @@ from distribution_manager.frontends.trace_parents import TRACE_HEADER_CHARACTERS
 from distribution_manager.later import Later
 from distribution_manager.queues.errors import InvalidMessageError
 from distribution_manager.queues.message_calls import SendOutcome, SendOutcomes
-from distribution_manager.queues.message_rules import check_id, content_bytes, errors_of, pack_attributes
+from distribution_manager.queues.message_validation import check_id, content_bytes, errors_of, pack_attributes
 from distribution_manager.queues.option_validation import may_ask
 from distribution_manager.queues.results import RefusalReason, SentMessage
 from distribution_manager.queues.retry_headers import first_attempts

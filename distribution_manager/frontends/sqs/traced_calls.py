@@ -36,7 +36,7 @@ from distribution_manager.frontends import trace_parents
 from distribution_manager.frontends.sqs import models
 from distribution_manager.frontends.sqs.call import Call, sqs_error
 from distribution_manager.frontends.sqs.operation_table import ApiOperation
-from distribution_manager.frontends.sqs.validation import TRACE_HEADER
+from distribution_manager.frontends.sqs.request_parameters import TRACE_HEADER
 from distribution_manager.later import Later
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.telemetry.tracing import W3C, mark_failed, trace_of

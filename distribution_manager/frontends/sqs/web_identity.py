@@ -15,8 +15,8 @@ from html import escape
 
 from distribution_manager.access.bearer_tokens import ExpiredError, UnauthenticatedError
 from distribution_manager.access.oidc_issuers import Identity, IssuerUnreachableError
-from distribution_manager.access.role_sessions import RoleSessions, role_id
 from distribution_manager.access.roles import SESSION_S_MAX
+from distribution_manager.access.temporary_credentials import RoleSessions, role_id
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from distribution_manager.frontends.sqs.errors import ErrorKind, SqsError
 from distribution_manager.frontends.sqs.query_codec import parse_form

@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
-from shadow_nodes.core.machine import retention, size_limits
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine import retention_and_purge, size_limits
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.stored_content import whole
 from shadow_nodes.core.machine.checkpoints import checkpoint
 from shadow_nodes.core.machine.checkpoints.btree import PAGE_MEMORY_BYTES
@@ -24,10 +24,10 @@ from shadow_nodes.core.machine.checkpoints.state_digest import digest
 from shadow_nodes.core.machine.commands import (
     bridging,
     delete_and_visibility,
-    maintenance,
     prerelease,
     receiving,
     sending,
+    settings_and_upgrade,
 )
 from shadow_nodes.core.machine.commands.redrive import redrive
 from shadow_nodes.core.machine.commands.restore import restore
@@ -192,9 +192,9 @@ class Machine:
         if now_ms > state.now_ms:
             state.now_ms = now_ms
             if were_delayed := state.order.advance(now_ms):
-                window.end_delays(state, were_delayed)
+                memory_window.end_delays(state, were_delayed)
         if entry.unix_offset_ms != state.unix_offset_ms:
-            maintenance.set_unix_time(state, entry.unix_offset_ms)
+            settings_and_upgrade.set_unix_time(state, entry.unix_offset_ms)
         state.budget, state.looks, state.moved_bytes = EXPIRE_PER_ENTRY_MAX, 0, 0
         state.wants_results = wants_results
         if self.applied == LOG_START:
@@ -211,7 +211,7 @@ class Machine:
             timers.after_entry(state, entry)
         if state.tail.count:
             # as many may expire as have come, so that no sender is too fast for the retention period
-            retention.expire(state, state.tail.count - tail_before)
+            retention_and_purge.expire(state, state.tail.count - tail_before)
         made = state.dead_lettered
         if made or self.dead_letters:
             found = [(index, made.get(id(operation.command))) for index, operation in enumerate(entry.operations)]
@@ -279,7 +279,7 @@ class Machine:
                     state, command.call, lambda: delete_and_visibility.change_visibility(state, command)
                 )
             case Tick():
-                retention.tick(state)
+                retention_and_purge.tick(state)
             case Recall() | ListBars() | Bars():
                 return _SEALED if state.sealed else retries.execute(state, command)
             case Export():
@@ -296,7 +296,7 @@ class Machine:
                 if skipped:
                     self.extra_outcomes.append((command, Taken(skipped)))
             case Settle():
-                maintenance.settle(state, command)
+                settings_and_upgrade.settle(state, command)
             case Forget():
                 state.accepted.forget(command.sources)
             case Redrive():
@@ -315,18 +315,18 @@ class Machine:
                 if state.sealed or not sending.recur(state, command, session, counter):
                     self.extra_outcomes.append((command, _REPEATED))
             case Purge():
-                retries.once(state, command.call, lambda: retention.purge(state))
+                retries.once(state, command.call, lambda: retention_and_purge.purge(state))
             case Configure():
-                maintenance.configure(state, command)
+                settings_and_upgrade.configure(state, command)
             case Restore():
                 restore(state, command)
             case Seal():
                 state.sealed = True
             case Open() | Note():
-                maintenance.note_replica_set(state, command.replica_set, session)
+                settings_and_upgrade.note_replica_set(state, command.replica_set, session)
             case Upgrade():
                 self.upgraded |= command.version > state.version and self.applied != LOG_START
-                maintenance.upgrade(state, command)
+                settings_and_upgrade.upgrade(state, command)
         return None
 
     # --- queries
@@ -348,7 +348,7 @@ class Machine:
         if ready:
             ready += state.tail.count
         tick_ms = state.next_tick_ms()
-        if delayed and (delays_tick_ms := window.next_tick_ms(state)):
+        if delayed and (delays_tick_ms := memory_window.next_tick_ms(state)):
             tick_ms = min(tick_ms, delays_tick_ms)
         summary = Summary(
             self.applied.seq,
@@ -475,7 +475,7 @@ class Machine:
 
     def forget_messages(self) -> None:
         """Its messages leave the memory, because another state replaces it. No entry may be applied after this."""
-        retention.purge(self._state)
+        retention_and_purge.purge(self._state)
 
     def free_garbage(self) -> bool:
         """Frees some of the memory that purged messages left, as every entry does. Returns whether there is more."""

@@ -12,7 +12,7 @@ from math import inf
 from typing import NamedTuple
 
 from shadow_nodes.core.machine import dead_letters
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import Message, counted_bytes
 from shadow_nodes.core.machine.commands import sending
 from shadow_nodes.core.machine.state import State
@@ -103,7 +103,7 @@ def _victims(state: State, limit: _Limit, messages: int, size_bytes: int) -> lis
 
 def _visible_messages(state: State) -> Iterator[Message]:
     """They are back in the order after its ``finish``."""
-    while message := state.order.pop(state.now_ms) or window.pop_from_tail(state):
+    while message := state.order.pop(state.now_ms) or memory_window.pop_from_tail(state):
         state.order.keep_visible(message)
         yield message
 

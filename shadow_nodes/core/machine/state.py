@@ -2,8 +2,8 @@
 
 Model: the parts are simple data structures; each has its own invariant in its own file.
 Invariant: a message is either in ``tail``, or in both ``table`` and ``order``: these two are the window. The methods
-below change both together. ``window`` and ``delete_and_visibility`` do the same without them. In task mode a message
-may be in ``index`` instead: see ``tasks/``.
+below change both together. ``memory_window`` and ``delete_and_visibility`` do the same without them. In task mode a
+message may be in ``index`` instead: see ``tasks/``.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine.backlog.disk_tail import Tail
 from shadow_nodes.core.machine.backlog.message import Message, Past
 from shadow_nodes.core.machine.backlog.message_table import MessageTable
 from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES, StoredContent, size_of, stored
-from shadow_nodes.core.machine.backlog.tail import Tail
 from shadow_nodes.core.machine.checkpoints.rows import IndexRow, RetriesRow, RowReader, TailRow
 from shadow_nodes.core.machine.diagnostics.late_deletes import LateDeletes
 from shadow_nodes.core.machine.idempotency.attempt_fences import AttemptFenceTable
 from shadow_nodes.core.machine.idempotency.call_log import CallLog
 from shadow_nodes.core.machine.idempotency.expiring_records import Attempt, DedupWindow, Duplicate
 from shadow_nodes.core.machine.idempotency.sessions import Sessions
-from shadow_nodes.core.machine.ordering.fifo import FifoOrder
+from shadow_nodes.core.machine.ordering.fifo_groups import FifoOrder
 from shadow_nodes.core.machine.ordering.fifo_round_robin import Turns
 from shadow_nodes.core.machine.ordering.order import Order
 from shadow_nodes.core.machine.ordering.standard import StandardOrder

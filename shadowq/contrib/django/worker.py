@@ -26,7 +26,7 @@ from shadowq.contrib.django.backend import ShadowQBackend, TaskAbandoned
 from shadowq.contrib.django.framework import base, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LeaseRenewer
-from shadowq.contrib.prefetch import Inbox, Subscription
+from shadowq.contrib.multi_queue_poll import Inbox, Subscription
 from shadowq.contrib.queues import Delivery
 from shadowq.contrib.sqs_client import NoSuchQueueError, UnavailableError
 

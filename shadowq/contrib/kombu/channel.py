@@ -19,9 +19,9 @@ from kombu.utils import json
 
 from shadowq.contrib.kombu import messages
 from shadowq.contrib.kombu.events import Event
+from shadowq.contrib.kombu.exchanges_and_queues import Binding, Declaration
 from shadowq.contrib.kombu.session import Session
-from shadowq.contrib.kombu.topology import Binding, Declaration
-from shadowq.contrib.prefetch import Subscription
+from shadowq.contrib.multi_queue_poll import Subscription
 from shadowq.contrib.queues import Delivery
 from shadowq.contrib.read_ahead import ReadAhead
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, UnavailableError

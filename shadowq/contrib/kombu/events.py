@@ -27,8 +27,8 @@ from kombu.utils import json
 from kombu.utils.encoding import ensure_bytes
 
 from shadowq.client.backoff import Backoff, pauses
+from shadowq.contrib.kombu.exchanges_and_queues import Binding, Topology
 from shadowq.contrib.kombu.messages import LEVELS, TRANSIENT, Envelope
-from shadowq.contrib.kombu.topology import Binding, Topology
 from shadowq.contrib.queues import UNIQUE_S
 from shadowq.contrib.sqs_client import RefusedError, UnavailableError
 from shadowq.contrib.threads import in_parallel

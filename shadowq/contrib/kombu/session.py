@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from shadowq.contrib.kombu.events import Events
-from shadowq.contrib.kombu.topology import Topology
+from shadowq.contrib.kombu.exchanges_and_queues import Topology
 from shadowq.contrib.lease_renewal import LEASE_S, LeaseRenewer, checked_lease_s
-from shadowq.contrib.prefetch import Inbox
+from shadowq.contrib.multi_queue_poll import Inbox
 from shadowq.contrib.queues import Queues
 from shadowq.contrib.sqs_client import DEFAULT_PORT, DEFAULT_REGION, Address, managers_at
 

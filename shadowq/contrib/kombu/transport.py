@@ -18,7 +18,7 @@ from kombu.transport import virtual
 
 from shadowq.contrib.kombu.channel import EXCHANGE_TYPES, Channel, amqp_errors
 from shadowq.contrib.kombu.session import Options, Session, address_of
-from shadowq.contrib.prefetch import Inbox
+from shadowq.contrib.multi_queue_poll import Inbox
 from shadowq.contrib.sqs_client import DEFAULT_PORT, RefusedError
 from shadowq.version import VERSION
 

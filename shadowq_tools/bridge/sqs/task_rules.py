@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from distribution_manager.core.queue_config.task_options import PROGRESS, InvalidOptionError, options_of
-from shadowq.protocol.ids import decode_handle
+from shadowq.protocol.receipt_handles import decode_handle
 from shadowq.protocol.tasks import NO_OPTIONS, Loan
 from shadowq.protocol.transfers import Message
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import grpc
 import pytest
 
-from distribution_manager.coordination import etcd_probe
+from distribution_manager.coordination import etcd_failover
 from distribution_manager.coordination.etcd3_protobuf import etcd3, etcdrpc
 from distribution_manager.coordination.interface import CoordinationUnavailable
 from distribution_manager.core.cluster.transactions import Put, Transaction
@@ -136,7 +136,7 @@ def change_password(port: int, old: str, new: str) -> None:
 
 
 async def test_passwords_and_expired_tokens(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(etcd_probe, "PROBE_INTERVAL_S", 60)  # probes would keep the token alive
+    monkeypatch.setattr(etcd_failover, "PROBE_INTERVAL_S", 60)  # probes would keep the token alive
     # at the default cost, bcrypt takes a busy machine longer than a call: see test_etcd_connection.py
     etcd = bench.etcd(arguments=["--auth-token-ttl=1", "--bcrypt-cost=4"])
     await etcd.start()

@@ -26,7 +26,7 @@ CLAIM_MUTATIONS = (
     ),
     _mutation(
         "a set changes while it can be claimed",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "if change.record.replicas != self.record.replicas and not self._rules_out_claims():",
         "if False:",
         "a_replaced_owner_that_reaches_etcd_changes_no_replica_set",
@@ -40,7 +40,7 @@ CLAIM_MUTATIONS = (
     ),
     _mutation(
         "a successor changes the record as if etcd named it",
-        f"{MANAGER}/shard/membership.py",
+        f"{MANAGER}/shard/membership_changes.py",
         "self.recorded = predecessor is None",
         "self.recorded = True",
         "a_second_failure_does_not_wait_for_etcd_either",

@@ -8,7 +8,7 @@ import msgspec
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.admin.handlers import AdminContext
-from distribution_manager.admin.inspector import Inspector
+from distribution_manager.admin.replica_inspector import Inspector
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster, MemoryWatch
 from distribution_manager.core.cluster.manager_messages import Verdict

@@ -9,8 +9,8 @@ import threading
 import aiohttp
 import pytest
 
-from shadow_nodes import driver
-from shadow_nodes.driver import INLINE_AGAIN_SECONDS, INLINE_WRITE_SECONDS_MAX, WriteScheduler
+from shadow_nodes import group_commit_driver
+from shadow_nodes.group_commit_driver import INLINE_AGAIN_SECONDS, INLINE_WRITE_SECONDS_MAX, WriteScheduler
 from shadowq.protocol.commands import shard_key
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import SILENCE_BOUND_MS
@@ -405,9 +405,9 @@ async def test_a_backlog_is_reclaimed_while_the_node_is_in_use(
             self.left -= 1
             return True
 
-    monkeypatch.setattr(driver, "IDLE_SECONDS", 1e6)
-    monkeypatch.setattr(driver, "RECLAIM_INTERVAL_SECONDS", 1e6)
-    monkeypatch.setattr(driver, "RECLAIM_SHARE", 1)
+    monkeypatch.setattr(group_commit_driver, "IDLE_SECONDS", 1e6)
+    monkeypatch.setattr(group_commit_driver, "RECLAIM_INTERVAL_SECONDS", 1e6)
+    monkeypatch.setattr(group_commit_driver, "RECLAIM_SHARE", 1)
     store = Store()
     server = await start_node(store)
     manager = await connect(server)

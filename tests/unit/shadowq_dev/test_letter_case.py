@@ -11,7 +11,7 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
-from distribution_manager.core.queue_config.schedules import decode_schedule
+from distribution_manager.core.queue_config.schedule_attributes import decode_schedule
 from shadowq_dev.testing import ShadowQ
 
 

@@ -1,1 +1,1 @@
-"""Where a queue's messages wait: in memory or in the store. Begin with ``window.py``."""
+"""Where a queue's messages wait: in memory or in the store. Begin with ``memory_window.py``."""

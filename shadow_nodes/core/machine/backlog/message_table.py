@@ -1,7 +1,7 @@
 """The messages of a queue's window, the contents of all its messages, and their changes since the last checkpoint.
 
 Model: messages by key. Keys rise and are never reused, because receipt handles name them. A message is *made*, may
-*enter* and *leave* the window (window.py), and is *dropped* in the end.
+*enter* and *leave* the window (memory_window.py), and is *dropped* in the end.
 Invariant: the store has the rows of the last checkpoint. These are all messages below ``checkpoint_key``, apart from
 the changes listed in ``changed`` and ``deleted``, and none from ``checkpoint_key`` on. So a message that comes and goes
 between two checkpoints is never written as a row. Until the store has a content, it is in ``_new`` or ``_writing``.

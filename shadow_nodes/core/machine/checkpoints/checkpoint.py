@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from shadow_nodes.core.machine.backlog.tail import Tail
+from shadow_nodes.core.machine.backlog.disk_tail import Tail
 from shadow_nodes.core.machine.checkpoints.rows import (
     READ_ON_DEMAND,
     AcceptedRow,

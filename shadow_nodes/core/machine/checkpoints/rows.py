@@ -66,7 +66,7 @@ class Kind(enum.IntEnum):
     PAGE = 9
     """Messages of the tail, which have no MESSAGE rows: see paged_queue.py. Only at version 2."""
     PASSED_PAGE = 10
-    """The same, for messages that a redrive has passed: see tail.py."""
+    """The same, for messages that a redrive has passed: see disk_tail.py."""
     TASK_PAGE = 11
     """Tasks, which have no MESSAGE rows: see task_index.py. Only at version 2."""
     INDEX_PAGE = 12

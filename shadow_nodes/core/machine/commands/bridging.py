@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.backlog.message import content_bytes
 from shadow_nodes.core.machine.backlog.stored_content import whole
-from shadow_nodes.core.machine.commands import delete_and_visibility, maintenance, receiving, sending
+from shadow_nodes.core.machine.commands import delete_and_visibility, receiving, sending, settings_and_upgrade
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion
 from shadow_nodes.core.machine.tasks.task_index import Task
@@ -59,14 +59,14 @@ def export(state: State, command: Export) -> Exported:
         return _divert(state, *command.divert)
     outbox, batch = state.outbox, _batch(state)
     if batch and batch[-1].number == command.delivered:
-        maintenance.settle(state, Settle(command.delivered))
+        settings_and_upgrade.settle(state, Settle(command.delivered))
     if all(message.target != OUTSIDE for message in outbox.messages):
         consumed = _consume(state, command.max_messages)
         for one in consumed:
             outbox.put(OutboxMessage(outbox.next, one.message_id, one.content, 0, OUTSIDE), state.settings.fifo)
         if state.settings.fifo:
             for group_id in dict.fromkeys(one.content.group_id for one in consumed):
-                maintenance.outbox_changed(state, group_id)
+                settings_and_upgrade.outbox_changed(state, group_id)
     return Exported(list(map(whole, _batch(state))))
 
 

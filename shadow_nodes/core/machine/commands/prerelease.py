@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.backlog.message import FRESH
 from shadow_nodes.core.machine.commands import receiving, sending
-from shadow_nodes.core.machine.ordering.fifo import FifoOrder
+from shadow_nodes.core.machine.ordering.fifo_groups import FifoOrder
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import enqueue
 from shadowq.protocol.commands import Accept, Batch, Receive, Redrive, Redriven, Refused, Result, Send, outbox_name

@@ -10,7 +10,7 @@ from __future__ import annotations
 from operator import attrgetter
 
 from shadow_nodes.core.machine import dead_letters
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import Delivery, Message
 from shadow_nodes.core.machine.backlog.stored_content import LARGE_BYTES
 from shadow_nodes.core.machine.idempotency import retries
@@ -96,7 +96,7 @@ def _take(state: State, command: Receive, room: int, until_ms: int) -> list[Rece
     first = Delivery(1, now_ms, now_ms, until_ms)
     taken = _give_again(state, command, until_ms) if again else []
     while len(taken) < wanted:
-        message = order.pop(now_ms) or window.pop_from_tail(state)
+        message = order.pop(now_ms) or memory_window.pop_from_tail(state)
         if message is None:
             break
         delivery = message.delivery

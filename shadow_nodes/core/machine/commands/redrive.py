@@ -5,7 +5,7 @@ A redrive deletes the expired messages that it meets. Both count against the ent
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import completion, dequeue, enqueue
@@ -55,7 +55,7 @@ def _redrive_all(state: State, command: Redrive) -> tuple[int, bool]:
     count = 0
     exhausted = False
     while count < command.max_messages and state.budget:
-        message = order.pop(now_ms) or window.pop_from_tail(state)
+        message = order.pop(now_ms) or memory_window.pop_from_tail(state)
         if message is None:
             exhausted = True
             break

@@ -11,7 +11,7 @@ Invariants:
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.commands import sending
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol import versions
@@ -81,7 +81,7 @@ class SendRun:
         ):
             self._room = 0
         else:
-            self._room = RUN_SENDS_MAX if state.tail.count else min(RUN_SENDS_MAX, window.free_places(state))
+            self._room = RUN_SENDS_MAX if state.tail.count else min(RUN_SENDS_MAX, memory_window.free_places(state))
         expiry_ms = (state.table.oldest_ms() or 0) + state.settings.retention_ms
         self._until_ms = min(expiry_ms, state.order.timers.next_ms() or expiry_ms, state.now_ms + SESSION_IDLE_MS)
 
@@ -99,4 +99,4 @@ class SendRun:
         for counter in counters:
             if counter >= named.answered_below:
                 session.keep(counter, None)
-        window.add_visible(state, state.table.make_singles(seqs, list(contents), named.id, counters, times_ms))
+        memory_window.add_visible(state, state.table.make_singles(seqs, list(contents), named.id, counters, times_ms))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from shadow_nodes.core.machine import fan_out
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Delivery, Past
 from shadow_nodes.core.machine.idempotency import fifo_deduplication, retries
 from shadow_nodes.core.machine.idempotency.call_log import Record, SentItem
@@ -54,7 +54,7 @@ def _send_standard(state: State, command: Send, session: int, counter: int) -> S
     batch: dependencies.Batch = []
     if not isinstance(command, Submit):
         if len(command.messages) > 1 and only_stores(state) and ask_for_nothing(command.messages):
-            window.add_visible(state, state.table.make_visible(command.messages, session, counter, state.now_ms))
+            memory_window.add_visible(state, state.table.make_visible(command.messages, session, counter, state.now_ms))
             return None
         for index, content in enumerate(command.messages):
             _add(state, content, (session, counter, index), batch)
@@ -118,7 +118,7 @@ def _add(state: State, content: Content, message_id: tuple[int, int, int], batch
     if state.task_mode:
         enqueue.add(state, message, batch)
     else:
-        window.add(state, message)
+        memory_window.add(state, message)
     return message.key
 
 

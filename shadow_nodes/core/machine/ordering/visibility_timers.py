@@ -1,7 +1,7 @@
 """Visibility timeouts: when each invisible message becomes visible again.
 
 A receive begins the timeout (receiving.py), clients change it (delete_and_visibility.py). When it is over, standard.py
-or fifo.py offers the message again.
+or fifo_groups.py offers the message again.
 Model: a bucket of messages for each millisecond at which any becomes visible, and a heap of these times.
 Invariant: every invisible message is in the bucket of its ``until_ms`` and in no other. The heap may have times whose
 bucket is gone; it is rebuilt when most are. So a deleted message leaves at most one integer behind.

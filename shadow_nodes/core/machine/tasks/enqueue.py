@@ -8,7 +8,7 @@ Invariant: in a FIFO queue, each group's tasks are older than its other messages
 
 from __future__ import annotations
 
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.backlog.message import FRESH, Message
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import dependencies, priority_lanes
@@ -44,7 +44,7 @@ def holder_of_unique_key(state: State, content: Content) -> tuple[int, tuple[int
 def add(state: State, message: Message, batch: dependencies.Batch) -> None:
     """Adds a new message to the queue, in either mode. The caller ends with ``dependencies.link(state, batch)``."""
     if not state.task_mode or (state.settings.fifo and state.plain_count):
-        window.add(state, message)
+        memory_window.add(state, message)
     else:
         _make_task(state, message, batch)
 
@@ -69,7 +69,7 @@ def as_task(state: State, message: Message) -> Task:
 
 def adopt_oldest(state: State, count: int) -> None:
     for _ in range(min(count, state.plain_count)):
-        window.refill(state)
+        memory_window.refill(state)
         oldest = state.table.first()
         assert oldest is not None, "a queue with a tail has a window"
         adopt(state, oldest)
@@ -102,7 +102,7 @@ def hides_flights(state: State) -> bool:
 
 def adopt_visible(state: State) -> None:
     """A standard queue adopts the message that a receive would get if there were no tasks."""
-    if message := state.order.pop(state.now_ms) or window.pop_from_tail(state):
+    if message := state.order.pop(state.now_ms) or memory_window.pop_from_tail(state):
         _make_task(state, message, [])
         state.table.leave(message)
 

@@ -14,8 +14,8 @@ import pytest
 from distribution_manager.access import policy
 from distribution_manager.access.access_control import AccessControl, AccessDeniedError
 from distribution_manager.access.bearer_tokens import TokenChecker, UnauthenticatedError, key_id_in
-from distribution_manager.access.keys import KeyRing
-from distribution_manager.access.patterns import matcher
+from distribution_manager.access.iam_wildcards import matcher
+from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.signing_keys import SigningKeys
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, QueueMetadata

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from distribution_manager.access.conditions import PolicyError
+from distribution_manager.access.policy_conditions import PolicyError
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import Grant
 from distribution_manager.queues.attribute_validation import check_attributes

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from distribution_manager.access.conditions import PolicyError
-from distribution_manager.access.patterns import matcher
+from distribution_manager.access.iam_wildcards import matcher
 from distribution_manager.access.policy import AccessRequest, Decision, read_policy
+from distribution_manager.access.policy_conditions import PolicyError
 
 QUEUE = "arn:aws:sqs:us-east-1:000000000000:orders"
 ME = AccessRequest("arn:aws:iam::000000000000:user/me", "000000000000", "SendMessage", QUEUE)

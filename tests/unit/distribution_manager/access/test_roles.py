@@ -21,11 +21,11 @@ from botocore.credentials import Credentials as SdkCredentials
 from distribution_manager.access import oidc_issuers
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.bearer_tokens import ExpiredError, UnauthenticatedError
-from distribution_manager.access.keys import KeyRing
+from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.oidc_issuers import REFRESH_S, RETRY_S, Issuers, IssuerUnreachableError
 from distribution_manager.access.rate_limits import ThrottledError
-from distribution_manager.access.role_sessions import Credentials, RoleSessions, SessionKey
 from distribution_manager.access.roles import read_roles_file
+from distribution_manager.access.temporary_credentials import Credentials, RoleSessions, SessionKey
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator

@@ -11,8 +11,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.monitoring.health import ManagerHealth
 from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.core.cluster.records import encode_record, meta_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.net.cluster_secret import ClusterSecret
@@ -94,7 +94,7 @@ async def test_a_long_status_leaves_out_only_queues_that_are_like_others(
 ) -> None:
     monkeypatch.setattr("distribution_manager.admin.api.QUEUES_ALIKE_MAX", 1)
     monkeypatch.setattr("distribution_manager.admin.api.INSPECT_SHARDS_MAX", 1)
-    monkeypatch.setattr("distribution_manager.admin.server.SPACE_SECONDS", 0)
+    monkeypatch.setattr("distribution_manager.admin.route_dispatch.SPACE_SECONDS", 0)
     queue = await manager.queues.create_queue("troubled", {}, {})
     policy = '{"deadLetterTargetArn": "arn:aws:sqs:us-east-1:000000000000:gone", "maxReceiveCount": 1}'
     troubled = msgspec.structs.replace(queue, attributes={"RedrivePolicy": policy})

@@ -11,13 +11,13 @@ from contextlib import ExitStack
 import pytest
 from aiohttp import web
 
-from distribution_manager.admin import operators
+from distribution_manager.admin import operator_auth
 from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.monitoring.health import ManagerHealth
 from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.operation_log.log_reader import Extent, LogReader
-from distribution_manager.admin.server import add_routes
+from distribution_manager.admin.route_dispatch import add_routes
 from distribution_manager.core.cluster.records import ROLES, token_digest
 from shadowq.net import link_listener
 from shadowq.net.cluster_secret import ClusterSecret
@@ -99,7 +99,7 @@ async def test_only_administrators_make_all_nodes_stop_for_digests(wire: Wire) -
 
 async def test_operators_leave_connections_for_members(wire: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_listener, "CONNECTIONS_MAX", 16)
-    monkeypatch.setattr(operators, "OPERATOR_CONNECTIONS_MAX", 4)
+    monkeypatch.setattr(operator_auth, "OPERATOR_CONNECTIONS_MAX", 4)
     for _ in range(16 - len(ROLES)):
         assert await wire.status("look", "GET /healthz") == 200
     assert await wire.status(SECRET, "GET /healthz") == 200

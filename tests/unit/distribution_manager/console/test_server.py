@@ -14,8 +14,8 @@ import pytest
 from aiohttp import web
 
 from distribution_manager.admin.api import AdminApi
-from distribution_manager.admin.monitoring.health import ManagerHealth
 from distribution_manager.admin.monitoring.metrics import Metrics
+from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.config import ManagerConfig
 from distribution_manager.console.server import POLICY, Console
 from distribution_manager.core.cluster.records import ROLES, OperatorRecord, encode_record, operator_key, token_digest

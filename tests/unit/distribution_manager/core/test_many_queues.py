@@ -28,7 +28,7 @@ from distribution_manager.core.limits import (
     TIMERS_PER_TURN_MAX,
 )
 from distribution_manager.core.recovery.replica_inventory import ReplicaInventory
-from distribution_manager.core.shard import replication
+from distribution_manager.core.shard import replication_and_commit
 from distribution_manager.core.timers import STALE_SLACK, Timers
 from shadowq.protocol.commands import Content, Receive, Seal, Send, shard_key
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
@@ -100,7 +100,7 @@ def test_a_node_that_returns_is_fenced_for_a_few_queues_at_a_time() -> None:
 
 
 def test_what_all_owners_keep_for_a_dead_node_has_one_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replication, "AWAY_WINDOWS_BYTES_MAX", 100_000)
+    monkeypatch.setattr(replication_and_commit, "AWAY_WINDOWS_BYTES_MAX", 100_000)
     world = crowded()
     manager = world.managers["m1"]
     leaders = manager.core.ownership.leaders()

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from distribution_manager.access.access_control import AccessDeniedError
 from distribution_manager.access.bearer_tokens import UnauthenticatedError
-from distribution_manager.access.keys import KeyRing
+from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, QueueMetadata
 from distribution_manager.frontends.calls.callers import Caller, Gate

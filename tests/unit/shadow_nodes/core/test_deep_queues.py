@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.machine import Kind, retention
+from shadow_nodes.core.machine import Kind, retention_and_purge
+from shadow_nodes.core.machine.backlog.memory_window import REFILL_MESSAGES
 from shadow_nodes.core.machine.backlog.message_table import READ_AHEAD_BELOW_BYTES
 from shadow_nodes.core.machine.backlog.paged_queue import PAGE_MESSAGES
-from shadow_nodes.core.machine.backlog.window import REFILL_MESSAGES
 from shadow_nodes.core.machine.commands import sending
 from shadow_nodes.core.machine.ordering.standard import StandardOrder
 from shadow_nodes.core.replica_catch_up import LOG_KEPT_MS
@@ -77,7 +77,7 @@ def test_a_delayed_message_does_not_make_an_expired_tail_pass_through_the_window
     sending.send(state, Send([Content("young", delay_ms=1_000)]), 1, 1)
     state.settings, entered = Settings(retention_ms=1), list[object]()
     monkeypatch.setattr(StandardOrder, "add", lambda _, message, now_ms: entered.append(message))
-    assert retention.expire(state, 2 * DEPTH) == DEPTH
+    assert retention_and_purge.expire(state, 2 * DEPTH) == DEPTH
     assert (state.message_count, len(entered)) == (1, (DEPTH - STANDARD_WINDOW_MESSAGES) % REFILL_MESSAGES)
 
 

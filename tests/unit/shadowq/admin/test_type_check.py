@@ -13,7 +13,7 @@ import pytest
 from tests.releases import REPOSITORY
 
 PROGRAM = """\
-from distribution_manager.admin.server import Call, handles
+from distribution_manager.admin.route_dispatch import Call, handles
 from shadowq.admin import routes
 from shadowq.admin.route import Empty, Get, Named
 from shadowq.client.admin import AdminClient

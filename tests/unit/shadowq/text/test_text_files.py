@@ -13,7 +13,7 @@ import pytest
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from distribution_manager.access.keys import InvalidKeyError, read_keys_file
+from distribution_manager.access.key_cache import InvalidKeyError, read_keys_file
 from distribution_manager.access.secret_encryption import SecretCipher, _derived
 from distribution_manager.config import ManagerConfig
 from distribution_manager.core.cluster.records import AccessKeyRecord
@@ -31,7 +31,7 @@ from shadowq_tools.backup.key_file import read_spellings
 from shadowq_tools.backup.repository import Repository, manifest_name, open_repository, read_key
 from shadowq_tools.backup.targets import DirectoryTarget
 from shadowq_tools.bridge import kafka
-from shadowq_tools.cli.contexts import Contexts
+from shadowq_tools.cli.context_file import Contexts
 from shadowq_tools.drills.report import signature
 from shadowq_tools.drills.scenario import Scenario, read_toml
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from distribution_manager.admin.queues.bridge import _content
+from distribution_manager.admin.queues.kafka_bridge_api import _content
 from distribution_manager.core.cluster.records import QueueMetadata
-from distribution_manager.queues.message_rules import pack_attributes
+from distribution_manager.queues.message_validation import pack_attributes
 from shadowq.protocol.commands import Content
 from shadowq.protocol.tasks import TaskOptions
 from shadowq_tools.bridge.records import ENVELOPE, Envelope, Record, note_for, to_message, to_record

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from shadowq.protocol.commands import shard_key
-from shadowq.protocol.ids import encode_handle
+from shadowq.protocol.receipt_handles import encode_handle
 from shadowq.protocol.tasks import Loan
 from shadowq.protocol.transfers import STORED, Attribute, Message, Outcome
 from shadowq_tools.bridge.sqs import held_messages, route, task_rules

@@ -9,7 +9,7 @@ import pytest
 
 from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
-from shadowq_tools.cli import progress, queues
+from shadowq_tools.cli import progress, queue_moves
 
 BEGUN = {"name": "r1", "drained": False, "safe": True, "primaries": ["q"], "owners": ["p"], "replicas": 2}
 DONE = BEGUN | {"drained": True, "primaries": [], "owners": []}
@@ -31,7 +31,7 @@ def drain(monkeypatch: pytest.MonkeyPatch) -> Any:
             return left.pop(0) if len(left) > 1 else left[0]
 
         admin = SimpleNamespace(drain=answer, drain_progress=answer)
-        monkeypatch.setattr(queues, "admin_client", lambda _: admin)
+        monkeypatch.setattr(queue_moves, "admin_client", lambda _: admin)
         return cli.main(["drain", "r1"])
 
     monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: clock[0], sleep=sleep))

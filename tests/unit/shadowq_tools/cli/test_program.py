@@ -19,8 +19,8 @@ from shadowq.settings import parse_settings
 from shadowq.text.terminal import FAILED, MISUSED
 from shadowq.version import VERSION
 from shadowq_tools import cli
-from shadowq_tools.cli import local_cluster, processes, program
-from shadowq_tools.cli.manager_options import choose_cluster
+from shadowq_tools.cli import local_cluster, program, run_manager
+from shadowq_tools.cli.cluster_selection import choose_cluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.plan import PORT_DEFAULT, add_region, plan, remove_region
 from shadowq_tools.local_cluster.state import make_secret, read_secret
@@ -96,7 +96,7 @@ def test_a_wrong_setting_of_a_manager_gives_one_line(capsys: pytest.CaptureFixtu
 def test_an_unreachable_etcd_gives_one_line(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(processes, "ETCD_WAIT_S", 0.01)
+    monkeypatch.setattr(run_manager, "ETCD_WAIT_S", 0.01)
     assert cli.main(["manager", "--name", "m", "--region", "r", "--etcd", "127.0.0.1:1"]) == FAILED
     assert capsys.readouterr().err.startswith("shadowq: etcd: cannot be reached at 127.0.0.1:1: start it, or")
 

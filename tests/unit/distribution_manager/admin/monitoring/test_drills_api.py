@@ -8,7 +8,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from distribution_manager.admin.monitoring import drills_api
-from distribution_manager.admin.server import add_routes
+from distribution_manager.admin.route_dispatch import add_routes
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.coordination.memory_etcd import MemoryCluster
 from shadowq.admin import routes

@@ -16,7 +16,7 @@ from distribution_manager.core.cluster.records import (
     shard_record_key,
 )
 from distribution_manager.core.cluster.transactions import Change, Transaction
-from distribution_manager.core.placement.draining import drain_progress
+from distribution_manager.core.placement.drain_progress import drain_progress
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import World

@@ -19,7 +19,7 @@ from distribution_manager.core.cluster.records import (
     region_drain_key,
 )
 from distribution_manager.core.cluster.transactions import Remove, Transaction
-from distribution_manager.core.placement.draining import DrainProgress, drain_progress
+from distribution_manager.core.placement.drain_progress import DrainProgress, drain_progress
 from distribution_manager.core.placement.placement import Site
 from distribution_manager.core.placement.repair_plan import Situation, next_step
 from distribution_manager.core.shard.change_reasons import EVACUATED

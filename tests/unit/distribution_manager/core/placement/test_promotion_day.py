@@ -12,8 +12,8 @@ from random import Random
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.load_signals import Signal, Thresholds
-from distribution_manager.core.placement.promoter import PromotionConfig
 from shadowq.protocol.commands import Content, Send
 from tests.cluster.cluster import SHARD
 from tests.cluster.node import Node

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distribution_manager.admin.monitoring.health import STRANGERS_SECONDS, ManagerHealth
+from distribution_manager.admin.monitoring.readiness import STRANGERS_SECONDS, ManagerHealth
 from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import OperatorRecord, encode_record, manager_key, operator_key

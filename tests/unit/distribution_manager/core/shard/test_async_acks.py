@@ -7,7 +7,7 @@ import pytest
 from distribution_manager.core.cluster.manager_messages import Handoff, Verdict
 from distribution_manager.core.limits import AHEAD_MS_MAX, HANDOFF_PAUSE_MS, QUORUM_HEARD_MS_MAX
 from distribution_manager.core.placement import handoff
-from distribution_manager.core.shard import async_acks, replication
+from distribution_manager.core.shard import async_acks, replication_and_commit
 from shadow_nodes.core import replica
 from shadowq.protocol.commands import Content, Offer, Receive, Refusal, Refused, Send, Submit
 from shadowq.protocol.node_messages import Append
@@ -145,7 +145,9 @@ def test_the_loss_of_a_region_is_counted_when_its_node_returns(
     world.crash("m1")
     world.crash("a")
     if snapshot:
-        monkeypatch.setattr(replication, "_KEPT_BYTES_MAX", dict.fromkeys(replication._KEPT_BYTES_MAX, 0))
+        monkeypatch.setattr(
+            replication_and_commit, "_KEPT_BYTES_MAX", dict.fromkeys(replication_and_commit._KEPT_BYTES_MAX, 0)
+        )
         monkeypatch.setattr(replica, "CHECKPOINT_ROWS_MAX", 1)
         for node in "bc":
             world.nodes[node].core.replicas[SHARD]._log_retained_bytes = 0

@@ -9,7 +9,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import encode_record, meta_key, shard_record_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import FIFO_EXPIRY_PACE_MS, TAKEN_WITHOUT_MEMORY_MAX
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.commands import (
     Batch,
@@ -142,7 +142,7 @@ def test_with_a_full_memory_receives_go_on_when_visibility_timeouts_have_ended()
 
 def test_a_full_memory_does_not_slow_the_consumers_of_a_backlog_that_is_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
     """Such as one from release 0.1. Only they can free that memory."""
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 2 * STANDARD_WINDOW_MESSAGES)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", 2 * STANDARD_WINDOW_MESSAGES)
     world = serving()
     world.ask(Send([Content("")] * (STANDARD_WINDOW_MESSAGES + 100)))
     fill_memory(world)
@@ -152,7 +152,7 @@ def test_a_full_memory_does_not_slow_the_consumers_of_a_backlog_that_is_in_it(mo
 
 def test_a_full_memory_does_not_limit_what_a_fifo_queue_has_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its messages in flight are a part of its window."""
-    monkeypatch.setattr(window, "FIFO_WINDOW_MESSAGES", STANDARD_WINDOW_MESSAGES)
+    monkeypatch.setattr(memory_window, "FIFO_WINDOW_MESSAGES", STANDARD_WINDOW_MESSAGES)
     world = World(name="q.fifo")
     world.ask(Send([Content("", b"", f"{number}", f"{number}") for number in range(STANDARD_WINDOW_MESSAGES + 100)]))
     fill_memory(world)

@@ -6,7 +6,7 @@ from typing import Any
 
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.routing.request import Request
-from distribution_manager.core.shard.replication import Replication
+from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.results import Results
 from shadowq.now import Now
 from shadowq.protocol.commands import Batch, Content, Receive, Send, Summary

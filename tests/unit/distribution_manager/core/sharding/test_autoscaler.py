@@ -6,8 +6,8 @@ import pytest
 
 from distribution_manager.core.cluster.records import QueueMetadata, node_key
 from distribution_manager.core.cluster.transactions import Remove, Transaction
+from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.placement import NotEnoughRegionsError
-from distribution_manager.core.placement.promoter import PromotionConfig
 from distribution_manager.core.sharding.scaling_policy import Demand, choose_open
 from shadowq.protocol.commands import Content, Receive, Refusal, Refused, Send
 from tests.cluster.sharded_world import ShardedWorld, bodies

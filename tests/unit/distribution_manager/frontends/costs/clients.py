@@ -14,7 +14,7 @@ import grpc
 import msgspec
 from opentelemetry.trace import NoOpTracer
 
-from distribution_manager.access.keys import KeyRing
+from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.records import (
     AccessKeyRecord,
@@ -22,7 +22,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.frontends.calls.callers import Gate
 from distribution_manager.frontends.grpc.tasks_service import TasksService
 from distribution_manager.frontends.http.messages import Headers, HttpRequest
-from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX, BadRequestError, RequestReader
+from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
 from distribution_manager.frontends.sqs import query_codec
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig

@@ -23,7 +23,7 @@ SERVING = (
     "shadowq_dev/endpoint.py",
 )
 SEARCHES = ("search", "sub", "subn", "split", "findall", "finditer")
-MADE_AT_RUN_TIME = {"head_shapes.py", "patterns.py"}
+MADE_AT_RUN_TIME = {"head_shapes.py", "iam_wildcards.py"}
 """Files whose patterns depend on a request or a policy. They have tests of their own."""
 
 
@@ -53,7 +53,9 @@ def patterns_in(file: Path) -> Iterator[tuple[str, int, str]]:
 
 def test_all_patterns_are_linear() -> None:
     found = [(file, *one) for folder in SERVING for file in ROOT.glob(folder) for one in patterns_in(file)]
-    assert {"message_rules.py", "signature_v4.py", "task_options.py", "policy.py"} <= {one[0].name for one in found}
+    assert {"message_validation.py", "signature_v4.py", "task_options.py", "policy.py"} <= {
+        one[0].name for one in found
+    }
     slow = [
         f"{file.name}: {method} of {pattern!r} on {text!r}"
         for file, pattern, flags, method in found

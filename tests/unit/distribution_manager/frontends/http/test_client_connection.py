@@ -17,7 +17,7 @@ import pytest
 from distribution_manager.driver import Answer
 from distribution_manager.frontends.http.application import Cancellable, ConnectionBounds, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
-from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX
+from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX
 from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.errors import ACCESS_DENIED, SqsError

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import astuple
 
 from distribution_manager.frontends.http import head_shapes
-from distribution_manager.frontends.http.reader import HEAD_BYTES_MAX, RequestReader
+from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, RequestReader
 
 USUAL = b"POST /0/q HTTP/1.1\r\nHost: x\r\nConnection: keep-alive\r\nX-A: b c\r\nContent-Length: 4\r\n\r\nbody"
 

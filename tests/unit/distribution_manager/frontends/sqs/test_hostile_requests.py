@@ -19,7 +19,7 @@ from distribution_manager.frontends.http.messages import Headers, HttpRequest, H
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS
-from shadowq.protocol.ids import encode_handle
+from shadowq.protocol.receipt_handles import encode_handle
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
 FUZZ = settings(

@@ -12,7 +12,7 @@ from botocore.credentials import Credentials
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distribution_manager.access.keys import KeyRing
+from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.core.cluster.records import AccessKeyRecord
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig

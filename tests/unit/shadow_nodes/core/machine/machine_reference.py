@@ -69,7 +69,7 @@ class Reference:
     queue.
 
     ``examined_max``: how many dead letters a Redrive without a target examines.
-    ``window``, ``refill``: the bounds of window.py. ``held`` is the window.
+    ``window``, ``refill``: the bounds of memory_window.py. ``held`` is the window.
     """
 
     per_entry: int = 1000

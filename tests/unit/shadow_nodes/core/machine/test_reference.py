@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from shadow_nodes.core.machine import Kind, Machine, machine
-from shadow_nodes.core.machine.backlog import paged_queue, window
+from shadow_nodes.core.machine.backlog import memory_window, paged_queue
 from shadow_nodes.core.machine.commands import receiving, redrive
 from shadowq.protocol.commands import (
     Batch,
@@ -136,7 +136,7 @@ def run(fifo: bool, steps: list[Any], lazy: bool, seal: bool, release: int) -> N
     store = machine_driver.RowStore(lazy)
     steady, restarted = Machine(), Machine(store)
     model = machine_reference.Reference(
-        PER_ENTRY, IN_FLIGHT_MAX, EXAMINED_MAX, window.STANDARD_WINDOW_MESSAGES, window.REFILL_MESSAGES
+        PER_ENTRY, IN_FLIGHT_MAX, EXAMINED_MAX, memory_window.STANDARD_WINDOW_MESSAGES, memory_window.REFILL_MESSAGES
     )
     writing = None
     history: list[Entry] = []
@@ -217,9 +217,9 @@ def test_the_machine_agrees_with_the_reference_on_dense_histories(fifo: bool, se
 def test_a_deep_queue_agrees_with_the_reference(fifo: bool, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = random.Random(seed)
     size = chance.choice([1, 2, 4])
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", size)
-    monkeypatch.setattr(window, "FIFO_WINDOW_MESSAGES", size)
-    monkeypatch.setattr(window, "REFILL_MESSAGES", chance.choice([1, 3]))
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", size)
+    monkeypatch.setattr(memory_window, "FIFO_WINDOW_MESSAGES", size)
+    monkeypatch.setattr(memory_window, "REFILL_MESSAGES", chance.choice([1, 3]))
     monkeypatch.setattr(paged_queue, "PAGE_MESSAGES", chance.choice([1, 2, 3]))
     steps = []
     for number, (dt_ms, ops, answered_step, event) in enumerate(dense_steps(chance, 50)):

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine import size_limits
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.checkpoints.btree import Tree
 from shadowq.protocol.commands import (
     Accept,
@@ -101,7 +101,7 @@ def test_a_full_shard_acknowledges_the_repeat_of_a_task_with_a_unique_key() -> N
 
 @pytest.mark.parametrize("group_id", ["", "makes them tasks"])
 def test_bytes_are_counted_in_window_tail_and_tasks(group_id: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 2)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", 2)
     shard = upgraded()
     shard.send("a", "é", "€€", "dddd", attributes=b"12", group_id=group_id)
     shard.restart()
@@ -126,8 +126,8 @@ def test_messages_from_before_the_upgrade_count_no_bytes() -> None:
 
 
 def test_a_large_send_evicts_small_messages_from_the_tail_too_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 2)
-    monkeypatch.setattr(window, "REFILL_MESSAGES", 1)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", 2)
+    monkeypatch.setattr(memory_window, "REFILL_MESSAGES", 1)
     monkeypatch.setattr(size_limits, "EVICTED_PER_SEND_MAX", 4)
     shard = upgraded(bytes_max=6, evicts=True, dead_letter_queue="dead")
     shard.do(offer("abcdef"))

@@ -7,7 +7,7 @@ import time
 import msgspec
 import pytest
 
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.store_interface import Checkpoint, ShardWrite
 from shadowq.protocol.commands import Accept, Content, OutboxMessage, Purge, Receive, Redrive, Submit, Upgrade
 from shadowq.protocol.ids import COUNTER_BITS, INDEX_BITS, SESSION_BITS, message_id
@@ -20,7 +20,7 @@ from tests.unit.shadow_nodes.storage.postgres.site import DATABASE, Site
 @pytest.mark.usefixtures("no_housekeeping")
 @pytest.mark.parametrize("version", [2, 3])
 def test_the_view_has_each_message_of_a_deep_queue_once(site, monkeypatch, version) -> None:
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 10)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", 10)
     store, shard = site.open(), Shard()
     shard.now = int(time.time() * 1000)
     shard.do(Upgrade(version))

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from shadow_nodes.core.node import NodeConfig, NodeCore
-from shadow_nodes.driver import NodeDriver
+from shadow_nodes.group_commit_driver import NodeDriver
 from shadow_nodes.metrics import NodeMetrics
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Confirm, Confirmed, Fence, Fenced, Hello, Token, ToManager, ToNode

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from shadow_nodes.core.machine.backlog import paged_queue, window
+from shadow_nodes.core.machine.backlog import memory_window, paged_queue
 from shadow_nodes.core.machine.commands.send_batching import RUN_SENDS_MAX, SEND_BYTES_MAX
 from shadow_nodes.core.machine.idempotency import call_log
 from shadowq.protocol.commands import (
@@ -64,8 +64,8 @@ def history(chance):
 @pytest.mark.parametrize("seed", range(34))
 def test_a_run_changes_nothing_but_the_cost(seed, monkeypatch):
     chance = Random(seed)
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", chance.choice([6, 40, 1_000]))
-    monkeypatch.setattr(window, "REFILL_MESSAGES", 3)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", chance.choice([6, 40, 1_000]))
+    monkeypatch.setattr(memory_window, "REFILL_MESSAGES", 3)
     monkeypatch.setattr(paged_queue, "PAGE_MESSAGES", 4)
     monkeypatch.setattr(call_log, "PAGE_BYTES", 200)
     together, alone, joined = new_shard(), new_shard(), 0
@@ -108,7 +108,7 @@ def test_a_receive_gets_the_messages_of_a_run_in_order():
 
 
 def test_a_run_does_not_begin_a_tail_whose_page_is_in_the_store(monkeypatch):
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 3)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", 3)
     shard, lengths = new_shard(), []
     for _ in range(6):
         shard.send("x")
@@ -120,7 +120,7 @@ def test_a_run_that_could_not_end_is_never_taken_for_applied():
     shard = new_shard()
     for body in "abc":
         shard.send(body)
-    with patch.object(window, "add_visible", side_effect=MemoryError), pytest.raises(MemoryError):
+    with patch.object(memory_window, "add_visible", side_effect=MemoryError), pytest.raises(MemoryError):
         shard.machine.messages()
     for use in (shard.checkpoint, shard.summary, lambda: shard.send("d")):
         with pytest.raises(AssertionError, match="could not be applied"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from shadow_nodes.core.machine.backlog import paged_queue, window
+from shadow_nodes.core.machine.backlog import memory_window, paged_queue
 from shadow_nodes.core.machine.commands import receiving, sending
 from shadowq.protocol.commands import (
     ChangeVisibility,
@@ -222,7 +222,7 @@ def test_a_queue_that_changes_between_standard_and_fifo_keeps_its_messages() -> 
 def test_messages_that_are_added_at_once_leave_the_same_state_as_one_by_one(
     version: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", 7)
+    monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", 7)
     monkeypatch.setattr(paged_queue, "PAGE_MESSAGES", 4)
 
     def history() -> list[object]:

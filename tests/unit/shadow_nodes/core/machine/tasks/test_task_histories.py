@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from shadow_nodes.core.machine import Kind, Machine
-from shadow_nodes.core.machine.backlog import window
+from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.machine.checkpoints import btree
 from shadow_nodes.core.machine.state import State
 from shadow_nodes.core.machine.tasks import timers
@@ -93,8 +93,8 @@ def test_no_answer_depends_on_memory_or_restarts(fifo: bool, seeds: range, monke
         if seed == seeds[len(seeds) // 2]:
             make_all_contents_large(monkeypatch, late=True)
         monkeypatch.setattr(timers, "WORK_PER_ENTRY", chance.choice([1, 100]))
-        monkeypatch.setattr(window, "STANDARD_WINDOW_MESSAGES", chance.choice([2, 100]))
-        monkeypatch.setattr(window, "FIFO_WINDOW_MESSAGES", chance.choice([2, 100]))
+        monkeypatch.setattr(memory_window, "STANDARD_WINDOW_MESSAGES", chance.choice([2, 100]))
+        monkeypatch.setattr(memory_window, "FIFO_WINDOW_MESSAGES", chance.choice([2, 100]))
         try:
             run(TaskHistories(fifo, chance), chance)
         except Exception as error:

@@ -1,0 +1,214 @@
+"""Access keys in use: their secrets are decrypted, their requests and connections are counted.
+
+Model: a source of records (this manager's copy of etcd, or a file) has the record of each access key id. An AccessKey
+is made of the record when it is first needed, and again when the record has changed.
+Invariant: a key that is revoked or changed is so from the next request on, and for the answer to an open receive.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from distribution_manager.access.bearer_tokens import TokenChecker, UnauthenticatedError
+from distribution_manager.access.iam_wildcards import matcher
+from distribution_manager.access.policy import ACTIONS
+from distribution_manager.access.principals import Principal
+from distribution_manager.access.rate_limits import ClientConnection, ConnectionLimit, ThrottledError, TokenBucket
+from distribution_manager.access.secret_encryption import SecretCipher, SecretCipherError
+from distribution_manager.access.signing_keys import SigningKeys
+from distribution_manager.core.cluster.records import AccessKeyRecord, Grant, UnreadableValueError
+from shadowq.text.quoting import excerpt
+from shadowq.text.text_files import TextFileError, read_json
+
+ACCESS_KEY_ID = re.compile(r"[A-Za-z0-9]{3,128}", re.ASCII)
+USER = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}", re.ASCII)
+ACCOUNT = re.compile(r"\d{12}", re.ASCII)
+SECRET_CHARACTERS_MIN = 16
+RATE_MAX = 10**9
+"""A greater limit on requests counts as this one: a record may have a number that no float can hold."""
+
+_QUEUE_PATTERN = re.compile(r"[\w.*?-]+", re.ASCII)
+_log = logging.getLogger(__name__)
+
+
+class InvalidKeyError(ValueError):
+    """An access key's record is not valid. The message begins with the wrong setting."""
+
+
+def check_record(record: AccessKeyRecord) -> None:
+    """Raises InvalidKeyError."""
+    if not ACCESS_KEY_ID.fullmatch(record.access_key_id):
+        raise InvalidKeyError("access key id: must be 3 to 128 letters and digits")
+    if not USER.fullmatch(record.user):
+        raise InvalidKeyError("user: must be 1 to 64 letters, digits and any of + = , . @ _ -")
+    if record.account and not ACCOUNT.fullmatch(record.account):
+        raise InvalidKeyError("account: must be 12 digits")
+    if bool(record.secret) == bool(record.sealed):
+        raise InvalidKeyError("secret: must be given, in plain or sealed")
+    if record.secret and len(record.secret) < SECRET_CHARACTERS_MIN:
+        raise InvalidKeyError(f"secret: must have at least {SECRET_CHARACTERS_MIN} characters")
+    if record.requests_per_second < 0 or record.connections_max < 0:
+        raise InvalidKeyError("requests per second, connections: must not be negative")
+    for grant in record.grants:
+        check_grant(grant)
+
+
+def is_queue_pattern(text: str) -> bool:
+    """False for what matches no queue's name, such as an ARN or a URL. Keys that have such a text stay valid."""
+    return _QUEUE_PATTERN.fullmatch(text) is not None
+
+
+def nonempty(grants: tuple[Grant, ...]) -> tuple[Grant, ...]:
+    """In a file, a grant may have lost its last action or queue. That is a revocation, not a mistake."""
+    return tuple(grant for grant in grants if grant.actions and grant.queues)
+
+
+def check_grant(grant: Grant) -> None:
+    if not grant.actions or not grant.queues or not all((*grant.actions, *grant.queues)):
+        raise InvalidKeyError("grants: each must name actions and queues")
+    for action in grant.actions:
+        matches = matcher(action, ignore_case=True)
+        if not any(matches(known) for known in ACTIONS):
+            raise InvalidKeyError(f"grants: {action!r} is not an SQS action")
+
+
+@dataclass(eq=False, slots=True)
+class AccessKey:
+    """An access key in use. ``signing_keys`` and ``tokens`` check signatures; ``principal``: who holds it."""
+
+    record: AccessKeyRecord
+    secret: str
+    principal: Principal
+    signing_keys: SigningKeys
+    tokens: TokenChecker
+    requests: TokenBucket
+    connections: ConnectionLimit
+
+    def __repr__(self) -> str:
+        return f"AccessKey({self.record.access_key_id!r})"
+
+    def count_request(self, connection: ClientConnection | None, now_s: float) -> None:
+        """To be called once for each request that is proved to be the holder's. ``now_s`` is monotonic.
+
+        Raises ThrottledError past the key's limits.
+        """
+        if not self.requests.take(now_s):
+            raise ThrottledError("The request was denied due to request throttling.", self.principal.access_key_id)
+        if connection is not None and self.connections.limit:
+            self.count_connection(connection)
+
+    def count_connection(self, connection: ClientConnection) -> None:
+        """Raises ThrottledError past the key's limit."""
+        if not self.connections.admit(connection):
+            raise ThrottledError(
+                f"The access key is in use over {self.connections.limit} connections, which is its limit.",
+                self.principal.access_key_id,
+            )
+
+
+@dataclass(eq=False)
+class KeyRing:
+    """All access keys. ``find_record``: the current record of an access key id.
+
+    ``account``, ``requests_per_second``, ``connections_max``: for keys whose record names none. 0 means no limit.
+    ``cipher``: decrypts the secrets that are stored encrypted. ``now_s`` is monotonic.
+    """
+
+    find_record: Callable[[str], AccessKeyRecord | None]
+    account: str
+    cipher: SecretCipher | None = None
+    _: KW_ONLY
+    requests_per_second: int = 0
+    connections_max: int = 0
+    now_s: Callable[[], float]
+
+    def __post_init__(self) -> None:
+        self._keys: dict[str, AccessKey] = {}
+        self._logged: set[str] = set()
+        """Ids of the keys that cannot be used, and of which the log says so."""
+
+    def find(self, access_key_id: str) -> AccessKey | None:
+        """None: there is no such key. Raises UnreadableValueError if there is one that this manager cannot read."""
+        record = self.find_record(access_key_id)
+        known = self._keys.get(access_key_id)
+        if record is None:
+            if known is not None:
+                del self._keys[access_key_id]
+            return None
+        if known is not None and known.record is record:
+            return known
+        return self._renew(record, known)
+
+    def _renew(self, record: AccessKeyRecord, known: AccessKey | None) -> AccessKey:
+        """Counts go on after a change of the record, unless the limit itself has changed."""
+        try:
+            secret = self._secret(record)
+        except SecretCipherError as error:
+            if record.access_key_id not in self._logged:
+                self._logged.add(record.access_key_id)
+                _log.error("access key %s cannot be used: %s", record.access_key_id, error)
+            raise UnreadableValueError(f"This manager cannot check access key {record.access_key_id}.") from error
+        rate = min(record.requests_per_second or self.requests_per_second, RATE_MAX)
+        limit = record.connections_max or self.connections_max
+        requests = known.requests if known is not None and known.requests.rate == rate else None
+        connections = known.connections if known is not None and known.connections.limit == limit else None
+        key_id, account = record.access_key_id, record.account or self.account
+        key = AccessKey(
+            record,
+            secret,
+            Principal(key_id, key_id, record.user, account, record.grants, partial(self._holder, key_id, secret)),
+            SigningKeys(secret),
+            TokenChecker(secret),
+            requests or TokenBucket(rate, self.now_s()),
+            connections or ConnectionLimit(limit),
+        )
+        self._keys[record.access_key_id] = key
+        self._logged.discard(record.access_key_id)
+        return key
+
+    def _holder(self, access_key_id: str, secret: str) -> Principal:
+        key = self.find(access_key_id)
+        if key is None or key.secret != secret:
+            raise UnauthenticatedError("The access key was revoked.")
+        return key.principal
+
+    def _secret(self, record: AccessKeyRecord) -> str:
+        """Raises SecretCipherError."""
+        if not record.sealed:
+            return record.secret
+        if self.cipher is None:
+            raise SecretCipherError("its secret is encrypted, and this manager has no key-encryption-file")
+        return self.cipher.open(record.access_key_id, record.sealed)
+
+
+def read_keys_file(path: Path) -> Mapping[str, AccessKeyRecord]:
+    """Reads a JSON list of records like those in etcd. Raises InvalidKeyError; its message contains no secret."""
+    try:
+        records = read_json(path, list[AccessKeyRecord], if_blank=[])
+    except OSError as error:
+        raise InvalidKeyError(f"{path} cannot be read: {error.strerror}") from error
+    except TextFileError as error:
+        raise InvalidKeyError(f"not a JSON list of access keys: {error}") from None
+    if not records:
+        _log.warning("%s has no access keys", path)
+    keys: dict[str, AccessKeyRecord] = {}
+    for record in records:
+        try:
+            check_record(replace(record, grants=nonempty(record.grants)))
+        except InvalidKeyError as error:
+            raise InvalidKeyError(f"{path}: {record.access_key_id[:128]!r}: {error}") from None
+        if record.access_key_id in keys:
+            raise InvalidKeyError(f"{path}: {record.access_key_id!r} is listed twice")
+        for pattern in (one for grant in record.grants for one in grant.queues if not is_queue_pattern(one)):
+            _log.warning(
+                "%s: %s: %r grants nothing: it is not a queue name", path, record.access_key_id, excerpt(pattern)
+            )
+        keys[record.access_key_id] = record
+    return keys

@@ -1,0 +1,136 @@
+"""``/admin/backup``: what ``shadowq backup`` reads. Operators reach only managers, so copies from nodes pass here.
+
+Invariant: a mark names only nodes that have a vote, and whose history is the owner's.
+With ``?survivors=1`` neither etcd nor a quorum is asked: a mark names the replica that has committed most.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from http import HTTPStatus
+
+from aiohttp import web
+
+from distribution_manager.admin.backup_messages import LOG_BEGINS_LATER, Access, Catalog, Mark
+from distribution_manager.admin.disasters.recovery_survey import survey
+from distribution_manager.admin.handlers import Handlers
+from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
+from distribution_manager.coordination.interface import CoordinationUnavailable
+from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.cluster.records import SHARD_PATTERN, ReplicaId, queue_id_of
+from distribution_manager.core.metadata.etcd_cache import Directory
+from shadowq.admin import routes
+from shadowq.admin.backup import CatalogQuery, CopyQuery, MarkQuery
+from shadowq.net.copy_stream import pack_log
+from shadowq.protocol.commands import encode
+from shadowq.runtime.slices import one_by_one
+
+NODE_SILENCE_SECONDS_MAX = 20.0
+_SAVED_PREFIXES = ("meta/", "keys/", "operators/", "restores/")
+
+
+class BackupApi(Handlers):
+    @handles(routes.BACKUP_CATALOG)
+    async def _catalog(self, call: Call[CatalogQuery]) -> bytes:
+        """From etcd itself: this manager's copy may lack a queue that has acknowledged messages."""
+        self._driver.enter()
+        if "survivors" in call.query:
+            return encode(await self._catalog_of_survivors())
+        unix_ms, found = self._core.env.unix_ms(), Directory()
+        try:
+            items = (await self._etcd.list_prefix("")).items
+        except CoordinationUnavailable as error:
+            raise RefusalError(
+                503, f"etcd does not answer ({error}): see shadowq doctor, or add --survivors"
+            ) from error
+        async for item in one_by_one(items):
+            if item.key.startswith(_SAVED_PREFIXES):
+                found.learn(item)
+        queues = sorted(found.queues.values(), key=lambda queue: queue.name)
+        access = Access(list(found.access_keys.values()), found.operators)
+        unreadable = [item.reason for item in found.unreadable.values()]
+        catalog = Catalog(unix_ms, self._core.env.version, queues, access, sorted(found.reservations), unreadable)
+        return encode(catalog)
+
+    async def _catalog_of_survivors(self) -> Catalog:
+        """What this manager knows, and what a recovery would add to it."""
+        core, unix_ms = self._core, self._core.env.unix_ms()
+        planned = (await survey(core, self._inspector, etcd_serves=False)).queues
+        known, former = core.directory, core.recoveries.former
+        queues = known.queues | {plan.queue.queue_id: plan.queue for plan in planned}
+        return Catalog(
+            unix_ms,
+            self._core.env.version,
+            sorted(queues.values(), key=lambda queue: queue.name),
+            Access(list((former.access_keys | known.access_keys).values()), former.operators | known.operators),
+            sorted(known.reservations),
+            [item.reason for item in known.unreadable.values()],
+        )
+
+    @handles(routes.BACKUP_MARK)
+    async def _mark(self, call: Call[MarkQuery]) -> bytes:
+        shard = call.query["shard"]
+        return await (self._mark_of_survivors(shard) if "survivors" in call.query else self._mark_of_owner(shard))
+
+    async def _mark_of_survivors(self, shard: str) -> bytes:
+        answers = await self._inspector.inspect([shard])
+        if not answers or self._core.env.links.nodes.keys() - answers.keys():
+            raise RefusalError(503, "a surviving node does not answer")
+        logs = [(item.applied_seq, [node], item.messages) for node, one in answers.items() for item in one.shards]
+        return encode(Mark(self._core.env.unix_ms(), *max(logs, default=(0, [], 0))))
+
+    async def _mark_of_owner(self, shard: str) -> bytes:
+        env = self._core.env
+        if env.directory.is_deleted(shard):
+            return encode(Mark(env.unix_ms(), deleted=True))
+        if shard not in env.directory.shards:
+            raise RefusalError(503, f"this manager has no readable record of queue {queue_id_of(shard)}")
+        answer = await self._driver.submit(shard, None)
+        verdict, summary = answer.verdict, answer.summary
+        if verdict is Verdict.GONE:
+            return encode(Mark(env.unix_ms(), deleted=True))
+        if summary is None:
+            raise RefusalError(409, "no quorum of its replicas answers")
+        record = self._shard_record(shard)
+        nodes = [
+            node
+            for node, answer in (await self._inspector.inspect([shard])).items()
+            if ReplicaId(node=node, incarnation=answer.incarnation) in record.replicas
+            and any(item.applied_seq >= summary.seq and not item.quarantined for item in answer.shards)
+        ]
+        if not nodes:
+            raise RefusalError(503, "no reachable replica is up to date")
+        mark = Mark(env.unix_ms(), summary.seq, sorted(nodes, key=env.distance_ms), summary.held + summary.outbox)
+        return encode(mark)
+
+    @handles(routes.BACKUP_COPY)
+    async def _copy(self, call: Call[CopyQuery]) -> bytes | web.StreamResponse:
+        """A node's snapshot; with ``after``, a part of its log. A stream that breaks lacks its end (copy_stream.py)."""
+        shard, node, after = call.query["shard"], call.query["node"], call.query.get("after", "")
+        record = self._core.env.directory.nodes.get(node) or self._core.recoveries.former.nodes.get(node)
+        if record is None or not SHARD_PATTERN.fullmatch(shard):
+            raise RefusalError(404, f"there is no shard {shard!r} on node {node!r}")
+        path, response = f"/replica/{shard}/{'log' if after else 'snapshot'}", web.StreamResponse()
+        try:
+            async with self._peers.stream(record.address, path, {"after": after}, NODE_SILENCE_SECONDS_MAX) as answer:
+                if answer.status == HTTPStatus.NO_CONTENT:
+                    return pack_log([])
+                if answer.status == HTTPStatus.GONE:
+                    raise RefusalError(410, LOG_BEGINS_LATER)
+                if answer.status != HTTPStatus.OK:
+                    raise RefusalError(409, f"node {node}: {(await answer.text()).strip()}")
+                await _pass_on(answer.content.iter_any(), call.request, response)
+        except OSError as error:
+            if not response.prepared:
+                raise RefusalError(503, f"node {node} does not answer: {error}") from error
+        return response
+
+
+async def _pass_on(parts: AsyncIterator[bytes], request: web.Request, response: web.StreamResponse) -> None:
+    """Reads no faster than the client does. A client that hangs up is no fault of the node."""
+    await response.prepare(request)
+    async for part in parts:
+        try:
+            await response.write(part)
+        except ConnectionError:
+            return

@@ -1,0 +1,407 @@
+"""Sends the owner's log to the replicas, and decides what is committed.
+
+Model: ``window`` holds the newest entries, those after ``base``. Every node that gets the log is a follower
+(follower_progress.py). ``voters`` says whose copies count.
+Invariant: ``commit_seq`` moves only to an entry of this epoch that a quorum of every voter set has on disk. What is
+committed stays committed.
+Sources: Ongaro & Ousterhout 2014, sections 5.3, 5.4.2 and 6 (joint consensus).
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from operator import attrgetter
+
+import msgspec
+from msgspec.structs import replace
+
+from distribution_manager.core.cluster.quorum import JointQuorum, quorum
+from distribution_manager.core.cluster.records import ReplicaId
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
+from distribution_manager.core.shard.follower_progress import Follower, FollowerState
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import APPEND_BYTES_MAX, MIB
+from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
+
+AWAY_WINDOW_BYTES_MAX = 2 * MIB
+"""The window for a replica that is out of reach. If it needs older entries when it returns, it copies from a node."""
+AWAY_WINDOWS_BYTES_MAX = 128 * MIB
+"""The same for all shards of a manager together. A node that fails is a replica of thousands."""
+LEARNING_WINDOW_BYTES_MAX = 8 * MIB
+"""The window for a replica that copies from another node. The copy ends a little before our newest entries."""
+
+_KEPT_BYTES_MAX = {FollowerState.AWAY: AWAY_WINDOW_BYTES_MAX, FollowerState.LEARNING: LEARNING_WINDOW_BYTES_MAX}
+_AWAY, _STREAMING = FollowerState.AWAY, FollowerState.STREAMING
+"""Python 3.11 is slow to find a member of an enum, and each entry needs these a dozen times."""
+_MATCHED = attrgetter("matched")
+
+
+class WindowEntry(msgspec.Struct, frozen=True, gc=False):
+    position: Position
+    data: bytes
+
+
+class _Ballot(msgspec.Struct, frozen=True, gc=False):
+    """The followers whose stores are members of one replica set, and that set's quorum."""
+
+    followers: list[Follower]
+    needed: int
+
+    def held(self) -> int:
+        """The last entry that a quorum holds."""
+        matched: list[int] = sorted(map(_MATCHED, self.followers))
+        return matched[-self.needed] if len(matched) >= self.needed else 0
+
+
+class Replication:
+    def __init__(
+        self, shard: ShardKey, token: Token, env: Environment, base: Position, entries: list[WindowEntry]
+    ) -> None:
+        """``entries``: the end of the log that the takeover chose, after ``base``. None of it counts as committed until
+        an entry of this epoch is."""
+        self.shard = shard
+        self.token = token
+        self.base = base
+        self.commit_seq = 0
+        self.followers: dict[str, Follower] = {}
+        self.voters = JointQuorum()
+        self.pace_of: Follower | None = None
+        """Commits wait for this follower, too: see commit_pacer.py."""
+        self.acting = ""
+        """The node that computes the results: the primary, unless it is out of reach or slow."""
+        self.window: deque[WindowEntry] = deque(entries)
+        self.window_bytes = sum(len(item.data) for item in entries)
+        self.last = entries[-1].position if entries else base
+        self.clock_offset_ms = 0
+        """The shard's time is the monotonic clock plus this."""
+        self._env = env
+        self._ballots: list[_Ballot] = []
+        """One for each set of ``voters``. Renewed whenever those, the followers or their stores change."""
+        self._away_bytes = 0
+        """This window's part of ``env.away_windows_bytes``."""
+
+    # --- the log ---------------------------------------------------------------------------------------------------
+
+    def append(self, data: bytes) -> int:
+        """Adds the next entry. Returns its sequence number."""
+        self.last = Position(self.token.epoch, self.last.seq + 1, self.token.attempt)
+        self.window.append(WindowEntry(self.last, data))
+        self.window_bytes += len(data)
+        return self.last.seq
+
+    @property
+    def known_committed(self) -> int:
+        """Up to where replicas may treat the log as committed. Everything before the window was committed in an earlier
+        epoch. Replicas must learn that, because they give other nodes copies of committed entries only."""
+        return max(self.commit_seq, self.base.seq)
+
+    def position_at(self, seq: int) -> Position | None:
+        """None for an entry that is not in the window."""
+        if seq == self.last.seq:
+            return self.last
+        if seq == self.base.seq:
+            return self.base
+        index = seq - self.base.seq - 1
+        return self.window[index].position if 0 <= index < len(self.window) else None
+
+    def _trim(self) -> None:
+        needed, bytes_max, one_is_away = self.commit_seq, WINDOW_BYTES_MAX, False
+        for follower in self.followers.values():
+            if follower.matched < needed:
+                needed = follower.matched
+            if follower.state is not _STREAMING:
+                bytes_max = min(bytes_max, _KEPT_BYTES_MAX.get(follower.state, WINDOW_BYTES_MAX))
+                one_is_away |= follower.state is _AWAY
+        if one_is_away:
+            bytes_max = min(bytes_max, AWAY_WINDOWS_BYTES_MAX - self._env.away_windows_bytes + self._away_bytes)
+        window = self.window
+        while window and window[0].position.seq <= self.commit_seq:
+            if window[0].position.seq > needed and self.window_bytes <= bytes_max:
+                break
+            entry = window.popleft()
+            self.window_bytes -= len(entry.data)
+            self.base = entry.position
+        if one_is_away or self._away_bytes:
+            self._count_away(self.window_bytes if one_is_away else 0)
+
+    def _count_away(self, size_bytes: int) -> None:
+        self._env.away_windows_bytes += size_bytes - self._away_bytes
+        self._away_bytes = size_bytes
+
+    def close(self) -> None:
+        """The owner has ended."""
+        self._count_away(0)
+
+    # --- followers -------------------------------------------------------------------------------------------------
+
+    def follow(self, node: str, *, fenced: bool = False) -> Follower:
+        """Sends the log to a node from now on, beginning with a Fence, unless its answer to one is at hand."""
+        follower = self.followers.get(node)
+        if follower is None:
+            follower = self.followers[node] = Follower(node)
+            if not fenced:
+                self.link_up(node)
+        return follower
+
+    def unfollow(self, node: str) -> None:
+        self.followers.pop(node, None)
+        self._renew_ballots()
+
+    def link_up(self, node: str) -> None:
+        """Sends a Fence. The answer says what the node holds."""
+        follower = self.followers.get(node)
+        if follower is not None and self._env.linked(node):
+            follower.fence(self._env.now.monotonic_ms)
+            self._env.send(node, Fence(self.shard, self.token))
+
+    def link_down(self, node: str) -> None:
+        follower = self.followers.get(node)
+        if follower is not None:
+            follower.leave()
+
+    def postpone(self, node: str) -> None:
+        """The node can store nothing at present. ``retry`` will ask it again."""
+        follower = self.followers.get(node)
+        if follower is not None:
+            follower.fence(self._env.now.monotonic_ms)
+
+    def has_forgotten(self, node: str, message: Fenced) -> bool:
+        """Whether the store holds less than it has confirmed before. A store loses nothing by itself.
+
+        If it has nothing at all, it has erased the shard: the queue is deleted. Otherwise it was set back.
+        """
+        follower = self.followers.get(node)
+        same_store = follower is not None and follower.incarnation == message.incarnation
+        return same_store and follower is not None and message.last.seq < follower.matched
+
+    def fenced(self, node: str, message: Fenced) -> bool:
+        """A follower has promised our token, and says what it holds. Returns whether more is committed now."""
+        follower = self.followers.get(node)
+        if follower is None:
+            return False
+        known = next((at for at in (message.last, message.committed) if self.position_at(at.seq) == at), None)
+        follower.fenced(message.incarnation, 0 if known is None else known.seq)
+        self._renew_ballots()
+        self._resume_from(follower, message.committed.seq if known is None else known.seq)
+        return self.advance()
+
+    def gap(self, node: str, message: Gap) -> None:
+        """The follower lacks the entry before those that it was sent. One gap may be reported several times: only the
+        first report counts."""
+        follower = self.followers.get(node)
+        if follower is None or follower.state is not _STREAMING:
+            return
+        self._resume_from(follower, message.committed.seq)
+
+    def refused(self, node: str) -> None:
+        """The follower has refused entries. ``retry`` will ask it again."""
+        follower = self.followers.get(node)
+        if follower is not None and follower.state is _STREAMING:
+            follower.probe(self._env.now.monotonic_ms)
+
+    def _resume_from(self, follower: Follower, seq: int) -> None:
+        """Sends what follows ``seq``. If the follower has committed something else there, it refuses the next
+        append.
+        """
+        seq = min(seq, self.last.seq)
+        follower.next_seq = seq + 1
+        if self.position_at(seq) is None:
+            self._copy_from_another(follower)
+        elif seq == self.last.seq:
+            follower.stream()
+        else:
+            follower.probe(self._env.now.monotonic_ms)
+            self._send_entries(follower)
+
+    def _copy_from_another(self, follower: Follower) -> None:
+        """Has the follower copy from the node that holds most. If the last source did not help, another is chosen:
+        the follower may be unable to reach the last one."""
+        last_source, matched_then = follower.source
+        useless = last_source if matched_then == follower.matched else ""
+        source = max(
+            (other for other in self.followers.values() if other is not follower and self._can_be_source(other)),
+            key=lambda other: (other.node != useless, other.matched, -self._env.distance_ms(other.node)),
+            default=None,
+        )
+        follower.learn("" if source is None else source.node, self._env.now.monotonic_ms)
+        address = source and self._env.address(source.node)
+        if address and source is not None:
+            self.send_commit(source.node)  # a node gives other nodes only entries that it knows to be committed
+            self._env.send(follower.node, Learn(self.shard, self.token, address))
+
+    def _can_be_source(self, follower: Follower) -> bool:
+        return follower.state in {_STREAMING, FollowerState.PROBING} and follower.matched >= self.base.seq
+
+    def appended(self, node: str, message: Appended) -> bool:
+        """A follower holds our log up to ``message.seq``. Returns whether more is committed now."""
+        follower = self.followers.get(node)
+        if follower is None or follower.state is _AWAY:
+            return False
+        if message.seq > follower.matched:
+            follower.matched = message.seq
+        if follower.state is not _STREAMING:
+            follower.next_seq = follower.matched + 1
+            if self.position_at(follower.matched) is None:
+                self._copy_from_another(follower)
+                return False
+            follower.stream()
+        if self._away_bytes:  # an idle shard commits nothing that would trim it
+            self._trim()
+        return follower.matched > self.commit_seq and self.advance()
+
+    def advance(self) -> bool:
+        """Commits what the quorums hold. Returns whether more is committed now."""
+        seq = self._ballots[0].held() if len(self._ballots) == 1 else min(map(_Ballot.held, self._ballots), default=0)
+        if self.pace_of is not None:
+            seq = min(seq, self.pace_of.matched)
+        if seq <= self.commit_seq:
+            return False
+        position = self.position_at(seq)
+        if position is None or position.epoch != self.token.epoch:
+            return False
+        self.commit_seq = seq
+        self._trim()
+        return True
+
+    def holds(self, voters: tuple[ReplicaId, ...]) -> bool:
+        """Whether a quorum of this set holds everything that is committed. Only then may the set come into force."""
+        return self._ballot(voters).held() >= self.commit_seq
+
+    def _ballot(self, voters: tuple[ReplicaId, ...]) -> _Ballot:
+        stores = {replica.node: replica.incarnation for replica in voters}
+        followers = [one for one in self.followers.values() if stores.get(one.node) == one.incarnation]
+        return _Ballot(followers, quorum(len(voters)))
+
+    def _renew_ballots(self) -> None:
+        self._ballots = list(map(self._ballot, self.voters.sets))
+
+    def set_voters(self, *voter_sets: tuple[ReplicaId, ...]) -> None:
+        """From now on a commit needs a quorum of each of these sets. ``advance`` may commit more after this."""
+        self.voters = JointQuorum(voter_sets)
+        for voters in voter_sets:
+            for replica in voters:
+                self.follow(replica.node)
+        self._renew_ballots()
+
+    # --- sending ---------------------------------------------------------------------------------------------------
+
+    def stream(self, *, wants_results: bool = True) -> None:
+        """Sends new entries to every follower that keeps up. ``wants_results``: of the commits that go with them."""
+        last_seq, window, newest = self.last.seq, self.window, None
+        # if this entry is committed already, no notice will follow it
+        reporting = self.acting if wants_results or self.commit_seq == last_seq else ""
+        for node, follower in self.followers.items():
+            if follower.state is not _STREAMING:
+                continue
+            if follower.next_seq == last_seq and window:  # mostly, all followers lack just this entry
+                if newest is None:
+                    newest = self._append_after(
+                        window[-2].position if len(window) > 1 else self.base, [window[-1].data]
+                    )
+                follower.next_seq, follower.commit_sent = last_seq + 1, newest.commit_seq
+                self._env.send(node, replace(newest, want_results=True) if node == reporting else newest)
+            elif follower.next_seq <= last_seq:
+                self._send_entries(follower)
+
+    def _send_entries(self, follower: Follower) -> None:
+        while follower.next_seq <= self.last.seq:
+            previous = self.position_at(follower.next_seq - 1)
+            if previous is None:
+                self._copy_from_another(follower)
+                return
+            entries = self._entries_from(follower.next_seq)
+            self._send(follower, self._append_after(previous, entries))
+            follower.next_seq += len(entries)
+            if follower.state is FollowerState.PROBING:
+                return
+
+    def _entries_from(self, seq: int) -> list[bytes]:
+        count = self.last.seq - seq + 1
+        entries: list[bytes] = []
+        size_bytes = 0
+        for place in range(-count, 0):  # indexing near the end of a deque is fast; an iterator would start at the front
+            item = self.window[place]
+            size_bytes += len(item.data)
+            if entries and size_bytes > APPEND_BYTES_MAX:
+                break
+            entries.append(item.data)
+        return entries
+
+    def _append_after(self, previous: Position, entries: list[bytes]) -> Append:
+        shard_ms = self._env.now.monotonic_ms + self.clock_offset_ms
+        return Append(self.shard, self.token, previous, entries, self.known_committed, False, shard_ms)
+
+    def _send(self, follower: Follower, append: Append, wants_results: bool = True) -> None:
+        follower.commit_sent = append.commit_seq
+        if wants_results and follower.node == self.acting:
+            append = replace(append, want_results=True)
+        self._env.send(follower.node, append)
+
+    def send_commit(self, node: str, wants_results: bool = True) -> None:
+        """Sends a follower the commit position, if it has not got it yet."""
+        follower = self.followers.get(node)
+        if follower is None or follower.state is not _STREAMING:
+            return
+        if follower.commit_sent >= self.known_committed:
+            return
+        previous = self.position_at(min(follower.next_seq - 1, self.last.seq))
+        if previous is not None:
+            self._send(follower, self._append_after(previous, []), wants_results)
+
+    def send_commit_to_all(self, *, wants_results: bool = True) -> None:
+        self._trim()  # the slowest replica has confirmed the last entry only after its commit
+        for node in self.followers:
+            self.send_commit(node, wants_results)
+
+    def retry(self) -> None:
+        """Repeats what was not answered in time."""
+        now_ms = self._env.now.monotonic_ms
+        for follower in self.followers.values():
+            state = follower.state
+            if state is _STREAMING or not self._env.linked(follower.node):
+                continue
+            bound_ms = LEARN_RETRY_MS if state is FollowerState.LEARNING else TAKEOVER_RETRY_MS
+            if now_ms - follower.asked_ms >= self._env.timeout_ms(follower.node, bound_ms):
+                self.link_up(follower.node)
+
+    # --- choosing --------------------------------------------------------------------------------------------------
+
+    def keeps_up(self, node: str) -> bool:
+        follower = self.followers.get(node)
+        return follower is not None and follower.state is _STREAMING
+
+    @property
+    def all_keep_up(self) -> bool:
+        for follower in self.followers.values():  # noqa: SIM110 - a plain loop is fastest, and a scrape asks all shards
+            if follower.state is not _STREAMING:
+                return False
+        return True
+
+    @property
+    def awaits_follower(self) -> bool:
+        """Whether ``retry`` may have something to repeat. It has nothing for a node without a link."""
+        for follower in self.followers.values():  # a plain loop is fastest, and this runs at every flush
+            if follower.state is not _STREAMING and self._env.linked(follower.node):
+                return True
+        return False
+
+    def lags(self) -> dict[str, int]:
+        """How many committed entries each replica lacks."""
+        return {node: max(0, self.commit_seq - follower.matched) for node, follower in self.followers.items()}
+
+    def current_voters(self, through_seq: int | None = None) -> list[Follower]:
+        """Members of the newest set that keep up and hold everything that is committed, the nearest first.
+
+        ``through_seq``: they need only hold the log up to here.
+        """
+        seq = self.commit_seq if through_seq is None else through_seq
+        voters = {replica.node: replica.incarnation for replica in self.voters.newest}
+        found = [
+            follower
+            for follower in self.followers.values()
+            if follower.state is _STREAMING
+            and voters.get(follower.node) == follower.incarnation
+            and follower.matched >= seq
+        ]
+        return sorted(found, key=lambda follower: (self._env.distance_ms(follower.node), follower.node))

@@ -1,0 +1,140 @@
+"""The part of the queue service that finds queues: in this manager's copy of etcd, or else in etcd itself."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import TypeVar
+
+from distribution_manager.access.access_control import AccessControl
+from distribution_manager.access.principals import Principal
+from distribution_manager.coordination.interface import Coordination
+from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.queue_config.queue_attributes import redrive_policy
+from distribution_manager.driver import ManagerDriver
+from distribution_manager.queues.errors import InvalidQueueNameError, NoSuchQueueError, QueueUnavailableError
+from distribution_manager.queues.shard_calls import ShardCalls
+from distribution_manager.queues.text_validation import is_queue_name
+
+LOOK_UPS_PER_SECOND_MAX = 200
+"""How often a name that this manager's copy of etcd lacks is looked up there. Beyond that, a current copy decides."""
+
+T = TypeVar("T")
+
+
+class QueueFinder(ShardCalls):
+    def __init__(self, driver: ManagerDriver, coordination: Coordination, access: AccessControl) -> None:
+        super().__init__(driver, coordination)
+        self.access = access
+        self._look_ups = 0
+        self._look_up_second = 0
+
+    def check_ready(self) -> None:
+        """To be called before a request is authenticated.
+
+        Raises QueueUnavailableError unless this manager knows which queues and access keys there are.
+        """
+        if not self._directory.synchronized:
+            raise QueueUnavailableError("This manager has not read etcd yet; retry the request.")
+        if self.driver.core.reach.refuses_all:
+            raise QueueUnavailableError(self.driver.core.recoveries.outdated_etcd)
+
+    def open_known_queue(
+        self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
+    ) -> QueueMetadata | None:
+        """As ``open_queue``, without waiting. None: this manager's copy of etcd lacks the name."""
+        queue = self._directory.queue(name)
+        if queue is not None:
+            self.access.check(principal, action, name, queue, conditions)
+        return queue
+
+    async def open_queue(
+        self, name: str, action: str, principal: Principal, conditions: Mapping[str, str]
+    ) -> QueueMetadata:
+        """The queue of that name, if the principal may do the action on it. See ``AccessControl.check``.
+
+        Raises InvalidQueueNameError; AccessDeniedError, whether or not the queue exists; NoSuchQueueError.
+        """
+        queue = self._directory.queue(name)
+        if queue is None:
+            if not is_queue_name(name):
+                raise InvalidQueueNameError(name)
+            queue = await self._look_up_queue(name)
+        self.access.check(principal, action, name, queue, conditions)
+        if queue is None:
+            raise NoSuchQueueError(name)
+        return queue
+
+    def check_again(
+        self, queue: QueueMetadata, action: str, principal: Principal, conditions: Mapping[str, str]
+    ) -> None:
+        """For a call that has waited: whether the key and the queue's policy, as they are now, still allow it.
+
+        Raises AccessDeniedError, UnauthenticatedError.
+        """
+        latest = self._directory.queue(queue.name) or queue
+        self.access.check(principal.latest(), action, queue.name, latest, conditions)
+
+    async def find_queue(self, name: str) -> QueueMetadata | None:
+        """The queue of that name, without a check of permissions: for queues that a request only refers to."""
+        queue = self._directory.queue(name)
+        return await self._look_up_queue(name) if queue is None and is_queue_name(name) else queue
+
+    async def existing_queue(self, name: str) -> QueueMetadata:
+        """Like ``find_queue``, but raises NoSuchQueueError."""
+        queue = await self.find_queue(name)
+        if queue is None:
+            raise NoSuchQueueError(name)
+        return queue
+
+    async def _look_up_queue(self, name: str) -> QueueMetadata | None:
+        """For a name that this manager's copy of etcd lacks: another manager may just have created the queue."""
+        second = int(time.monotonic())
+        if second != self._look_up_second:
+            self._look_up_second, self._look_ups = second, 0
+        self._look_ups += 1
+        if self._look_ups > LOOK_UPS_PER_SECOND_MAX:
+            if self._directory.age_ms:
+                raise QueueUnavailableError("This manager does not know the queue, and cannot reach etcd.")
+            return self._directory.queue(name)
+        return await self.read_queue(name)
+
+    def list_queues(self) -> list[QueueMetadata]:
+        """Every queue, by name."""
+        found = map(self._directory.queue, self.queue_names())
+        return [queue for queue in found if queue is not None]
+
+    def queue_names(self, first: str = "") -> Iterator[str]:
+        """The names of the queues from ``first`` on, sorted. Includes queues of which etcd's records cannot be read.
+
+        A deletion by this manager counts at once: it knows the tombstone before the watch removes the name.
+        """
+        ids, deleted = self._directory.queue_ids, self._directory.tombstones
+        return (name for name in self._directory.queue_names(first) if ids.get(name) not in deleted)
+
+    def dead_letter_sources(self, name: str) -> list[QueueMetadata]:
+        """The queues whose dead-letter queue has this name, by name."""
+        return [
+            queue
+            for queue in self.list_queues()
+            if (text := queue.attributes.get("RedrivePolicy"))
+            and (redrive := redrive_policy(text))
+            and redrive[0] == name
+        ]
+
+    def regions(self) -> list[str]:
+        """The regions that have nodes, by name. Empty while this manager knows of no node."""
+        return sorted({node.region for node in self._directory.nodes.values()})
+
+    async def _at_successor(self, queue: QueueMetadata, again: Callable[[QueueMetadata], Awaitable[T]]) -> T:
+        return await again(await self._successor(queue))
+
+    async def _successor(self, queue: QueueMetadata) -> QueueMetadata:
+        """The queue that now has the name of a deleted queue. This manager's copy of etcd may still have the old one.
+
+        Raises NoSuchQueueError if there is none.
+        """
+        successor = await self._look_up_queue(queue.name)
+        if successor is None or successor.queue_id == queue.queue_id:
+            raise NoSuchQueueError(queue.name)
+        return successor

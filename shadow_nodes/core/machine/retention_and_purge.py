@@ -1,0 +1,59 @@
+"""Messages that no consumer deletes: they expire at the end of their retention period, or are purged."""
+
+from __future__ import annotations
+
+from shadow_nodes.core.machine.backlog import memory_window
+from shadow_nodes.core.machine.state import State
+from shadowq.protocol import versions
+from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
+
+
+def tick(state: State) -> None:
+    """Deletes expired messages, also those in flight; then ended deduplication records and idle sessions.
+
+    Only messages count against the entry's budget. A machine that was loaded from rows has fewer ended records than one
+    that never stopped; if those counted, the two would delete different numbers of messages.
+    """
+    now_ms = state.now_ms
+    state.budget -= expire(state, state.budget)
+    state.duplicates.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
+    state.attempts.sweep(now_ms, EXPIRE_PER_ENTRY_MAX)
+    for bars in state.send_bars, state.receive_bars:
+        bars.sweep(now_ms, bars.count)
+    state.call_log.forget(now_ms)
+    state.sessions.end_idle(now_ms)
+    state.ticked_ms = now_ms
+
+
+def expire(state: State, limit: int) -> int:
+    """Deletes expired messages, ``limit`` at most, and keeps the window filled. Returns how many it has deleted."""
+    horizon_ms = state.now_ms - state.settings.retention_ms
+    count = 0
+    memory_window.refill(state)
+    while count < limit and (message := state.table.expired(horizon_ms)) is not None:
+        state.drop(message)
+        count += 1
+        count += memory_window.expire_in_tail(state, horizon_ms, limit - count)
+        memory_window.refill(state)
+    return count
+
+
+def purge(state: State) -> None:
+    """Deletes all messages at once; their memory is freed in steps. The outbox stays.
+
+    Version 1 also keeps the deduplication ids: it takes a message that is sent again after the purge for a duplicate.
+    """
+    containers = state.order.containers()
+    state.table.purge(state.message_count, containers)
+    state.tail.clear()
+    if state.task_mode:
+        state.index.clear()
+    state.turns.purge()
+    state.order = state.new_order()
+    forget_purged(state)
+
+
+def forget_purged(state: State) -> None:
+    """Since version 2 there are no deduplication ids of purged messages."""
+    if state.version >= versions.SQS_DEDUPLICATION:
+        state.duplicates.forget_below(state.table.purged_below)

@@ -1,0 +1,218 @@
+"""AMQP's declarations on ShadowQ: which queues exist, for how long, and which exchanges lead to them.
+
+Model: the sender routes. Bindings are in a shared table for each exchange. A temporary queue has an expiry time in
+another table. Whoever has declared the queue keeps moving that time, and deletes the expired queues of others.
+Invariant: only a queue that was created as ``exclusive`` or ``auto_delete`` is ever deleted without being asked.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from shadowq.contrib.kombu.tables import VALUE_CHARACTERS_MAX, Table
+from shadowq.contrib.queues import Queues, digest
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError
+from shadowq.protocol.errors import ShadowQError
+
+TEMPORARY_TAG: Final = "kombu:temporary"
+RENEWAL_S: Final = 120.0
+EXPIRY_S_MIN: Final = 600.0
+"""It allows for some failed renewals, and for clients whose clocks differ by minutes."""
+
+log = logging.getLogger("shadowq.contrib.kombu.topology")  # as released: log settings may name it
+
+
+@dataclass(frozen=True)
+class Declaration:
+    """``expires_s``: how long a temporary queue outlives its last user. ``message_ttl_s``: 0 for no limit."""
+
+    temporary: bool = False
+    exclusive: bool = False
+    expires_s: float = 0
+    message_ttl_s: float = 0
+
+
+class Binding(NamedTuple):
+    """``kind``: the exchange's type. A sender need not have declared the exchange, so it may not know that."""
+
+    exchange: str
+    kind: str
+    routing_key: str
+    queue: str
+
+    @property
+    def row_key(self) -> str:
+        return f"{self.kind} {self.queue} {digest(self.routing_key)}"
+
+    def matches(self, routing_key: str) -> bool:
+        if self.kind == "topic":
+            return topic_matches(self.routing_key, routing_key)
+        return self.kind == "fanout" or self.routing_key == routing_key
+
+
+def topic_matches(pattern: str, routing_key: str) -> bool:
+    """As in AMQP, ``*`` stands for one word and ``#`` for any number of words."""
+    words = routing_key.split(".") if routing_key else []
+    matched = {0}  # the numbers of words that the pattern so far can stand for
+    for part in pattern.split(".") if pattern else []:
+        if part == "#" and matched:
+            matched = set(range(min(matched), len(words) + 1))
+        else:
+            matched = {count + 1 for count in matched if count < len(words) and part in ("*", words[count])}
+    return len(words) in matched
+
+
+class Topology:
+    """What one connection has declared. Queues have ShadowQ's names here."""
+
+    def __init__(self, queues: Queues) -> None:
+        self.declared: dict[str, Declaration] = {}
+        self._queues = queues
+        self._bound: set[Binding] = set()
+        self._expiries = Table(queues, "temporary")
+        self._closed = threading.Event()
+        self._renewing = False
+        self._renewal_failed = False
+
+    def declare(self, queue: str, declaration: Declaration) -> int:
+        """Returns the number of messages that wait."""
+        if queue not in self.declared:
+            if declaration.exclusive:  # or a worker would obey commands that were sent while it was dead
+                self._delete_if_temporary(queue)
+            if declaration.temporary:
+                self._extend(queue, declaration)
+                if not self._renewing:
+                    self._renewing = True
+                    threading.Thread(target=self._keep_renewing, name="shadowq-renew", daemon=True).start()
+        self.declared[queue] = declaration
+        try:
+            return self._queues.count(queue)
+        except NoSuchQueueError:
+            self.create(queue)
+            return 0
+
+    def create(self, queue: str) -> None:
+        """Creates the queue as it was declared, with its bindings."""
+        declaration = self.declared.get(queue, Declaration())
+        self._queues.create(queue, declaration.message_ttl_s, {TEMPORARY_TAG: "true"} if declaration.temporary else {})
+        for binding in self._bindings_of(queue):
+            self._store(binding)
+
+    def delete(self, queue: str) -> None:
+        for binding in self._bindings_of(queue):
+            self.unbind(binding)
+        self._queues.delete(queue)
+        if self.declared.pop(queue, Declaration()).temporary:
+            self._expiries.remove(queue)
+
+    def bind(self, binding: Binding) -> None:
+        if len(binding.routing_key) > VALUE_CHARACTERS_MAX:
+            raise RefusedError(f"a routing key has at most {VALUE_CHARACTERS_MAX} characters")
+        if binding not in self._bound and binding != self._implied(binding.exchange, binding.routing_key):
+            self._store(binding)
+            self._bound.add(binding)
+
+    def unbind(self, binding: Binding) -> None:
+        self._bound.discard(binding)
+        self._table(binding.exchange).remove(binding.row_key)
+
+    def bindings(self, exchange: str) -> set[Binding]:
+        """Our own count even if the manager has not seen them yet."""
+        found = {binding for binding in list(self._bound) if binding.exchange == exchange}
+        for key, routing_key in self._table(exchange).rows():
+            with contextlib.suppress(ValueError):  # an operator's own tag
+                kind, queue, _ = key.split(" ")
+                found.add(Binding(exchange, kind, routing_key, queue))
+        return found
+
+    def route(self, exchange: str, routing_key: str, bindings: Iterable[Binding]) -> list[Binding]:
+        """One binding for each queue that gets the message."""
+        found = [self._implied(exchange, routing_key), *bindings]
+        return list({binding.queue: binding for binding in found if binding and binding.matches(routing_key)}.values())
+
+    def send(
+        self, binding: Binding, body: str, attributes: Mapping[str, object], due_unix_s: float = 0, create: bool = False
+    ) -> bool:
+        """False: the queue is missing. ``create``: makes it even if this connection has not declared it."""
+        try:
+            self._queues.send(binding.queue, body, attributes, due_unix_s)
+        except NoSuchQueueError:
+            if not create and binding.queue not in self.declared:
+                if binding.exchange:  # its consumer is gone
+                    self.unbind(binding)
+                return False
+            self.create(binding.queue)
+            self._queues.send(binding.queue, body, attributes, due_unix_s)
+        return True
+
+    def renew(self) -> None:
+        """Keeps our temporary queues, and deletes those that nobody has kept."""
+        after_outage, self._renewal_failed = self._renewal_failed, True
+        for queue, declaration in list(self.declared.items()):
+            if declaration.temporary:
+                self._extend(queue, declaration)
+                for binding in self._bindings_of(queue):  # a sender removes it if it finds the queue missing
+                    self._store(binding)
+        self._renewal_failed = False
+        if after_outage:  # the others could not renew either
+            return
+        expiries = sorted((int(text), queue) for queue, text in self._expiries.rows() if text.isdecimal())
+        for queue, latest_unix_s in {queue: unix_s for unix_s, queue in expiries}.items():
+            if latest_unix_s < time.time():
+                self._delete_if_temporary(queue)
+                self._expiries.remove(queue)
+
+    def close(self) -> None:
+        self._closed.set()
+        with contextlib.suppress(ShadowQError):  # then they expire
+            for queue, declaration in list(self.declared.items()):
+                if declaration.exclusive and self._is_temporary(queue):
+                    self.delete(queue)
+
+    def _implied(self, exchange: str, routing_key: str) -> Binding | None:
+        """Two kinds of bindings follow from names, and are not stored.
+
+        Celery gives each queue an exchange and a routing key of the same name: each would need a table. And the queue
+        for the replies to a command is so new that the worker's manager might not see its binding yet.
+        """
+        if exchange == routing_key:
+            return Binding(exchange, "direct", routing_key, self._queues.name_for(exchange))
+        if exchange.startswith("reply.") and exchange.endswith(".pidbox"):
+            return Binding(exchange, "direct", routing_key, self._queues.name_for(f"{routing_key}.{exchange}"))
+        return None
+
+    def _is_temporary(self, queue: str) -> bool:
+        """Whether it was created so. A later declaration must not turn a queue full of tasks into a temporary one."""
+        try:
+            return TEMPORARY_TAG in self._queues.managers.call("ListQueueTags", QueueUrl=queue).get("Tags", {})
+        except NoSuchQueueError:
+            return False
+
+    def _delete_if_temporary(self, queue: str) -> None:
+        if self._is_temporary(queue):
+            self._queues.delete(queue)
+
+    def _table(self, exchange: str) -> Table:
+        return Table(self._queues, f"exchange.{exchange}")
+
+    def _store(self, binding: Binding) -> None:
+        self._table(binding.exchange).put(binding.row_key, binding.routing_key)
+
+    def _bindings_of(self, queue: str) -> list[Binding]:
+        return [binding for binding in list(self._bound) if binding.queue == queue]
+
+    def _extend(self, queue: str, declaration: Declaration) -> None:
+        self._expiries.put(queue, str(round(time.time() + max(declaration.expires_s, EXPIRY_S_MIN))))
+
+    def _keep_renewing(self) -> None:
+        while not self._closed.wait(RENEWAL_S):
+            try:
+                self.renew()
+            except ShadowQError as error:
+                log.warning("cannot renew temporary queues, and will try again: %s", error)

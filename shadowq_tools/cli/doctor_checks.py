@@ -1,0 +1,428 @@
+"""What is wrong with a cluster, and what to do: the judgement of ``shadowq doctor``.
+
+Model: a Look is what all managers report at one moment (admin/monitoring/checkup_api.py), with the status of the queues
+as one of them knows it. Each function below looks for one kind of trouble. Two looks are compared, and a finding counts
+only if both have it. So what passes by itself, such as a replica that is behind for a moment, is no finding.
+During an outage one look has to do. Whether a queue can be used is the verdict of the managers
+(core/health/queue_availability.py).
+Invariant: a healthy cluster has no findings, whatever its load. Each finding names a place, and a way out.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator
+from statistics import median_low
+from typing import Final
+
+from shadowq.now import utc_text
+from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
+from shadowq_tools import verdict_texts
+from shadowq_tools.cli import flow_diagnosis
+from shadowq_tools.cli.findings import Finding, Look
+from shadowq_tools.local_cluster.status import first_names
+
+CLOCK_OFF_MS_MAX: Final = 1_000
+CERTIFICATE_DAYS_MIN: Final = 14
+WRITES_MIN: Final = 3
+"""Fewer writes between two looks say nothing about a disk."""
+DAY_S: Final = 86_400
+BREAKS_MAX: Final = 3
+"""Of the links to one process, in ten minutes. An upgrade restarts a node twice."""
+USED_MAX: Final = 0.8
+"""The share of its open files, or of its connections, that a process may use."""
+REFUSALS_MAX: Final = 10
+"""With one error code, in a minute."""
+BEHIND_REMEDY: Final = "Wait if it has just started. Otherwise check its disk, its CPU and the network."
+THROTTLED: Final = "RequestThrottled"
+REFUSALS: Final = {
+    "SignatureDoesNotMatch": "Give these clients the correct secret access key, or synchronize their clocks.",
+    "InvalidClientTokenId": "Their access key is revoked or unknown: give them one that shadowq keys list shows.",
+    "AccessDenied": "Give them a key that allows it, or change the queue's Policy.",
+    THROTTLED: "Their access key is rate-limited: slow them down, or give them a key with a higher limit.",
+}
+"""What to do, by error code. Unsigned requests are left out: every port scanner sends them."""
+
+
+def diagnose(before: Look, now: Look) -> list[Finding]:
+    """The worst first."""
+    lasting = {(finding.kind, finding.where) for check in CHECKS for finding in check(before)}
+    slow = list(_slow_disks(before, now))
+    lasting -= {("behind", disk.where) for disk in slow}  # the cause says more than its effect
+    lasting |= {(finding.kind, finding.where) for finding in _verdicts(now)}
+    found = [finding for check in CHECKS for finding in check(now) if (finding.kind, finding.where) in lasting]
+    return [*found, *slow, *flow_diagnosis.troubles(before, now)]
+
+
+def diagnose_outage(look: Look) -> list[Finding]:
+    """All that one look can tell."""
+    return [finding for check in CHECKS for finding in check(look) if finding.kind != "behind"]
+
+
+def limits(look: Look) -> list[Finding]:
+    """The limits that are reached, or nearly. Clients wait for them, and no round trip shows that."""
+    throttled = (finding for finding in _refused_clients(look) if finding.where == THROTTLED)
+    names = {queue["name"] for queue in look.status["queues"]}
+    full = (finding for finding in _full_queues(look) if finding.where in names)
+    return [*_room(look), *full, *_connections(look), *throttled]
+
+
+# --- processes and links -------------------------------------------------------------------------------------------
+
+
+def _silent_managers(look: Look) -> Iterator[Finding]:
+    reporting = {checkup["version"] for checkup in look.checkups.values()}
+    others = {row["name"]: row["version"] for row in look.status["managers"] if row.get("version")}
+    for where, why in look.silent.items():
+        if reporting and where in others and others[where] not in reporting:
+            problem = f"this manager runs release {others[where]}, and gives no report"
+            yield Finding("manager", where, problem, "It will, once it runs the same release as the others.")
+            continue
+        remedy = "Start it, or check its log. If it is permanently gone, remove its address from your context."
+        yield Finding("manager", where, f"this manager gives no report: {why}", remedy)
+
+
+def _cut_off_managers(look: Look) -> Iterator[Finding]:
+    """If no manager serves, the verdicts say why."""
+    reasons = {name: checkup.get("not_serving") for name, checkup in sorted(look.checkups.items())}
+    for name, reason in reasons.items():
+        if reason and not all(reasons.values()):
+            yield Finding("cut-off", name, f"refuses its clients: {reason}", "Point them to another manager.")
+
+
+def _etcd(look: Look) -> Iterator[Finding]:
+    if look.checkups and not look.has_etcd:
+        remedy = (
+            "Bring a majority of its members back; if they are permanently lost, see docs/disasters.md. Until then "
+            "no queue can be created, and not every queue can fail over: do not restart managers."
+        )
+        yield Finding("etcd", "etcd", "it has no quorum, or does not answer any manager", remedy)
+        return
+    unheard = defaultdict(list)
+    for manager, checkup in sorted(look.checkups.items()):
+        for endpoint, serves in checkup["etcd"].items():
+            if not serves:
+                unheard[endpoint].append(manager)
+    for endpoint, managers in unheard.items():
+        remedy = "Start it, or check its network. etcd works as long as a majority of its members does."
+        yield Finding("etcd-member", endpoint, f"this etcd member does not answer {first_names(managers)}", remedy)
+
+
+def _split_etcd(look: Look) -> Iterator[Finding]:
+    """Managers cannot prove a split if they share no node, or run release 0.3. Their registries still show it."""
+    remedy = 'Keep one etcd cluster: see "Two etcd clusters" in docs/disasters.md.'
+    checkups = sorted(look.checkups.items())
+    pairs = {(name, other) for name, checkup in checkups for other in checkup.get("foreign_managers", ())}
+    if pairs:
+        name = min(pairs)[0]
+        others = first_names(sorted(other for one, other in pairs if one == name))
+        yield Finding("etcd-split", "etcd", f"{name} uses another etcd cluster than {others}", remedy)
+    for name, checkup in checkups:
+        if foreign := checkup.get("foreign_etcd"):
+            problem = f"its etcd endpoints span two clusters: it does not use {first_names(foreign)}"
+            yield Finding("etcd-endpoints", name, problem, remedy)
+    if not pairs:
+        yield from _unregistered_managers(look)
+
+
+def _unregistered_managers(look: Look) -> Iterator[Finding]:
+    """A manager that reports the loss of etcd has a finding of its own."""
+    with_etcd = {name: checkup for name, checkup in sorted(look.checkups.items()) if any(checkup["etcd"].values())}
+    lacking = defaultdict(list)
+    for name, checkup in with_etcd.items():
+        running = {*with_etcd, *(one for one in checkup.get("unregistered_managers", ()) if one not in look.checkups)}
+        for other in sorted(running - {name, *(one["name"] for one in checkup["managers"])}):
+            lacking[other].append(name)
+    for name, others in lacking.items():
+        problem = f"this manager runs, but is not in the etcd of {first_names(others)}, so it misses their revocations"
+        remedy = 'Check its log and its --etcd. If it reaches an etcd, see "Two etcd clusters" in docs/disasters.md.'
+        yield Finding("unregistered", name, problem, remedy)
+
+
+def _full_etcd(look: Look) -> Iterator[Finding]:
+    if any(checkup["etcd_full"] for checkup in look.checkups.values()):
+        problem = "it has reached its quota and rejects writes: no queue can be created, and not all can fail over"
+        remedy = (
+            "Do not restart managers. Free space with etcdctl compact and etcdctl defrag, or raise "
+            "quota-backend-bytes. Then: etcdctl alarm disarm"
+        )
+        yield Finding("etcd-full", "etcd", problem, remedy)
+
+
+def _unsaved_usage(look: Look) -> Iterator[Finding]:
+    """An etcd that is away or full has a finding of its own."""
+    for manager, checkup in sorted(look.checkups.items()):
+        if checkup.get("usage_problem") and any(checkup["etcd"].values()) and not checkup["etcd_full"]:
+            remedy = "Fix that before you restart this manager: the counts exist only in its memory. See docs/usage.md."
+            yield Finding("usage", manager, f"usage is not saved: {checkup['usage_problem']}", remedy)
+
+
+def _nodes_away(look: Look) -> Iterator[Finding]:
+    """An evacuation needs etcd, and the quorum of each queue."""
+    stopped = any(row["state"] == "unavailable" for row in verdict_texts.troubles(look.status))
+    given_up = {node["name"] for node in look.status["nodes"] if node.get("given_up")}
+    for name, rows in look.nodes.items():
+        if name in given_up:
+            remedy = f"Save what only it has: shadowq recover --export {name}. Then start it with an empty store."
+            yield Finding("given-up", name, "this node is running, but a recovery has abandoned its store", remedy)
+        elif not any(row["linked"] for row in rows):
+            way_out = "see docs/disasters.md" if stopped or not look.has_etcd else f"shadowq evacuate {name}"
+            remedy = f"Start it, or check its log. If it is permanently gone: {way_out}"
+            yield Finding("node", name, "no reachable manager has a link to this node", remedy)
+
+
+def _unsteady(look: Look) -> Iterator[Finding]:
+    """A process in a crash loop may be up at every look. Most managers must agree: one may have the fault itself."""
+    breaks = defaultdict(list)
+    for checkup in look.checkups.values():
+        for peer in (*checkup["nodes"], *checkup["managers"]):
+            breaks[peer["name"]].append(peer["breaks"])
+    for name, counts in breaks.items():
+        if (count := median_low(counts)) > BREAKS_MAX:
+            problem = f"it is crash-looping, or its network is flapping: {count} times in the last ten minutes"
+            remedy = "Check its log and the kernel's: a process that is OOM-killed logs nothing."
+            yield Finding("unsteady", name, problem, remedy)
+
+
+def _links(look: Look) -> Iterator[Finding]:
+    """Links that are down though both ends work: most often a firewall or a route between two regions."""
+    down = defaultdict(list)
+    for manager, checkup in sorted(look.checkups.items()):
+        if checkup.get("foreign_managers") and checkup.get("not_serving"):
+            continue  # it is fenced, and has given up its links
+        for node in checkup["nodes"]:
+            if not node["linked"] and any(row["linked"] for row in look.nodes[node["name"]]):
+                down[_pair(checkup["region"], node["region"])].append(f"{manager} to {node['name']}")
+        for other in checkup["managers"]:
+            if not other["linked"] and other["name"] in look.checkups:
+                region = look.checkups[other["name"]]["region"]
+                down[_pair(checkup["region"], region)].append(f"{manager} to {other['name']}")
+    for regions, links in down.items():
+        remedy = "Both ends are up. Check routes and firewalls between them: each must reach the other's link address."
+        yield Finding("link", regions, f"no link from {first_names(links)}", remedy)
+
+
+def _pair(one: str, other: str) -> str:
+    return " - ".join(sorted({one, other}))
+
+
+def _clocks(look: Look) -> Iterator[Finding]:
+    clocks = {name: [checkup["clock_off_ms"]] for name, checkup in look.checkups.items()}
+    clocks |= {name: [row["clock_off_ms"] for row in rows if row["linked"]] for name, rows in look.nodes.items()}
+    for name, offsets in clocks.items():
+        known = [offset for offset in offsets if offset is not None]
+        off_ms = min(known, key=abs, default=0)
+        if abs(off_ms) > CLOCK_OFF_MS_MAX:
+            direction = "ahead of" if off_ms > 0 else "behind"
+            problem = f"its clock is {abs(off_ms) / 1000:.0f} s {direction} most others"
+            yield Finding("clock", name, problem, "Synchronize it with NTP. ShadowQ keeps working despite clock skew.")
+
+
+def _releases(look: Look) -> Iterator[Finding]:
+    found = defaultdict(list)
+    for process in (*look.status["managers"], *look.status["nodes"]):
+        if process.get("version"):
+            found[process["version"]].append(process["name"])
+    if len(found) > 1:
+        problem = "; ".join(f"{version} on {first_names(names)}" for version, names in sorted(found.items()))
+        remedy = "If no upgrade is in progress, some processes were missed: shadowq upgrade shows the next step."
+        yield Finding("releases", "cluster", f"mixed releases: {problem}", remedy)
+
+
+# --- machines ------------------------------------------------------------------------------------------------------
+
+
+def _room(look: Look) -> Iterator[Finding]:
+    for node in look.status["nodes"]:
+        if node.get("short_of"):
+            remedy = "Receive and delete messages, or add capacity. Sends resume automatically."
+            problem = f"has almost no {node['short_of']} left: its queues refuse sends if a quorum is affected"
+            yield Finding("room", node["name"], problem, remedy)
+
+
+def _shared_databases(look: Look) -> Iterator[Finding]:
+    """Nodes of one region may share a server: they never hold the same shard."""
+    servers: defaultdict[str, dict[str, str]] = defaultdict(dict)
+    for name, process in sorted(look.vitals.items()):
+        if "database_server" in process:
+            servers[process["database_server"]][name] = process["region"]
+    for nodes in servers.values():
+        if len(regions := sorted(set(nodes.values()))) > 1:
+            problem = f"{first_names(list(nodes))} use the same database server, so their replicas fail together"
+            remedy = "Give each region a server of its own: docs/postgresql.md says how to move a node."
+            yield Finding("shared-database", " - ".join(regions), problem, remedy)
+
+
+def _connections(look: Look) -> Iterator[Finding]:
+    for name, process in look.vitals.items():
+        files = process.get("open_files", 0), process.get("open_files_max", 0), "its limit (LimitNOFILE, ulimit -n)"
+        connections = process.get("connections", 0), process.get("connections_max", 0), "--connections-max"
+        for what, (used, most, setting) in (("open_files", files), ("connections", connections)):
+            if 0 < most * USED_MAX < used:
+                problem = f"has {used} of at most {most} {what.replace('_', ' ')}: beyond that, nobody can connect"
+                remedy = f"Look for a client that leaks connections (ss -tn on that machine), or raise {setting}."
+                yield Finding(what.replace("_", "-"), name, problem, remedy)
+
+
+def _slow_disks(before: Look, now: Look) -> Iterator[Finding]:
+    """Nearly all writes have to be slow. Where the processor is too busy many are, but some are fast."""
+    for name, process in now.vitals.items():
+        earlier = before.vitals.get(name, process)
+        writes, fast = process["writes"] - earlier["writes"], process["fast_writes"] - earlier["fast_writes"]
+        if writes >= WRITES_MIN and fast <= writes / 10:
+            problem = f"its disk is slow: {writes - fast} of {writes} writes took longer than 0.25 s"
+            remedy = f"Look for what else uses this disk, or give it a faster one. Until then: shadowq drain {name}"
+            yield Finding("slow-disk", name, problem, remedy)
+
+
+def _certificates(look: Look) -> Iterator[Finding]:
+    for name, process in look.vitals.items():
+        for file, end_s in process["certificates"].items():
+            if end_s - look.unix_s < CERTIFICATE_DAYS_MIN * DAY_S:
+                verb = "ended" if end_s < look.unix_s else "ends"
+                remedy = "Replace the file: the process reloads it without dropping connections."
+                yield Finding("certificate", name, f"{file} {verb} at {utc_text(int(end_s) * 1000)}", remedy)
+        if process["files_refused"]:
+            problem = "a changed secret, certificate or keys file is not valid, and the previous one is still in use"
+            yield Finding("file", name, problem, "Its log says which file, and why. Correct that file.")
+
+
+# --- queues --------------------------------------------------------------------------------------------------------
+
+
+def _decisions(look: Look) -> Iterator[Finding]:
+    for item in look.status["unreadable"]:
+        yield Finding("etcd-key", item["key"], item["reason"], "A manager's log has the commands that fix it.")
+    if look.status.get("set_back") and "verdicts" not in look.status:  # a manager of release 0.2
+        problem = (
+            f"{first_names(look.status['set_back'])}: these queues are blocked, since most of their disks were rolled "
+            "back"
+        )
+        yield Finding("set-back", "queues", problem, "Bring newer disks back, or accept the loss: shadowq restored")
+    if look.status.get("unlisted"):
+        problem = f"nodes hold {look.status['unlisted']} queues that etcd lacks"
+        yield Finding("unlisted", "queues", problem, "To see them and put them back: shadowq restored")
+
+
+def _verdicts(look: Look) -> Iterator[Finding]:
+    for row in verdict_texts.troubles(look.status):
+        if row["cause"] != "old-release" or _has_one_release(look):  # several releases are a finding of their own
+            yield Finding(row["cause"], "queues", verdict_texts.problem(row), row["advice"])
+    if "verdicts" not in look.status:
+        shards = ((queue["name"], shard) for queue in look.status["queues"] for shard in queue["shards"])
+        if names := [name for name, shard in shards if shard["missing"] or shard.get("without_vote")]:
+            problem = f"{_queues(names)} may be unusable: managers before release 0.3 do not say"
+            yield Finding("old-release", "queues", problem, "Use the shadowq command of their release.")
+
+
+def _has_one_release(look: Look) -> bool:
+    return not any(_releases(look))
+
+
+def _replicas(look: Look) -> Iterator[Finding]:
+    """One finding for all queues with the same trouble at the same node."""
+    lacking, behind, aside = [], defaultdict(list), defaultdict(list)
+    away: set[str] = set()
+    for queue in look.status["queues"]:
+        for shard in queue["shards"]:
+            if shard["missing"] and shard.get("verdict", {}).get("state") != "unavailable":
+                lacking.append(queue["name"])
+            for replica in shard["replicas"]:
+                if replica["state"] == "unreachable":
+                    away.add(replica["node"])
+                elif replica["state"] == "quarantined":
+                    aside[replica["node"]].append(queue["name"])
+                elif (replica["lag"] or 0) >= LAG_MAX:
+                    behind[replica["node"]].append(queue["name"])
+    if lacking:
+        back = f"Bring the unreachable nodes back ({first_names(sorted(away))}), or start one"
+        remedy = f"{back if away else 'Start a node with an empty store'} in a region where these queues have none."
+        verb = "lack" if len(set(lacking)) > 1 else "lacks"
+        yield Finding("replica-away", "queues", f"{_queues(lacking)} {verb} a replica", remedy)
+    for node, queues in aside.items():
+        remedy = "Its log says why. Copy its data directory before you do anything: see docs/troubleshooting.md."
+        yield Finding("quarantined", node, f"has quarantined its replica of {_queues(queues)}", remedy)
+    for node, queues in behind.items():
+        yield Finding("behind", node, f"is more than {LAG_MAX} entries behind in {_queues(queues)}", BEHIND_REMEDY)
+
+
+def _late_nodes(look: Look) -> Iterator[Finding]:
+    """A node that is far behind cannot say so: on its link, the question waits behind the entries."""
+    reporting, late = set(), defaultdict(list)
+    for queue in look.status["queues"]:
+        for shard in queue["shards"]:
+            for replica in shard["replicas"]:
+                if replica["applied_seq"] is not None:
+                    reporting.add(replica["node"])
+                elif any(other["applied_seq"] for other in shard["replicas"]):
+                    late[replica["node"]].append(queue["name"])
+    for node in look.status["nodes"]:
+        name = node["name"]
+        if name in late and name not in reporting and node.get("state") == "up":
+            problem = f"is behind in {_queues(late[name])}: it has a link, but reports no replica in time"
+            yield Finding("behind", name, problem, BEHIND_REMEDY)
+
+
+def _consumers(look: Look) -> Iterator[Finding]:
+    """What all replicas in reach agree on."""
+    waiting = []
+    for queue in look.status["queues"]:
+        for shard in queue["shards"]:
+            reports = [replica for replica in shard["replicas"] if "waited" in replica]
+            deliveries = min((replica["deliveries"] for replica in reports), default=0)
+            if deliveries >= DELIVERIES_MAX:
+                problem = f"possible poison message: it was received {deliveries} times, and never deleted"
+                remedy = f"To see which one: shadowq log {queue['name']} --since 15m. A RedrivePolicy dead-letters it."
+                yield Finding("poison", queue["name"], problem, remedy)
+            if min((replica["waited"] for replica in reports), default=0) >= WAITED_MAX:
+                waiting.append(queue["name"])
+    if waiting:
+        problem = f"{_queues(waiting)}: the oldest messages will soon be deleted, since their retention period ends"
+        remedy = "Start consumers, or raise MessageRetentionPeriod. If nobody needs the messages, purge the queue."
+        yield Finding("starving", "queues", problem, remedy)
+
+
+def _dead_letter_queues(look: Look) -> Iterator[Finding]:
+    sources = defaultdict(list)
+    for queue in look.status["queues"]:
+        if missing := queue.get("missing_dead_letter_queue"):
+            sources[missing].append(queue["name"])
+    for name, queues in sources.items():
+        problem = f"this dead-letter queue of {_queues(queues)} does not exist: failed messages cannot be dead-lettered"
+        yield Finding("dead-letter-queue", name, problem, "Create it again, or change the RedrivePolicy.")
+
+
+def _refused_clients(look: Look) -> Iterator[Finding]:
+    refused: defaultdict[str, Counter[str]] = defaultdict(Counter)
+    for checkup in look.checkups.values():
+        for row in checkup["refused"]:
+            refused[row["code"]][row["client"]] += row["requests"]
+    for code, remedy in REFUSALS.items():
+        if (count := refused[code].total()) > REFUSALS_MAX:
+            clients = [client for client, _ in refused[code].most_common()]
+            problem = f"{count} requests from {first_names(clients)} were refused in the last minute"
+            yield Finding("refused", code, problem, f"{remedy} To see them: shadowq log --errors --client {clients[0]}")
+
+
+def _full_queues(look: Look) -> Iterator[Finding]:
+    refused: Counter[str] = Counter()
+    for checkup in look.checkups.values():
+        refused.update(checkup.get("full_queues", {}))
+    for name, count in refused.most_common():
+        problem = f"this queue has reached its size limit: {count} sends were refused in the last minute"
+        remedy = f"Start consumers, or raise --size, --bytes or --max of: shadowq shards {name}"
+        yield Finding("queue-full", name, problem, remedy)
+
+
+def _queues(names: list[str]) -> str:
+    """A queue may be among the ``names`` once for each shard."""
+    names = list(dict.fromkeys(names))
+    return f"{len(names)} queues ({first_names(names)})" if len(names) > 1 else f"queue {names[0]}"
+
+
+CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
+    *(_split_etcd, _verdicts, _cut_off_managers),
+    *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
+    *(_room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
+    *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
+)

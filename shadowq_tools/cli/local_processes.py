@@ -1,0 +1,71 @@
+"""``shadowq restart|kill|freeze|resume|forget``: commands on single processes of a local cluster."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from shadowq.text.terminal import fail, notify
+from shadowq_tools.cli.arguments import add_local_command, print_result
+from shadowq_tools.cli.cluster_selection import add_manager_options, add_process_command, admin_client
+from shadowq_tools.cli.local_cluster import add_wait_option
+from shadowq_tools.local_cluster.cluster import LocalCluster
+
+
+def add_commands(commands: Any) -> None:
+    for name, run, text in (
+        ("restart", run_restart, "restart processes, or start stopped ones"),
+        ("kill", run_kill, "kill processes (SIGKILL), to simulate a failure"),
+        ("freeze", run_freeze, "suspend processes (SIGSTOP), to simulate a failure"),
+        ("resume", run_resume, "resume frozen processes (SIGCONT)"),
+    ):
+        command = add_process_command(commands, name, run, text)
+        command.add_argument("names", metavar="NAME", nargs="+", help="as status shows it, e.g. node-us-east-1")
+        if name == "restart":
+            add_wait_option(command)
+            command.add_argument(
+                "--alone",
+                action="store_true",
+                help="restore etcd from its last surviving member; the others rejoin empty when restarted",
+            )
+
+    forget = add_local_command(commands, "forget", run_forget, "remove the record of a node that will not return")
+    forget.add_argument("node", metavar="NODE", help="a stopped node that holds no replicas any more")
+    add_manager_options(forget)
+
+
+def run_restart(options: argparse.Namespace) -> int:
+    cluster = LocalCluster.attach(options.data)
+    names = [cluster.member(name).name for name in options.names]
+    if options.alone and len(names) > 1:
+        return fail("--alone takes one name: the member of etcd that has survived")
+    cluster.on_long_wait = notify
+    for name in names:
+        (cluster.restart_alone if options.alone else cluster.restart)(name, options.wait_s)
+    pids = {name: cluster.pids[name] for name in names}
+    print_result(options, {"restarted": pids}, "\n".join(f"{name} is ready, process {pids[name]}" for name in pids))
+    return 0
+
+
+def run_kill(options: argparse.Namespace) -> int:
+    LocalCluster.attach(options.data).kill(*options.names)
+    print_result(options, {"killed": options.names}, "")
+    return 0
+
+
+def run_freeze(options: argparse.Namespace) -> int:
+    LocalCluster.attach(options.data).freeze(*options.names)
+    print_result(options, {"frozen": options.names}, "")
+    return 0
+
+
+def run_resume(options: argparse.Namespace) -> int:
+    LocalCluster.attach(options.data).resume(*options.names)
+    print_result(options, {"resumed": options.names}, "")
+    return 0
+
+
+def run_forget(options: argparse.Namespace) -> int:
+    admin_client(options).forget(options.node)
+    print_result(options, {"forgotten": options.node}, f"{options.node} is forgotten")
+    return 0

@@ -1,0 +1,83 @@
+"""The manager's side of a bridge for SQS."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from distribution_manager.access.principals import INTERNAL
+from distribution_manager.admin.queues.kafka_bridge_api import BridgeApi
+from distribution_manager.admin.queues.sqs_bridge_api import Transfers
+from shadowq.protocol.bridging import Incoming, Run
+from shadowq.protocol.commands import Upgrade, encode
+from shadowq.protocol.transfers import Attribute, Deliver, Message, Poll
+from shadowq_tools.bridge.sqs.remote_queue import _message
+from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
+
+
+@pytest.fixture
+async def manager() -> AsyncIterator[MemoryManager]:
+    made = await start_memory_manager()
+    made.core.env.version = 3
+    yield made
+    await made.close()
+
+
+async def test_tasks_that_cannot_share_a_batch_keep_their_order(manager: MemoryManager) -> None:
+    queue = await manager.queues.create_queue("q.fifo", {"FifoQueue": "true"}, {})
+    await manager.submit(queue.shard(0), Upgrade(3))
+    transfers, named = Transfers(manager.queues), [Attribute("shadowq.name", "String", "step")]
+    messages = [Message(body, "", body, named if body in "ab" else [], "group") for body in "abc"]
+    for _ in range(2):
+        await transfers.send(queue, encode(Deliver("old.fifo", messages)))
+    assert [message.body for message in await transfers.receive(queue, encode(Poll(30, 0)))] == ["a", "b", "c"]
+
+
+async def test_dead_letters_do_not_expire_or_merge_at_their_target(manager: MemoryManager) -> None:
+    queue = await manager.queues.create_queue("dead", {}, {})
+    await manager.submit(queue.shard(0), Upgrade(3))
+    options = {"shadowq.expires-at": "1600000000", "shadowq.unique-key": "same"}
+    dead = {
+        "ReceiptHandle": "",
+        "Attributes": {"DeadLetterQueueSourceArn": "arn:aws:sqs:us-east-1:000000000000:jobs"},
+        "MessageAttributes": {name: {"DataType": "String", "StringValue": text} for name, text in options.items()},
+    }
+    transfers, messages = Transfers(manager.queues), [_message(dead | {"MessageId": one, "Body": one}) for one in "ab"]
+    await transfers.send(queue, encode(Deliver("dead", messages)))
+    arrived = await transfers.receive(queue, encode(Poll(30, 0)))
+    assert sorted(message.body for message in arrived) == ["a", "b"]
+    assert [one.name for one in arrived[0].attributes] == ["shadowq-expires-at", "shadowq-unique-key"]
+
+
+async def test_dead_copies_of_one_message_are_two_messages(manager: MemoryManager) -> None:
+    queue = await manager.queues.create_queue("dead.fifo", {"FifoQueue": "true"}, {})
+    transfers, copy = Transfers(manager.queues), {"MessageId": "same", "ReceiptHandle": "", "Body": "x"}
+    messages = [
+        _message(copy | {"Attributes": {"DeadLetterQueueSourceArn": name, "MessageGroupId": "g"}}) for name in "ab"
+    ]
+    await transfers.send(queue, encode(Deliver("dead.fifo", messages)))
+    assert len(await transfers.receive(queue, encode(Poll(30, 0)))) == 2
+
+
+async def test_a_task_is_refused_until_its_dependency_has_arrived(manager: MemoryManager) -> None:
+    queue = await manager.queues.create_queue("q", {"StatusRetentionSeconds": "60"}, {})
+    await manager.submit(queue.shard(0), Upgrade(3))
+    for option, verdict in (("after", "refused"), ("name", "stored"), ("after", "stored")):
+        message = Message(option, "", "x", [Attribute(f"shadowq.{option}", "String", "build")])
+        (outcome,) = await Transfers(manager.queues).send(queue, encode(Deliver("old", [message])))
+        assert outcome.verdict == verdict
+    asks = [("after", "build"), ("name", "test"), ("after", "test"), ("after", "later"), ("name", "later")]
+    records = [Incoming(n, "x", texts={f"shadowq.{option}": name}) for n, (option, name) in enumerate(asks, 1)]
+    progress = await BridgeApi(manager.admin_context())._import_run(queue, Run("kafka/t", 0, records))
+    assert (progress.position, progress.refused) == (3, 4)
+
+
+async def test_a_task_leaves_with_its_progress(manager: MemoryManager) -> None:
+    queue, transfers = await manager.queues.create_queue("q", {}, {}), Transfers(manager.queues)
+    await manager.submit(queue.shard(0), Upgrade(3))
+    await transfers.send(queue, encode(Deliver("old", [Message("1", "", "x")])))
+    (begun,) = await manager.queues.receive(queue, INTERNAL)
+    await manager.queues.change_visibility(queue, [begun.receipt], [0], INTERNAL, ["half"])
+    (message,) = await transfers.receive(queue, encode(Poll(30, 0)))
+    assert message.attributes == [Attribute("shadowq.progress", "String", "half")]

@@ -1,0 +1,68 @@
+"""The progress of a drain, and whether the drained node or region may be stopped."""
+
+from __future__ import annotations
+
+from distribution_manager.core.cluster.records import Drain, encode_record, node_drain_key, region_drain_key
+from distribution_manager.core.placement.drain_progress import DrainProgress, drain_key, drain_progress
+from tests.cluster.cluster import SHARD
+from tests.cluster.promotion_world import PromotionWorld
+
+HEALTHY = {node: {SHARD: ""} for node in "abc"}
+
+
+def progress(world: PromotionWorld, key: str, **replicas: dict[str, str]) -> DrainProgress:
+    core = world.managers["m3"].core
+    return drain_progress(core.directory, "a", key, {**HEALTHY, **replicas}, core.topology.sites())
+
+
+def test_progress_before_and_after_draining_a_region() -> None:
+    world = PromotionWorld()
+    before = progress(world, region_drain_key("a"))
+    assert (before.primaries, before.owners, before.replicas, before.marked) == (("q",), ("q",), 1, False)
+    assert not before.drained
+    world.put(region_drain_key("a"), encode_record(Drain()))
+    world.run(3_000)
+    after = progress(world, region_drain_key("a"))
+    assert (after.primaries, after.owners, after.replicas) == ((), (), 1)
+    assert after.drained
+    assert after.safe
+
+
+def test_draining_a_node_moves_its_primaries_and_their_owners() -> None:
+    world = PromotionWorld()
+    before = progress(world, node_drain_key("a"))
+    assert (before.primaries, before.owners) == (("q",), ())
+    world.put(node_drain_key("a"), encode_record(Drain()))
+    world.run(3_000)
+    assert progress(world, node_drain_key("a")).safe
+    assert world.owner != "m1"
+
+
+def test_a_region_is_not_safe_to_stop_while_another_replica_is_down_or_quarantined() -> None:
+    world = PromotionWorld()
+    world.put(region_drain_key("a"), encode_record(Drain()))
+    world.run(3_000)
+    for missing in ({}, {SHARD: "an entry failed"}):
+        found = progress(world, region_drain_key("a"), b=missing)
+        assert found.drained
+        assert found.without_quorum == ("q",)
+        assert not found.safe
+
+
+def test_a_queue_that_was_never_used_needs_no_quorum() -> None:
+    """No node has a replica of it yet. If a node does not answer, it may have one."""
+    world = PromotionWorld()
+    world.put(region_drain_key("a"), encode_record(Drain()))
+    world.run(3_000)
+    directory, key = world.managers["m3"].directory, region_drain_key("a")
+    assert drain_progress(directory, "a", key, {node: {} for node in "abc"}, []).safe
+    assert not drain_progress(directory, "a", key, {node: {} for node in "ab"}, []).safe
+
+
+def test_a_name_means_a_region_before_a_node() -> None:
+    world = PromotionWorld()
+    directory = world.managers["m1"].directory
+    assert drain_key(directory, "a") == region_drain_key("a"), "a region before a node of the same name"
+    assert drain_key(directory, "nowhere") is None
+    world.put(node_drain_key("gone"), encode_record(Drain()))
+    assert drain_key(directory, "gone") == node_drain_key("gone"), "so that the drain can be undone"

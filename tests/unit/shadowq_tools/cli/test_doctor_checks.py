@@ -1,0 +1,287 @@
+"""What ``shadowq doctor`` makes of the managers' reports. tests/drills plants troubles in real clusters."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import Any
+
+import pytest
+
+from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol.commands import OUTSIDE
+from shadowq.text.terminal import FAILED
+from shadowq_tools import cli
+from shadowq_tools.cli import doctor
+from shadowq_tools.cli.doctor_checks import diagnose, limits
+from shadowq_tools.cli.findings import Look
+
+REGIONS = ("a", "b", "c")
+NOW_S = 1_800_000_000.0
+VITALS: dict[str, Any] = {"certificates": {}, "files_refused": 0, "writes": 0, "fast_writes": 0}
+
+
+def checkup(region: str) -> dict[str, Any]:
+    others = [other for other in REGIONS if other != region]
+    return {
+        "manager": f"m-{region}",
+        "region": region,
+        "version": "1",
+        "clock_off_ms": 0,
+        "etcd": {"e1": True, "e2": True, "e3": True},
+        "etcd_full": False,
+        "refused": [],
+        "managers": [
+            {"name": f"m-{other}", "address": f"{other}:9424", "linked": True, "breaks": 0} for other in others
+        ],
+        "nodes": [
+            {"name": f"n-{other}", "region": other, "linked": True, "breaks": 0, "clock_off_ms": 0} | VITALS
+            for other in REGIONS
+        ],
+        **VITALS,
+    }
+
+
+def healthy() -> Look:
+    replicas = [{"node": f"n-{region}", "state": "up", "lag": 7, "applied_seq": 5} for region in REGIONS]
+    status = {
+        "managers": [{"name": f"m-{region}", "version": "1"} for region in REGIONS],
+        "nodes": [{"name": f"n-{region}", "version": "1", "short_of": ""} for region in REGIONS],
+        "unreadable": [],
+        "set_back": [],
+        "unlisted": 0,
+        "verdicts": [],
+        "queues": [{"name": "orders", "shards": [{"missing": 0, "replicas": replicas}]}],
+    }
+    return deepcopy(Look(NOW_S, {f"m-{region}": checkup(region) for region in REGIONS}, {}, status))
+
+
+@pytest.fixture
+def look() -> Look:
+    return healthy()
+
+
+def found(before: Look, now: Look | None = None) -> list[tuple[str, str]]:
+    return [(finding.kind, finding.where) for finding in diagnose(before, now or before)]
+
+
+def test_nothing_is_wrong(look: Look) -> None:
+    assert found(look) == []
+
+
+def test_a_replica_that_stays_behind(look: Look) -> None:
+    look.status["queues"][0]["shards"][0]["replicas"][1]["lag"] = 5_000
+    assert found(look) == [("behind", "n-b")]
+    assert found(look, healthy()) == found(healthy(), look) == [], "what passes by itself is no finding"
+
+
+def test_a_linked_node_that_reports_no_replica(look: Look) -> None:
+    replicas = look.status["queues"][0]["shards"][0]["replicas"]
+    look.status["nodes"][1]["state"] = "up"
+    replicas[1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    assert found(look) == [("behind", "n-b")]
+    replicas[0]["applied_seq"] = replicas[2]["applied_seq"] = 0
+    assert found(look) == [], "a new queue has nothing that it could lack"
+
+
+def test_a_node_that_etcd_does_not_list_is_named(look: Look) -> None:
+    """After a restore of etcd, only its replicas tell of it."""
+    shard = look.status["queues"][0]["shards"][0]
+    shard["missing"] = 1
+    shard["replicas"][1] |= {"state": "unreachable", "lag": None, "applied_seq": None}
+    (lacking,) = diagnose(look, look)
+    assert "unreachable nodes back (n-b)" in lacking.remedy
+
+
+def test_nodes_that_a_recovery_has_given_up_are_not_asked_back(look: Look) -> None:
+    shard = look.status["queues"][0]["shards"][0]
+    shard |= {"missing": 2, "replicas": shard["replicas"][:1]}
+    (lacking,) = diagnose(look, look)
+    assert lacking.remedy == "Start a node with an empty store in a region where these queues have none."
+
+
+def test_a_node_that_returns_after_a_recovery_is_to_be_exported(look: Look) -> None:
+    for report in look.checkups.values():
+        report["nodes"][1]["linked"] = False
+    look.status["nodes"][1]["given_up"] = True
+    (returned,) = diagnose(look, look)
+    assert "shadowq recover --export n-b" in returned.remedy
+
+
+def test_a_verdict_counts_at_once_and_rules_out_advice_that_cannot_work(look: Look) -> None:
+    for report in look.checkups.values():
+        report["nodes"][1]["linked"] = False
+    assert "shadowq evacuate n-b" in diagnose(look, look)[0].remedy
+    verdict = {"state": "unavailable", "cause": "no-votes", "reason": "no quorum", "advice": "Recover."}
+    look.status["verdicts"] = [verdict | {"count": 7, "queues": ["orders"]}]
+    stopped, node = diagnose(look, look)
+    assert stopped == ("no-votes", "queues", "7 queues (orders and 6 more) cannot be used: no quorum", "Recover.")
+    assert "evacuate" not in node.remedy
+    assert diagnose(healthy(), look) == [stopped]
+
+
+def test_an_older_manager_gives_no_verdicts(look: Look) -> None:
+    del look.status["verdicts"]
+    look.status["queues"][0]["shards"][0]["without_vote"] = ["n-a", "n-b"]
+    assert found(look) == [("old-release", "queues")]
+
+
+@pytest.mark.parametrize(("outages", "thorough", "compared"), [("nn", 0, 1), ("y", 0, 0), ("ny", 0, 0), ("yy", 1, 1)])
+def test_an_outage_leaves_no_time_for_a_second_look(
+    monkeypatch: pytest.MonkeyPatch, outages: str, thorough: bool, compared: bool
+) -> None:
+    looks = [healthy() for _ in outages]
+    for one, outage in zip(looks, outages, strict=True):
+        one.checkups["m-a"]["etcd"]["e2"] = outage == "n"
+    monkeypatch.setattr(doctor, "look", lambda *_: looks.pop(0))
+    monkeypatch.setattr(doctor, "BETWEEN_LOOKS_S", 0)
+    before, _ = doctor.look_twice(AdminClient([]), thorough=thorough)
+    assert (before is not None, looks) == (compared, [])
+
+
+def test_a_replica_that_was_set_aside(look: Look) -> None:
+    look.status["queues"][0]["shards"][0]["replicas"][2]["state"] = "quarantined"
+    assert found(look) == [("quarantined", "n-c")]
+
+
+def test_a_member_of_etcd_that_is_away(look: Look) -> None:
+    for report in look.checkups.values():
+        report["etcd"]["e2"] = False
+    assert found(look) == [("etcd-member", "e2")]
+
+
+def test_what_waits_for_a_decision(look: Look) -> None:
+    del look.status["verdicts"]
+    look.status.update(unreadable=[{"key": "/shadowq/meta/1", "reason": "?"}], set_back=["orders"], unlisted=2)
+    assert found(look) == [("etcd-key", "/shadowq/meta/1"), ("set-back", "queues"), ("unlisted", "queues")]
+
+
+def test_a_disk_is_slow_only_if_it_was_written_to(look: Look) -> None:
+    def later(writes: int, fast: int) -> Look:
+        now = healthy()
+        for report in now.checkups.values():
+            report["nodes"][0].update(writes=writes, fast_writes=fast)
+        return now
+
+    assert found(look, later(1, 0)) == []
+    assert found(look, later(10, 2)) == []
+    assert found(look, later(10, 1)) == [("slow-disk", "n-a")]
+
+
+def test_consumers_that_fail_or_are_missing(look: Look) -> None:
+    """A single replica may be behind, or know the time wrongly."""
+    replicas = look.status["queues"][0]["shards"][0]["replicas"]
+    for replica in replicas[:2]:
+        replica.update(deliveries=12, waited=0.8)
+    assert found(look) == [("poison", "orders"), ("starving", "queues")]
+    replicas[2].update(deliveries=0, waited=0.0)
+    assert found(look) == []
+
+
+def test_an_outbox_is_named_if_it_stands_still_or_piles_up() -> None:
+    def outbox(first: int, messages: int = 5, target: str = "audit") -> Look:
+        look = healthy()
+        behind, newest, _ = look.status["queues"][0]["shards"][0]["replicas"]
+        behind.update(outbox={"first": 1, "messages": 5, "targets": ["audit"]})
+        newest.update(outbox={"first": first, "messages": messages, "targets": [target]}, applied_seq=9)
+        return look
+
+    assert found(outbox(7), outbox(8)) == found(healthy(), outbox(7)) == []
+    assert found(outbox(7), outbox(7, 9)) == found(outbox(7, 19_000), outbox(8, 19_000)) == [("outbox", "orders")]
+    assert found(outbox(7, target=OUTSIDE)) == [("bridge", "orders")]
+    (finding,) = diagnose(outbox(7), outbox(7))
+    assert "Create a missing one again" in finding.remedy, "shadowq why only says that there is no such queue"
+
+
+def test_a_manager_without_links_to_others(look: Look) -> None:
+    """A link that is down in one direction counts, too. A node that nobody reaches is no matter of links."""
+    look.checkups["m-a"]["managers"][0]["linked"] = False
+    assert found(look) == [("link", "a - b")]
+    for report in look.checkups.values():
+        report["nodes"][2]["linked"] = False
+    assert found(look) == [("node", "n-c"), ("link", "a - b")]
+
+
+def test_managers_that_cannot_be_reached_are_asked_through_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    """m-b answers only m-a, m-c nobody. Nothing is known of x."""
+
+    def get(client: AdminClient, path: str, query: dict[str, str] | None = None, **_: float) -> Any:
+        name = (query or {}).get("manager", "m-a")
+        if path == "/admin/status":
+            return healthy().status
+        if "http://a:9424" not in client._urls or name == "m-c":
+            raise ClusterError("no answer")
+        return checkup(name[-1])
+
+    monkeypatch.setattr(AdminClient, "get", get)
+    look = doctor.look(AdminClient([f"http://{host}:9424" for host in ("x", "a", "b", "c")]))
+    assert (sorted(look.checkups), look.silent) == (["m-a", "m-b"], {"x:9424": "no answer", "m-c": "no answer"})
+
+
+def test_a_manager_of_the_former_release_gives_no_report(look: Look) -> None:
+    """During an upgrade from release 0.1. Nobody has to start it."""
+    del look.checkups["m-c"]
+    look.status["managers"][2]["version"] = "0"
+    look.silent["m-c"] = "it does not know this command"
+    (silent, _) = diagnose(look, look)
+    assert (silent.where, silent.problem) == ("m-c", "this manager runs release 0, and gives no report")
+
+
+def test_without_any_manager_there_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(["doctor", "--manager", "127.0.0.1:1"]) == FAILED
+    printed = capsys.readouterr()
+    assert (printed.out, printed.err.count("\n")) == ("", 1)
+    assert "no manager answers" in printed.err
+
+
+def test_a_process_is_unsteady_only_if_most_managers_lose_it(look: Look) -> None:
+    look.checkups["m-a"]["nodes"][2]["breaks"] = 9
+    look.checkups["m-b"]["nodes"][2]["breaks"] = 2
+    assert found(look) == []
+    look.checkups["m-b"]["nodes"][2]["breaks"] = 9
+    assert found(look) == [("unsteady", "n-c")]
+
+
+def test_a_full_etcd_is_named_instead_of_its_effect(look: Look) -> None:
+    look.checkups["m-a"].update(etcd_full=True, usage_problem="database space exceeded")
+    assert found(look) == [("etcd-full", "etcd")]
+
+
+def test_a_queue_that_refuses_sends_for_its_size(look: Look) -> None:
+    look.checkups["m-a"]["full_queues"] = {"orders": 2, "other": 1}
+    look.checkups["m-b"]["full_queues"] = {"orders": 3}
+    assert found(look) == [("queue-full", "orders"), ("queue-full", "other")]
+    (limit,) = limits(look)
+    assert "5 sends were refused" in limit.problem
+
+
+def test_a_queue_with_several_shards_counts_once(look: Look) -> None:
+    shards = look.status["queues"][0]["shards"]
+    shards[0]["missing"] = 1
+    shards *= 3
+    assert [finding.problem for finding in diagnose(look, look)] == ["queue orders lacks a replica"]
+
+
+def test_refusals_of_all_managers_count_together(look: Look) -> None:
+    counts = {"RequestThrottled": 4, "InvalidClientTokenId": 4, "AccessDenied": 1, "MissingAuthenticationToken": 99}
+    for report in look.checkups.values():
+        report["refused"] = [{"client": "10.0.0.1", "code": code, "requests": count} for code, count in counts.items()]
+    assert found(look) == [("refused", "InvalidClientTokenId"), ("refused", "RequestThrottled")]
+    assert [limit.where for limit in limits(look)] == ["RequestThrottled"]
+
+
+def test_two_etcds_are_not_blamed_on_the_network(look: Look) -> None:
+    look.checkups["m-a"] |= {"foreign_managers": ["m-c"], "foreign_etcd": ["e3"]}
+    look.checkups["m-c"] |= {"foreign_managers": ["m-a", "m-b"], "not_serving": "fenced", "managers": []}
+    for node in look.checkups["m-c"]["nodes"]:
+        node["linked"] = False
+    assert found(look) == [("etcd-split", "etcd"), ("etcd-endpoints", "m-a"), ("cut-off", "m-c")]
+
+
+def test_a_split_that_no_manager_has_proven(look: Look) -> None:
+    for name in "m-a", "m-b":
+        del look.checkups[name]["managers"][-1]
+    assert found(look) == [("unregistered", "m-c")]
+    del look.checkups["m-c"]
+    assert found(look) == []
+    look.checkups["m-a"]["unregistered_managers"] = ["m-c"]
+    assert found(look) == [("unregistered", "m-c")]
