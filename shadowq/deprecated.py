@@ -44,6 +44,8 @@ MODULES: Final = {
     "shadowq_tools.local_cluster.relay": "shadowq_tools.local_cluster.latency_relay",
     # of release 0.3
     **{f"shadowq.{name}": f"shadowq.{room}.{name}" for room, names in _ROOMS.items() for name in names},
+    "shadowq.protocol.frames": "shadowq.net.frame_writer",
+    "shadowq_dev.clock": "shadowq_dev.clusters",
     "shadowq_dev.home": "shadowq_dev.account_region",
     "shadowq.client.suspects": "shadowq.client.poison_tasks",
     "shadowq.contrib.inbox": "shadowq.contrib.multi_queue_poll",
