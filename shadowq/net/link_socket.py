@@ -180,13 +180,16 @@ def take_frame(data: bytearray) -> tuple[int, bytes] | None:
 
 async def accept_link(
     request: web.Request, serve: Callable[[LinkSocket, bytes], Awaitable[None]], *, ping_after_s: float
-) -> web.WebSocketResponse:
+) -> web.StreamResponse:
     """Accepts a link, and serves it until it closes. ``serve`` gets the socket and its first frame.
 
     If ``serve`` raises ProtocolError, the peer gets the reason in the close frame.
     """
     handshake = web.WebSocketResponse(compress=False, timeout=CLOSE_TIMEOUT_S)
-    await handshake.prepare(request)
+    try:
+        await handshake.prepare(request)
+    except ConnectionError:  # the peer gave up while this process stalled
+        return web.Response()  # aiohttp cannot end a half-prepared WebSocket
     try:
         socket = LinkSocket(request.transport, dialled=False, ping_after_s=ping_after_s)
     except ConnectionError:

@@ -44,6 +44,22 @@ async def test_a_silent_peer_is_pinged_and_dropped(peer: aiohttp.ClientWebSocket
     assert [message.type async for message in peer] == [aiohttp.WSMsgType.PING]
 
 
+async def test_a_peer_that_is_gone_before_the_handshake_is_no_error(caplog: pytest.LogCaptureFixture) -> None:
+    async def accept_late(request: web.Request) -> web.StreamResponse:
+        request.transport.close()
+        return await accept_link(request, lambda *_: pytest.fail("served"), ping_after_s=60)
+
+    app = web.Application()
+    app.router.add_get("/", accept_late)
+    runner = BoundedRunner(app, lambda _: True)
+    url = f"ws://127.0.0.1:{await runner.start('127.0.0.1', 0, None)}/"
+    async with aiohttp.ClientSession() as session:
+        with pytest.raises(aiohttp.ClientConnectionError):
+            await session.ws_connect(url)
+    await runner.stop()
+    assert not caplog.records
+
+
 @pytest.mark.parametrize("head", [b"\x82\x7e\x01\x00", b"\x82\xff" + (256).to_bytes(8) + bytes(4)])
 def test_a_frame_that_arrives_byte_by_byte(head: bytes) -> None:
     content, data, found = bytes(range(256)), bytearray(), []
