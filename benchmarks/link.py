@@ -79,7 +79,7 @@ class Bench:
                 self.fenced.set()
 
     def send(self, message: ToNode) -> None:
-        self.links.send("n1", message)
+        self.links.send("n1", [message])
 
     def append(self, shard: str) -> None:
         seq = self.seqs[shard] = self.seqs[shard] + 1
@@ -194,7 +194,7 @@ async def main(seconds: float, directory: str | None) -> dict[str, object]:
         node = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)  # noqa: ASYNC220
         try:
             assert node.stderr is not None
-            line = await asyncio.to_thread(node.stderr.readline)
+            line = await asyncio.to_thread(next, (line for line in node.stderr if "listening on" in line), "")
             port = int(json.loads(line)["msg"].split("port ")[1].split(",")[0])
             results = await Bench(seconds).run(port)
             with open(f"/proc/{node.pid}/stat") as file:  # noqa: ASYNC230
