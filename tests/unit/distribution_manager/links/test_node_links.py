@@ -56,8 +56,9 @@ async def test_messages_that_are_sent_together_share_a_frame(
 
 
 async def test_many_large_messages_are_split_into_frames(
-    make_links: Callable[..., NodeLinks], node: FakeNode, journal: Journal
+    make_links: Callable[..., NodeLinks], node: FakeNode, journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("distribution_manager.links.dialling.PING_AFTER_S", 300)  # a ping waits behind 100 MB
     links = make_links(waiting_bytes_max=200 << 20)
     links.set_targets({"n1": node.address})
     await until(lambda: links.is_up("n1"))
