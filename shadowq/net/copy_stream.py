@@ -15,6 +15,7 @@ from zlib import crc32
 
 import msgspec
 
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.commands import ShardKey, Value
 from shadowq.protocol.copies import LogEntry, Row
 from shadowq.protocol.errors import ShadowQError
@@ -108,7 +109,7 @@ def _unpack(decode: Callable[[bytes], T], part: tuple[int, bytes]) -> T:
         raise BrokenStreamError(f"a part of {len(payload)} bytes does not match its checksum")
     try:
         return decode(payload)
-    except msgspec.MsgspecError as error:
+    except DECODING_ERRORS as error:
         raise BrokenStreamError(f"not a part of a stream: {error}") from error
 
 

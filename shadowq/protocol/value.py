@@ -7,6 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
+from shadowq.protocol.answers import DECODING_ERRORS
 from shadowq.protocol.errors import ProtocolError
 
 T = TypeVar("T")
@@ -23,7 +24,7 @@ def peer_decoder(kind: type[T], what: str) -> Callable[[bytes], T]:
     def checked(data: bytes) -> T:
         try:
             return decode(data)
-        except msgspec.MsgspecError as error:
+        except DECODING_ERRORS as error:
             raise ProtocolError(f"not {what}: {error}") from error
 
     return checked

@@ -72,7 +72,7 @@ CLIENT_RETRIES = 3
 """Retries of sends and receives are recognised (Attempted, Recall, Bars)."""
 CLAIMS = 3
 """Successors claim shards before etcd knows (Pulse, Claim, ReplicaSet.settled). Managers tell each other which nodes
-they reach (ManagerPong.nodes)."""
+they reach (ManagerPong.view)."""
 RECOVERIES = 3
 """Recoveries from a minority (recovery.py). A recovered shard's outbox gets a new id. A recovery raises an older
 cluster to this version, and no further."""
