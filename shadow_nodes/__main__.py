@@ -14,7 +14,7 @@ from typing import NoReturn, TypeVar
 import uvloop
 
 from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
-from shadow_nodes.capacity.memory_meter import watch_loading
+from shadow_nodes.capacity.memory_pressure import watch_loading
 from shadow_nodes.config import NodeSettings, parse_arguments, with_its_source
 from shadow_nodes.copied_data_detector import RunningMark, refuse_live_copy
 from shadow_nodes.node_name import settle_name

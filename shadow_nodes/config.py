@@ -29,7 +29,7 @@ COPY_BYTES_PER_SECOND_DEFAULT: Final = 32 * MIB
 COPY_BYTES_PER_SECOND_MIN: Final = 1 * MIB
 """At a lower rate, the largest part of a copy would take so long that the source gives up: see catch_up_routes.py."""
 MEMORY_MAX_MIN: Final = 256 * MIB
-"""A node takes some 70 MiB itself, and keeps a reserve that can hold a large frame: see memory_meter.py."""
+"""A node takes some 70 MiB itself, and keeps a reserve that can hold a large frame: see memory_pressure.py."""
 STORE_BYTES_MAX_MIN: Final = 64 * MIB
 """Room for the log between two checkpoints, and for the checkpoint."""
 MOVES: Final = ("to-postgresql", "to-embedded")

@@ -29,7 +29,7 @@ from shadow_nodes.capacity.disk_and_cpu_meter import (
     space_of_directory,
 )
 from shadow_nodes.capacity.memory_limits import MemoryLimits
-from shadow_nodes.capacity.memory_meter import SCARCE_INTERVAL_SECONDS, MemoryMeter
+from shadow_nodes.capacity.memory_pressure import SCARCE_INTERVAL_SECONDS, MemoryMeter
 from shadow_nodes.config import NodeSettings
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.pending_output import LinkId

@@ -1,5 +1,5 @@
 """Measures the resources that a node reports: its processor time, its memory, and the disk with its data.
-Whether there is memory for more messages is decided in memory_meter.py.
+Whether there is memory for more messages is decided in memory_pressure.py.
 
 A disk is nearly full while less than DISK_LOW_BYTES is free, or less than DISK_LOW_FRACTION of a small disk. It has
 room again once 1.5 times as much is free, so that the report does not flap (hysteresis).

@@ -517,7 +517,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a node that was short of memory never has room again",
-        "shadow_nodes/capacity/memory_meter.py",
+        "shadow_nodes/capacity/memory_pressure.py",
         "        self._has_room = free_bytes >= reserve_bytes * (1 if self._has_room else ROOM_FACTOR)\n",
         "        self._has_room = self._has_room and free_bytes >= reserve_bytes\n",
         "memory",

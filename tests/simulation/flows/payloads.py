@@ -26,7 +26,7 @@ SCALED_BYTES_MIN = 256 * KIB
 """Smaller constants are not about payloads."""
 SCALED_MODULES = (
     "shadow_nodes.core.",
-    "shadow_nodes.capacity.memory_meter",
+    "shadow_nodes.capacity.memory_pressure",
     "distribution_manager.core.",
     "shadowq.protocol.",
 )

@@ -6,7 +6,7 @@ import pytest
 
 from shadow_nodes.capacity import allocators
 from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
-from shadow_nodes.capacity.memory_meter import RESERVE_BYTES_MAX, MemoryMeter
+from shadow_nodes.capacity.memory_pressure import RESERVE_BYTES_MAX, MemoryMeter
 from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.limits import MIB
 
