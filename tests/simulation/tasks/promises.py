@@ -76,7 +76,8 @@ def check_attempts(ledger: Ledger, message: Message, received: Received) -> None
 
 def check_standard_order(ledger: Ledger, message: Message) -> None:
     """Fairness comes first, then priority and age."""
-    noisy, in_flight = _is_noisy(ledger, message.group), len(ledger.in_flight(message.group))
+    noisy = _is_noisy(ledger, message.group)
+    in_flight = sum(not ledger.possible_ends(one) for one in ledger.in_flight(message.group))
     for other in ledger.available():
         quiet = not (ledger.settings.rules.fair and other.group in ledger.group_busy_ms)
         if noisy and quiet:
