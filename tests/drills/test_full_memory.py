@@ -31,14 +31,15 @@ GROUP_ID = "g" * 4 * KIB
 SMALL = """
 import sys
 import shadow_nodes.__main__ as program
-from shadow_nodes import config, memory_meter
+from shadow_nodes import config
+from shadow_nodes.capacity import memory_pressure
 
 config.MEMORY_MAX_MIN = 0
 """
 RUN = "sys.exit(program.main(sys.argv[1:]))"
 WITHOUT_MEMORY_TO_START = """
-memory_meter.LOADING_RESERVE_FRACTION = 2.5
-memory_meter.LOADING_CHECK_SECONDS = 0.001
+memory_pressure.LOADING_RESERVE_FRACTION = 2.5
+memory_pressure.LOADING_CHECK_SECONDS = 0.001
 """
 WITHOUT_TIMERS = """
 from shadow_nodes import server

@@ -62,10 +62,11 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(1200)]
 AT_ITS_WORST = """
 import sys
 import shadow_nodes.__main__ as program
-from shadow_nodes import running_mark
-from shadow_nodes.storage import log_store, sqlite
+from shadow_nodes import copied_data_detector
+from shadow_nodes.storage import log_store
+from shadow_nodes.storage.database import sqlite
 
-running_mark.WITNESS_INTERVAL_S = None
+copied_data_detector.WITNESS_INTERVAL_S = None
 log_store.UNFOLDED_BYTES_MAX, sqlite.CHECKPOINT_FRAMES = 1, 50  # as if the database were large
 sys.exit(program.main(sys.argv[1:]))
 """

@@ -56,7 +56,8 @@ sys.exit(program.main(sys.argv[1:]))
 OF_ANOTHER_FORMAT = """
 import sys
 import shadow_nodes.__main__ as program
-from shadow_nodes.storage import opening, sqlite
+from shadow_nodes.storage import opening
+from shadow_nodes.storage.database import sqlite
 
 opening.SEPARATE_LOG_VERSION = sqlite.SEPARATE_LOG_VERSION = 99
 sys.exit(program.main(sys.argv[1:]))
