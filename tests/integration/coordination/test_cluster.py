@@ -34,8 +34,8 @@ async def test_the_leader_is_killed_and_restarted(bench: Bench) -> None:
     leader = next(member for member in members if is_leader(member))
     others = [member for member in members if member is not leader]
     coordination = await bench.connect(*(member.endpoint for member in [leader, *others]))
-    follower = await bench.follow(coordination)
     await bench.put(coordination, "before")
+    follower = await bench.follow(coordination)
     leader.kill()
     started_s = time.monotonic()
     await bench.put(coordination, "during")
@@ -54,8 +54,8 @@ async def test_the_member_in_use_freezes(bench: Bench) -> None:
     used = next(member for member in members if not is_leader(member))
     others = [member for member in members if member is not used]
     coordination = await bench.connect(*(member.endpoint for member in [used, *others]))
-    follower = await bench.follow(coordination)
     await bench.put(coordination, "before")
+    follower = await bench.follow(coordination)
     used.freeze()
     started_s = time.monotonic()
     await bench.put(coordination, "during")
@@ -104,8 +104,8 @@ async def test_transactions_that_wait_for_a_majority_send_nothing(bench: Bench) 
 async def test_without_a_majority_transactions_fail_and_watches_wait(bench: Bench) -> None:
     members = await bench.three_members()
     coordination = await bench.connect(*(member.endpoint for member in members))
-    follower = await bench.follow(coordination)
     await bench.put(coordination, "before")
+    follower = await bench.follow(coordination)
     for member in members[1:]:
         member.kill()
     await bench.until(lambda: not coordination.healthy)

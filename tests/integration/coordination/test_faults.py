@@ -103,8 +103,8 @@ async def test_calls_to_a_frozen_etcd_time_out_and_work_again_afterwards(bench: 
     etcd = bench.etcd()
     await etcd.start()
     coordination = await bench.connect(etcd.endpoint)
+    await coordination.transact(put("a"))  # first: a watch cannot resume after an empty snapshot
     follower = await bench.follow(coordination)
-    await coordination.transact(put("a"))
     etcd.freeze()
     started_s = time.monotonic()
     with pytest.raises(OutcomeUnknownError):

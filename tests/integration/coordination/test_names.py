@@ -53,8 +53,8 @@ async def test_etcd_moves_to_another_port_in_dns(bench: Bench) -> None:
     dns.srv(SERVICE, 1, etcd.client_port, "etcd.example.org", ttl=0)
     dns.a("etcd.example.org", "127.0.0.1", ttl=0)
     coordination = await bench.connect(SERVICE, nameservers=(dns.address,))
-    follower = await bench.follow(coordination)
     await bench.put(coordination, "before")
+    follower = await bench.follow(coordination)
 
     proxy = await bench.proxy(etcd)
     used = proxy.accepted
