@@ -40,6 +40,7 @@ from shadowq.protocol.node_messages import Hello, Inspected, ToManager, Welcome
 from shadowq.protocol.versions import NEWEST, OLDEST
 from shadowq.runtime.background_tasks import BackgroundTasks
 from shadowq.runtime.clock import Clock
+from shadowq.runtime.cpu_meter import CpuMeter
 
 TURN_CALLS_MAX = ENTRY_FULL_OPERATIONS
 TURN_MS_MAX = 10
@@ -155,8 +156,10 @@ class ManagerDriver:
             self.on_fatal()
 
     async def _tick(self) -> None:
+        cpu = CpuMeter()
         while True:
             self.enter()
+            self.core.env.cpu = cpu.share()
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)

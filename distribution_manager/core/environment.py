@@ -7,7 +7,7 @@ Invariant: nothing here knows a shard's owner or decides anything.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from math import inf
 
@@ -29,6 +29,7 @@ from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.node_messages import Token, ToNode
+from shadowq.protocol.saturation import Saturation
 
 ConnectionId = int
 UNIX_TIME_KEPT_MS = 1_000
@@ -78,6 +79,12 @@ class Environment:
         """The owned shards whose queues are being deleted."""
         self.away_windows_bytes = 0
         """What all owners keep of their logs for unreachable replicas: see shard/replication_and_commit.py."""
+        self.cpu = 0.0
+        """The share of about the last second in which the event loop has run, or has waited for a processor."""
+        self.saturations: tuple[Saturation, ...] = ()
+        """What this manager's clients have been waiting for since at least a second, the longest wait first."""
+        self.refusals = Counter[str]()
+        """The calls that were refused for overload, by resource."""
         self.transactions_under_way = 0
         self.leaving_until_ms = 0
         """Until then, this process is about to stop: it acknowledges no send before its commit."""

@@ -13,6 +13,7 @@ import msgspec
 from distribution_manager.core.cluster.records import ManagerProcess
 from shadowq.protocol.commands import Command, Result, ShardKey, Summary, Value
 from shadowq.protocol.node_messages import Faults
+from shadowq.protocol.saturation import Saturation
 from shadowq.protocol.value import peer_decoder
 
 
@@ -62,6 +63,9 @@ class View(Value, frozen=True):
     nodes: dict[str, NodeView]
     has_etcd: bool
     stalled: tuple[ShardKey, ...]
+    cpu: float | None = None
+    """See Environment. None before release 0.4."""
+    saturations: tuple[Saturation, ...] = ()
 
 
 class ManagerPong(Value, frozen=True, tag=3):

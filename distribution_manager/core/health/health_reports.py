@@ -50,7 +50,7 @@ class HealthReports:
 
     def own(self) -> View:
         nodes = {node: _node_view(link) for node, link in self._env.links.nodes.items()}
-        return View(nodes, not self._env.directory.age_ms, tuple(self._stalled))
+        return View(nodes, not self._env.directory.age_ms, tuple(self._stalled), self._env.cpu, self._env.saturations)
 
     def of_others(self) -> dict[ManagerProcess, View | None]:
         """Of the managers that are heard. None: it does not say, as before release 0.3."""
