@@ -120,7 +120,7 @@ class NodeDriver:
         self._reader = ThreadPoolExecutor(1, "reader")
         self._turn_scheduled = False
         self._write_in_progress: asyncio.Future[Any] | None = None
-        self._write_began_s = 0.0
+        self._write_began_s = self._ended_writes_seconds = 0.0
         self._write_is_long = False
         """The time of such a write says nothing about the disk."""
         self._idle_from_s = self._next_reclaim_s = 0.0
@@ -263,6 +263,7 @@ class NodeDriver:
         If it failed, the next tick tries again.
         """
         step_seconds, self._write_in_progress = self.writing_seconds, None
+        self._ended_writes_seconds += step_seconds
         error = done.exception()
         if error is not None and not isinstance(error, NoRoomError):
             self.fail(error)
@@ -292,6 +293,7 @@ class NodeDriver:
             self._turn()
 
     def _written(self, batch: NodeBatch, seconds: float, *, inline: bool) -> None:
+        self._ended_writes_seconds += seconds
         if not self._write_is_long and not self.snapshots_copying:
             self.write_scheduler.observe(seconds)
         if self.core.out_of_room:
@@ -354,6 +356,11 @@ class NodeDriver:
     def writing_seconds(self) -> float:
         """How long the present write has taken so far; 0.0 if there is none."""
         return 0.0 if self._write_in_progress is None else time.monotonic() - self._write_began_s
+
+    @property
+    def all_writes_seconds(self) -> float:
+        """How long all writes have taken, with the present one."""
+        return self._ended_writes_seconds + self.writing_seconds
 
     @property
     def links(self) -> int:

@@ -123,7 +123,7 @@ class NodeServer:
         """What ``stop`` ends before the listeners and the store, last first."""
         self._listener: BoundedRunner | None = None
         self._link_ids = itertools.count(1)
-        self._meter = LoadMeter(self._disk_space)
+        self._meter = LoadMeter(self._disk_space, lambda: self.driver.all_writes_seconds)
         self._rows_saved_s = 0.0
         self._may_change_format = False
         self._unmeasured_bytes = 0

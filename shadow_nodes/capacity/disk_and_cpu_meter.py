@@ -49,11 +49,13 @@ def space_of_database(size_bytes: int, bytes_max: int | None) -> DiskSpace:
 
 class LoadMeter:
     """``Load.cpu`` is the share of one core since the last measurement, 1 at most, since the event loop uses one
-    core.
+    core. ``write_seconds`` returns how long all writes have taken so far.
     """
 
-    def __init__(self, disk_space: Callable[[], DiskSpace]) -> None:
+    def __init__(self, disk_space: Callable[[], DiskSpace], write_seconds: Callable[[], float] = float) -> None:
         self._disk_space = disk_space
+        self._write_seconds = write_seconds
+        self._written_s = self._disk_busy = 0.0
         self._wall = time.monotonic()
         self._cpu = time.process_time()
         self._disk_has_room = True
@@ -61,13 +63,16 @@ class LoadMeter:
     def measure(self, shards: int, reusable_bytes: int) -> Load:
         """``reusable_bytes``: how much the store can write without using free space of the disk. Raises OSError."""
         wall, cpu = time.monotonic(), time.process_time()
-        share = (cpu - self._cpu) / max(wall - self._wall, 1e-6)
-        self._wall, self._cpu = wall, cpu
+        passed_s, written_s = max(wall - self._wall, 1e-6), self._write_seconds()
+        share = min((cpu - self._cpu) / passed_s, 1.0)
+        busy_s = min(max(written_s - self._written_s, 0.0), passed_s)
+        self._disk_busy += (busy_s - self._disk_busy * passed_s) / max(passed_s, LOAD_INTERVAL_SECONDS)
+        self._wall, self._cpu, self._written_s = wall, cpu, written_s
         disk = self._disk_space()
         self._disk_has_room = disk_has_room(disk.free + reusable_bytes, disk.total, self._disk_has_room)
         short_of = "" if self._disk_has_room else "disk"
         free = disk.free / disk.total
-        return Load(min(share, 1.0), resident_bytes(), disk.free, free, shards, self._disk_has_room, short_of)
+        return Load(share, resident_bytes(), disk.free, free, shards, self._disk_has_room, short_of, self._disk_busy)
 
 
 def disk_has_room(free_bytes: int, total_bytes: int, had_room: bool) -> bool:

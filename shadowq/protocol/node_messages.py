@@ -304,6 +304,9 @@ class Load(Value, frozen=True):
     after free space has clearly recovered (hysteresis)."""
     short_of: str = ""
     """While ``has_room`` is False: "disk", "memory" or "disk and memory". "" if the node does not report it."""
+    disk_busy: float = 0.0
+    """The share of about the last second that the node spent in writes. As with iostat's %util, 1 need not be the
+    limit: larger batches may still carry more."""
 
     @property
     def disk_has_room(self) -> bool:
