@@ -14,7 +14,7 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Callable
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
 
 import msgspec
@@ -26,17 +26,20 @@ from distribution_manager.core.environment import Work
 from distribution_manager.core.events import Event
 from distribution_manager.core.limits import ENTRY_FULL_OPERATIONS
 from distribution_manager.core.manager import CoreConfig, ManagerCore
+from distribution_manager.core.overload.cpu_scheduler import Ticket
+from distribution_manager.core.overload.fair_queue import FlowId
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.event_log import log_event
 from distribution_manager.later import Later
 from distribution_manager.links.interface import LinkEvents, Links
 from shadowq.now import Now
-from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
+from shadowq.protocol.commands import FIRST_ATTEMPT, Command, Receive, Result, Send, ShardKey, Summary
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Hello, Inspected, ToManager, Welcome
+from shadowq.protocol.saturation import Bottleneck
 from shadowq.protocol.versions import NEWEST, OLDEST
 from shadowq.runtime.background_tasks import BackgroundTasks
 from shadowq.runtime.clock import Clock
@@ -67,6 +70,8 @@ class Answer(msgspec.Struct, frozen=True, gc=False):
     verdict: Verdict
     result: Result | None
     summary: Summary | None
+    overload: tuple[Bottleneck, bool] | None = None
+    """Why it was refused, and whether a lookup has shown that no earlier attempt is stored."""
 
 
 ORIGIN: ContextVar[Origin] = ContextVar("origin", default=NO_ORIGIN)
@@ -105,6 +110,7 @@ class ManagerDriver:
         self._loop = asyncio.get_running_loop()
         self._clock = clock or Clock(self._loop.time)
         self._in_turn = False
+        self._has_next_round = False
         self._calls = 0
         """Of clients, in this turn."""
         self._expected_calls = 0.0
@@ -162,6 +168,7 @@ class ManagerDriver:
             self.core.env.cpu = cpu.share()
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
+            self.core.cpu_scheduler.shed(self.now().monotonic_ms)
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)
 
     def _etcd_silent_ms(self) -> int:
@@ -242,7 +249,7 @@ class ManagerDriver:
     def _end_round(self, calls_before: int) -> None:
         """Ends the turn, unless its calls can expect more to join them."""
         now, calls = self.now(), self._calls
-        is_wide = len(self._last_steps) >= TURN_STEPS_MAX
+        is_wide = len(self._last_steps) >= TURN_STEPS_MAX or self._has_next_round
         if is_wide or not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms >= self._turn_until_ms:
             self._flush(now)
         elif calls > calls_before or self._answers:
@@ -279,6 +286,8 @@ class ManagerDriver:
             self.core.turn(now)
             self._run_last_steps()
             self._in_turn, self._calls = False, 0
+            if not self._has_next_round:
+                self.core.cpu_scheduler.next_round(now.monotonic_ms)
             self.core.flush()
             self._carry_out(self.core.take_work())
             self._set_alarm()
@@ -335,6 +344,24 @@ class ManagerDriver:
 
     # --- what comes in ---------------------------------------------------------------------------------------------
 
+    def enqueue(self, ticket: Ticket, flow: FlowId, cost: int, is_new: Callable[[], bool]) -> None:
+        """Lets a call wait for the event loop: see core/overload/cpu_scheduler.py."""
+        if not self._has_next_round:
+            self._has_next_round = True
+            self.enter()
+            self._loop.call_soon(self._next_round, context=Context())
+        self.core.cpu_scheduler.enqueue(ticket, flow, cost, self.core.env.now.monotonic_ms, is_new)
+
+    def _next_round(self) -> None:
+        scheduler = self.core.cpu_scheduler
+        self.enter()
+        try:
+            scheduler.next_round(self.core.env.now.monotonic_ms)
+        finally:
+            self._has_next_round = bool(scheduler.queue.flows)
+            if self._has_next_round:
+                self._loop.call_soon(self._next_round)
+
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
         later: Later[Answer] = Later()
@@ -342,7 +369,13 @@ class ManagerDriver:
         if not self._in_turn:  # the requests of one turn share its time
             self.enter()
         self.core.submit(shard, command, partial(self._answered, later), key=key, origin=ORIGIN.get())
+        if self.core.router.flow.waiting:
+            later.on_cancel = partial(self._withdraw, ORIGIN.get())
         return later
+
+    def _withdraw(self, origin: Origin) -> None:
+        self.enter()
+        self.core.router.flow.withdraw(origin)
 
     def receive(
         self,
@@ -369,7 +402,10 @@ class ManagerDriver:
     def _answered(
         self, later: Later[Answer], request: Request, verdict: Verdict, result: Result | None, summary: Summary | None
     ) -> None:
-        answer = Answer(request.shard, request.session, request.counter, verdict, result, summary)
+        overload = None
+        if request.bottleneck is not None:
+            overload = request.bottleneck, isinstance(request.command, Send) and request.command.attempt > FIRST_ATTEMPT
+        answer = Answer(request.shard, request.session, request.counter, verdict, result, summary, overload)
         self._answers.append((later, answer, request))
         if self._pause is not None:
             self._end_pause()

@@ -341,6 +341,7 @@ class Manager:
             endpoint, bounds, behind_tls_proxy=config.behind_tls_proxy, not_ready=self.health.in_doubt
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
+        self.driver.core.shedding.waiting_calls.connections_max = bounds.connections_max
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
         with _named(config.listen):

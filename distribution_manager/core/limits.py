@@ -41,6 +41,15 @@ wrong by less than this, and sessions are remembered for longer, so that a late 
 WINDOW_BYTES_MAX = 32 * MIB
 """Entries of a shard that its owner keeps for replicas that lag. A replica further behind copies from another node."""
 
+# --- overload: docs/design/overload.md -----------------------------------------------------------------------------
+
+ADMISSION_WAIT_MS = 4_000
+"""A call that would wait longer for a scarce resource is refused at once."""
+ADMISSION_WAIT_MS_MAX = 8_000
+"""One that has waited so long all the same is refused then."""
+METERED_BACKLOG_BYTES = 1 * MIB
+"""With so much ready in a shard, its receives count against their paths' windows."""
+
 # --- asynchronous queues: docs/design/asynchronous-queues.md -------------------------------------------------------
 
 AHEAD_MS_MAX = 400
@@ -236,6 +245,7 @@ assert 250 < STALL_MS < SILENCE_BOUND_MS, "a quorum 250 ms away must not look li
 assert 2 * HEARTBEAT_INTERVAL_MS < QUORUM_HEARD_MS_MAX, "an idle link must not look silent"
 assert 2 * SHARD_LISTS_INTERVAL_MS < TOMBSTONE_KEPT_MS_MIN, "nodes must have listed a source before it is judged"
 assert RESULT_BOUND_MS < SILENCE_BOUND_MS < OPERATION_HOLD_MS
+assert ADMISSION_WAIT_MS < ADMISSION_WAIT_MS_MAX < OPERATION_HOLD_MS - 1_000, "an admitted call needs time to commit"
 assert LONG_POLL_SLICE_MS < OPERATION_HOLD_MS
 assert FIRST_LINKS_MS < UNREACHED_MS < OPERATION_HOLD_MS
 assert 2 * ADOPTION_STAGGER_MS < IDLE_AFTER_MS, "the third successor must have its turn at the full pace"

@@ -54,6 +54,8 @@ from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
 from distribution_manager.core.outbox_delivery import deliver
+from distribution_manager.core.overload.cpu_scheduler import CpuScheduler
+from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.automatic_promotion import Promoter, PromotionConfig
 from distribution_manager.core.placement.default_shadow_factor import Growth
@@ -128,8 +130,11 @@ class ManagerCore:
         self.ownership = Ownership(env, self._retry)
         env.commit_notices.send = self._send_commit_notice
         self.reach = PartitionDetector(env)
+        self.shedding = LoadShedding(env)
+        self.cpu_scheduler = CpuScheduler(self.shedding)
+        ownership = self.ownership
         self.router = Router(
-            env, self.ownership.own, self.ownership.disowned, self.ownership.unreached, self.ownership.next_owner
+            env, ownership.own, ownership.disowned, ownership.unreached, ownership.next_owner, shedding=self.shedding
         )
         self.router.refuses = self.reach.refuses
         self._heartbeats = Heartbeats(env, self.router.go_around)
@@ -195,8 +200,8 @@ class ManagerCore:
     def flush(self) -> None:
         """Ends the turn: flushes every shard that has changed, then begins a read-index round."""
         timers, owners = self.env.timers, self.ownership.owners
-        env = self.env
-        while timers.changed or env.reported or self.directory.changed or self._managers_in_question:
+        env, flow = self.env, self.router.flow
+        while timers.changed or flow.opened or env.reported or self.directory.changed or self._managers_in_question:
             changed, self.directory.changed = self.directory.changed, []
             if changed:
                 self._follow_recovery()  # first: an etcd from before it must not have anything erased
@@ -209,6 +214,8 @@ class ManagerCore:
                 self._handle(event)
             if self._in_question or self._managers_in_question:
                 self._reroute()
+            if flow.opened:
+                flow.resume()
             shards, timers.changed = timers.changed, {}
             for shard, sets_alarm in shards.items():
                 owner = owners.get(shard)
@@ -289,6 +296,7 @@ class ManagerCore:
         if now_ms - self._swept_ms >= SWEEP_INTERVAL_MS:
             self._swept_ms = now_ms
             self.router.sweep()
+            self.shedding.report([(self.shedding.cpu, self.cpu_scheduler.queue), *self.router.flow.queues()])
 
     def _needs_owner(self, shard: ShardKey, record: ShardRecord) -> bool:
         drained = self.directory.region_draining(self.env.region)  # only an owner that serves can hand a shard over
@@ -568,6 +576,7 @@ class ManagerCore:
 
     def _shard_changed(self, shard: ShardKey) -> None:
         self.reach.shard_changed(shard)
+        self.router.flow.reroute(shard)
         if shard_record_key(shard) in self.directory.unreadable:
             return  # it has come after the change: the last known owner goes on
         owner = self.ownership.owners.get(shard)
@@ -594,6 +603,7 @@ class ManagerCore:
         if metadata is None:
             return
         for shard in metadata.shard_keys:
+            self.router.flow.reroute(shard)
             owner = self.ownership.owners.get(shard)
             if owner is not None:
                 if owner.leader is not None:
@@ -620,4 +630,5 @@ class ManagerCore:
             self.ownership.forget(shard)
             self._orphans.forget(shard)
             self.handoffs.forget(shard)
+            self.router.flow.receive_sizes.pop(shard, None)
             self.router.reconsider(shard)

@@ -7,7 +7,6 @@ Permissions and limits per key have two errors of their own: ``AccessDeniedError
 from __future__ import annotations
 
 from distribution_manager.core.cluster.records import UnreadableValueError
-from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
 from distribution_manager.core.metadata.queue_transactions import (
     AttributesDifferError,
     ChangedMeanwhileError,
@@ -17,7 +16,7 @@ from distribution_manager.core.metadata.redrive_tasks import NoSuchRedriveError,
 from distribution_manager.queues.results import REASONS, RefusalReason
 from shadowq.protocol.commands import Refusal
 from shadowq.protocol.errors import RejectedError
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.saturation import Bottleneck
 from shadowq.text.quoting import excerpt
 
 # the errors of the core that this module passes on
@@ -37,6 +36,18 @@ class QueueUnavailableError(RejectedError):
 
 class NoQuorumError(QueueUnavailableError):
     """A shard has not answered."""
+
+
+class OverloadedError(QueueUnavailableError):
+    """This attempt was not executed. ``is_certain``: nor was an earlier attempt of its call."""
+
+    def __init__(self, bottleneck: Bottleneck, is_certain: bool = False) -> None:
+        self.bottleneck = bottleneck
+        self.is_certain = is_certain
+
+    def __str__(self) -> str:
+        doubt = "" if self.is_certain else ", but an earlier attempt may have been"
+        return f"Overloaded: {self.bottleneck} is saturated. The request was not executed{doubt}. Retry with backoff."
 
 
 class ShardNotNamedError(RejectedError):
@@ -102,11 +113,6 @@ def refusal_error(refusal: Refusal, queue_name: str) -> RejectedError:
     """The error for a command that a shard refused."""
     if refusal is Refusal.SEALED:
         return NoSuchQueueError(queue_name)
-    if refusal is Refusal.WAITING_FULL:
-        return QueueUnavailableError(
-            f"Too many messages wait in this manager for their commit: the limit is {WAITING_BYTES_MAX // MIB} MiB, "
-            f"and {WAITING_PER_SHARD_BYTES_MAX // MIB} MiB for one shard, or less while others wait. Try again later."
-        )
     reason = REASONS.get(refusal)
     if reason is None:  # SESSION_PASSED or NOT_UPGRADED: a new operation will succeed
         return QueueUnavailableError(f"The operation was refused: {refusal.name}. Retry it.")

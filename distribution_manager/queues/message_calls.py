@@ -28,6 +28,7 @@ from distribution_manager.queues.errors import (
     InvalidMessageError,
     NoSuchQueueError,
     OperationRefusedError,
+    OverloadedError,
     QueueUnavailableError,
 )
 from distribution_manager.queues.message_validation import (
@@ -40,6 +41,7 @@ from distribution_manager.queues.message_validation import (
 from distribution_manager.queues.option_validation import NEEDS_UPGRADE, may_ask
 from distribution_manager.queues.queue_lookup import QueueFinder
 from distribution_manager.queues.receipt_routing import Handle, handles_by_shard, set_outcomes
+from distribution_manager.queues.refused_attempts import RefusedAttempts
 from distribution_manager.queues.results import REASONS, Counts, Message, RefusalReason, SentMessage
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation, without
 from distribution_manager.queues.shard_calls import batched, references_by_shard, together
@@ -95,6 +97,7 @@ class MessageCalls(QueueFinder):
         super().__init__(driver, coordination, access)
         self._core = driver.core
         self._task_checks = TaskChecks(driver, access, self.find_queue)
+        self.refused_attempts = RefusedAttempts()
         self._recent_sends = ResendDetector()
         self._unrecorded_purges = deque[bytes](maxlen=UNRECORDED_PURGES_MAX)
 
@@ -218,6 +221,10 @@ class MessageCalls(QueueFinder):
             part = replace(command, messages=[command.messages[place] for place in places])
             try:
                 session, counter, result = await self.execute(queue, shard, part, principal)
+            except OverloadedError:
+                outcomes.update(dict.fromkeys(places, RefusalReason.OVERLOADED))
+                if list(outcomes.values()).count(RefusalReason.OVERLOADED) == len(command.messages):
+                    raise
             except OperationRefusedError as error:
                 if len(parts) == 1:
                     raise

@@ -38,6 +38,7 @@ class RefusalReason(enum.Enum):
         "Too many messages of this queue are on their way to other queues, which are slow, full or unreachable. Try "
         "again later."
     )
+    OVERLOADED = "Overloaded: the shard of this message group cannot take more now. Retry with backoff."
     RETRIED = "Another attempt of this call, with the same invocation id, has superseded it. Try again."
     SKIPPED = "The entry was invalid when an earlier attempt stored the rest of its batch. Send it in a new call."
 

@@ -54,6 +54,11 @@ def _attempt(headers: Mapping[str, str]) -> int:
     return FIRST_ATTEMPT + retries * (_REPEATS_MAX + 1) + repeats
 
 
+def next_attempts(attempt: int) -> tuple[int, int]:
+    """A proxy's, and an SDK's."""
+    return attempt + 1, attempt + _REPEATS_MAX + 1 - (attempt - FIRST_ATTEMPT) % (_REPEATS_MAX + 1)
+
+
 def first_attempts(invocations: list[Invocation]) -> Invocation | None:
     """For a bundle of these calls. None: one of them is a retry, or repeats another."""
     calls, attempts = zip(*invocations, strict=True)

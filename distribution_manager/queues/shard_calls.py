@@ -22,7 +22,13 @@ from distribution_manager.core.queue_config.shard_layout import (
     shard_of_group,
 )
 from distribution_manager.driver import Answer, ManagerDriver
-from distribution_manager.queues.errors import NoQuorumError, NoSuchQueueError, ShardNotNamedError, refusal_error
+from distribution_manager.queues.errors import (
+    NoQuorumError,
+    NoSuchQueueError,
+    OverloadedError,
+    ShardNotNamedError,
+    refusal_error,
+)
 from distribution_manager.queues.etcd_procedures import Procedures
 from distribution_manager.queues.receipt_routing import name_unknown_shard
 from shadowq.protocol.commands import Command, Refused, Result, ShardKey, Summary
@@ -79,6 +85,8 @@ class ShardCalls:
         if answer.verdict is not Verdict.DONE:
             self._raise_failure(answer.verdict, queue, answer.shard)
         if type(answer.result) is Refused:
+            if answer.overload is not None:
+                raise OverloadedError(*answer.overload)
             raise refusal_error(answer.result.refusal, queue.name)
         return answer.result
 

@@ -652,7 +652,7 @@ class Refusal(enum.IntEnum):
     FULL = 51
     """The messages would not fit into the shard's size."""
     WAITING_FULL = 52
-    """Too many bytes wait in the client's own manager for their commit. It is never sent to another process."""
+    """The client's own manager sheds load. It is never sent to another process."""
     RETRIED = 60
     """The client has retried this call, and the retry was here first."""
     SKIPPED = 61

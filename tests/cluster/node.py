@@ -39,7 +39,7 @@ class Node(Process):
         self.store = self.new_store()
         self.core: NodeCore
         """While the process is down: the core of its last life."""
-        self.cpu, self.disk_free = 0.1, 1.0
+        self.cpu, self.disk_free, self.disk_busy = 0.1, 1.0, 0.0
         self.disk = "ok"
         self.memory = PLENTY
 
@@ -89,7 +89,7 @@ class Node(Process):
         assert all(replica.machine.version <= census.version for replica in replicas)
 
     def _load(self) -> Load:
-        load = Load(self.cpu, disk_free=self.disk_free, has_room=self.disk == "ok")
+        load = Load(self.cpu, disk_free=self.disk_free, has_room=self.disk == "ok", disk_busy=self.disk_busy)
         return load if self.memory.has_room else short_of_memory(load)
 
     # --- input -----------------------------------------------------------------------------------------------------
@@ -137,6 +137,7 @@ class Node(Process):
                 self.send(batch.sends)
             return
         self._writing = True
+        self.writing_bytes = sum(len(entry.data) for write in batch.writes for entry in write.entries)
         ticket = self.store.begin(batch.writes, batch.identity)
         self.env.write(self, lambda: self._written(ticket, batch))
 

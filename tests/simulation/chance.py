@@ -13,7 +13,7 @@ from tests.cluster.environment import Action
 from tests.cluster.loop import MS, SECOND, Loop
 from tests.cluster.process import Process, Waiting
 from tests.simulation.manager_process import ManagerProcess
-from tests.simulation.network import Network, TcpConnection
+from tests.simulation.network import Network, Pipe, TcpConnection
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.plan import Plan
 
@@ -67,6 +67,10 @@ class Chance:
             if self.trace is not None:
                 self.traced(sender.name, link.other(sender).name, frame)
             link.send(sender, link.encode(frame) if self.plan.codec else frame)
+
+    def transmitted_us(self, pipe: Pipe, payload: Any) -> int:
+        """When its last byte has left. Only overload/costs.py limits the bandwidth."""
+        return self.loop.now_us
 
     def dial(self, manager: Process, peer: Process, first: object, failed: Action) -> TcpConnection:
         return self.network.dial(manager, peer, first, failed)

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from multiprocessing import get_context
 from pathlib import Path
 
+from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.plan import make_plan
 from tests.simulation.world import Report, World
 
@@ -19,11 +20,15 @@ YOUNG_OBJECTS_MAX = 200_000
 """A run keeps most of its objects until it ends, so earlier collections would find little."""
 
 
+def _world(seed: int, profile: str, tracing: bool) -> World:
+    return PeakWorld(seed, tracing) if profile == "overload" else World(make_plan(seed, profile), tracing)
+
+
 def run_seed(seed: int, profile: str = "all", tracing: bool = False) -> Report:
     threshold = gc.get_threshold()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
     try:
-        return World(make_plan(seed, profile), tracing).run()
+        return _world(seed, profile, tracing).run()
     finally:
         gc.collect(0)  # frees the world without a look at the older objects of the process
         gc.set_threshold(*threshold)
@@ -149,7 +154,7 @@ def _complain(report: Report, profile: str) -> None:
 
 
 def _replay(seed: int, profile: str) -> int:
-    world = World(make_plan(seed, profile), tracing=True)
+    world = _world(seed, profile, True)
     report = world.run()
     assert world.trace is not None
     TRACES.mkdir(parents=True, exist_ok=True)

@@ -59,7 +59,7 @@ class Pipe:
     def send(self, payload: Any) -> None:
         network = self.connection.network
         now_us = network.world.loop.now_us
-        due_us = now_us + network.delay_us(self.source, self.target)
+        due_us = network.world.transmitted_us(self, payload) + network.delay_us(self.source, self.target)
         if network.loss and due_us >= self.last_us:  # otherwise it travels with the retransmission of an earlier one
             lost_us = network.lost_us(self.source, self.target)
             if lost_us and isinstance(self.target, Node):

@@ -187,7 +187,7 @@ class World(Chance):
                     self.trace.append(traceback.format_exc())
         return self._report()
 
-    def _run(self) -> None:
+    def start_cluster(self) -> None:
         self._lease_tick()
         for process in self.processes.values():
             if self.plan.skew_ms:
@@ -202,6 +202,9 @@ class World(Chance):
         for process in self.processes.values():
             process.start()
         self.loop.run(2 * SECOND)
+
+    def _run(self) -> None:
+        self.start_cluster()
         plain = ShardsClient if self.plan.shards else Client
         self._create_queues(plain)
         while len(self.history.queues) < len(self.plan.queues) and self.loop.now_us < 60 * SECOND:

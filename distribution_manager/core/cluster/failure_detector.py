@@ -23,6 +23,8 @@ _SMOOTHING = 1 / 8
 """The weight of a new sample, as for TCP's round-trip time (RFC 6298)."""
 _LOSS_SMOOTHING = 1 / 64
 """The weight of one ping. With a ping every HEARTBEAT_INTERVAL_MS the loss covers about the last minute."""
+_FLOOR_RISE_MS = 0.01
+"""Per ping. A queue that stands for minutes must not pass for distance."""
 LATE_MS = 200
 """Linux's shortest retransmission timeout (TCP_RTO_MIN): a lost last segment delays an answer by at least this."""
 _RUNNING = frozenset({LinkState.UP, LinkState.SUSPECT})
@@ -41,12 +43,13 @@ class RoundTrip:
     variation and a retransmission timeout together. A peer that stalls for so long therefore looks like packet loss.
     """
 
-    __slots__ = ("jitter_ms", "least_ms", "loss", "samples", "smoothed_ms", "under_way")
+    __slots__ = ("_floor_ms", "jitter_ms", "least_ms", "loss", "samples", "smoothed_ms", "under_way")
 
     def __init__(self) -> None:
         self.smoothed_ms = 0.0
         self.least_ms = 0
         """The shortest lately: the distance, without retransmissions and queues. It rises by 1 ms a sample."""
+        self._floor_ms = inf
         self.jitter_ms = 0.0
         self.loss = 0.0
         self.samples = 0
@@ -63,8 +66,14 @@ class RoundTrip:
             self.jitter_ms += (abs(self.smoothed_ms - sample_ms) - self.jitter_ms) / 4
             self.smoothed_ms += (sample_ms - self.smoothed_ms) * max(_SMOOTHING, 1 / (self.samples + 1))
         self.least_ms = min(int(sample_ms), self.least_ms + 1) if self.samples else int(sample_ms)
+        self._floor_ms = min(sample_ms, self._floor_ms + _FLOOR_RISE_MS)
         self.samples += 1
         self.under_way = max(0, self.under_way - 1)
+
+    @property
+    def queued_ms(self) -> float:
+        """How long pings wait behind other traffic."""
+        return max(0.0, self.smoothed_ms - self._floor_ms)
 
     def broken(self) -> None:
         """The link broke: pings without an answer are lost."""

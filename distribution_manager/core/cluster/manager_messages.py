@@ -55,6 +55,8 @@ class NodeView(Value, frozen=True):
     incarnation: str
     has_room: bool
     faults: Faults
+    queued_ms: float = 0.0
+    """See RoundTrip."""
 
 
 class View(Value, frozen=True):
@@ -129,6 +131,8 @@ class Forward(Value, frozen=True, tag=4):
     key: str = ""
     """The access key id that the client has signed with; "" if there was none."""
     origin: Origin = NO_ORIGIN
+    unmetered: bool = False
+    """See Request. Releases before 0.4 neither set it nor pass it on, so they never get a BACKLOG."""
 
 
 class Verdict(enum.IntEnum):
@@ -141,6 +145,8 @@ class Verdict(enum.IntEnum):
     """The deadline has passed. The operation may or may not have been applied."""
     GONE = 4
     """The queue does not exist."""
+    BACKLOG = 5
+    """An unmetered receive was not applied. ``Reply.summary`` says what it would have found."""
 
 
 class Reply(Value, frozen=True, tag=5):

@@ -59,4 +59,4 @@ class HealthReports:
 
 
 def _node_view(link: NodeLink) -> NodeView:
-    return NodeView(link.welcome.incarnation, link.load.has_room, link.faults)
+    return NodeView(link.welcome.incarnation, link.load.has_room, link.faults, link.round_trip.queued_ms)

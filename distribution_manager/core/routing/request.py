@@ -9,6 +9,7 @@ import msgspec
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
 from shadowq.now import Now
 from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
+from shadowq.protocol.saturation import Bottleneck
 
 
 class Request(msgspec.Struct, eq=False):
@@ -44,7 +45,11 @@ class Request(msgspec.Struct, eq=False):
     """A receive from a FIFO queue met dead letters, and the messages behind them can be received now."""
     size_bytes: int = 0
     admitted_bytes: int = 0
-    """See backpressure.py."""
+    """See overload/waiting_limits.py."""
+    unmetered: bool = False
+    """A receive that is to be returned if the shard has a backlog: see overload/operation_costs.py."""
+    bottleneck: Bottleneck | None = None
+    """Why it was refused for overload."""
     unreached_ms: float = inf
     """Since when it has found no way to the owner, on the monotonic clock."""
     needs_result: bool = False

@@ -1,8 +1,8 @@
 """Brings every request to the owner of its shard, in this process or at another manager.
 
-Model: a request is in one of three places: with an owner of this process, forwarded to another manager, or waiting here
-until an owner is known and can be reached. If anything goes wrong, it waits here, and is then sent again under the same
-operation id. If the link to the owner is silent or down, a third manager relays it.
+Model: a request is held back by flow control, with an owner of this process, forwarded to another manager, or waiting
+here until an owner is known and can be reached. If anything goes wrong, it waits here, and is then sent again under the
+same operation id. If the link to the owner is silent or down, a third manager relays it.
 Invariant: every request is finished exactly once, at its deadline at the latest.
 """
 
@@ -22,15 +22,17 @@ from distribution_manager.core.limits import (
     REROUTE_INTERVAL_MS,
     UNREACHED_MS,
 )
+from distribution_manager.core.overload.flow_control import FlowControl, PacedRequest
+from distribution_manager.core.overload.load_shedding import LoadShedding
+from distribution_manager.core.overload.operation_costs import held_bytes, size_of
+from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN
 from distribution_manager.core.queue_config.shard_layout import further_shards
-from distribution_manager.core.routing.backpressure import WaitingBytes
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Batch,
     Command,
     Receive,
-    Refusal,
     Refused,
     Result,
     ShardKey,
@@ -42,10 +44,11 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
-_ASK_AGAIN = (Verdict.RETRY, Verdict.NOT_OWNER)
+_ASK_AGAIN = (Verdict.RETRY, Verdict.NOT_OWNER, Verdict.BACKLOG)
+_DONE = Verdict.DONE
 
 
-class _ClientRequest(Request, kw_only=True):
+class _ClientRequest(PacedRequest, kw_only=True):
     """A request of this manager's own clients. ``answered`` is called when it has ended."""
 
     answered: OnAnswer
@@ -56,15 +59,17 @@ class _ClientRequest(Request, kw_only=True):
             return
         if verdict in _ASK_AGAIN:
             self.repeated |= verdict is Verdict.RETRY
-            self.router.wait(self)
+            self.router.wait(self, summary)
             return
         self.finished = True
+        if self.path is not None:
+            self.router.flow.leave(self.path, self, verdict is _DONE and type(result) is not Refused)
         self.router.ended(self)
-        if (
-            type(result) is Batch
-            and weight_bytes([one.content for one in result.messages]) >= CONFIRMED_RESULT_BYTES_MIN
-        ):
-            self.router.confirm_soon(self)
+        if type(result) is Batch and type(self.command) is Receive:
+            size_bytes = weight_bytes([one.content for one in result.messages])
+            self.router.flow.receive_sizes.hear_result(self.shard, self.command, size_bytes)
+            if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
+                self.router.confirm_soon(self)
         if summary is not None and summary.states:
             self.router.hear_shards(self, summary)
         self.answered(self, verdict, result, summary)
@@ -96,7 +101,10 @@ class Router:
         disowned: Callable[[ShardKey, ManagerProcess], None],
         unreached: Callable[[ShardKey], None],
         next_owner: Callable[[ShardKey], ManagerProcess | None] = lambda shard: None,
+        *,
+        shedding: LoadShedding,
     ) -> None:
+        self.flow = FlowControl(env, shedding, self._route, self.wait)
         self._env = env
         self._own = own
         self._disowned = disowned
@@ -111,13 +119,13 @@ class Router:
         self._forwarded: dict[int, tuple[Request, ManagerProcess]] = {}
         self._recalled: dict[int, tuple[Request, ManagerProcess]] = {}
         """Requests that were repeated by another way, under the numbers of their earlier Forwards."""
-        self._waiting: dict[ShardKey, list[Request]] = {}
+        self._waiting: dict[ShardKey, list[PacedRequest]] = {}
         """Requests whose shard has no owner that can be reached."""
         self._passing: dict[tuple[ConnectionId, int], _ForwardedRequest] = {}
         """Requests of other managers that are not finished, by connection and number."""
         self.turned_down: set[ShardKey] = set()
         """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
-        self._waiting_bytes = WaitingBytes()
+        self._waiting_bytes = shedding.waiting_bytes
         self._unconfirmed: dict[ShardKey, int] = {}
         """The greatest counter of a large result that replicas may still keep."""
         self._looking = False
@@ -161,15 +169,25 @@ class Router:
             router=self,
         )
         mine[counter] = request
-        if self._waiting_bytes.admit(request):
-            self._route(request)
+        if self._find_room(request):
+            self.flow.offer(request)
         else:
-            request.finish(Verdict.DONE, Refused(Refusal.WAITING_FULL))
+            self.flow.refuse(request)
         return request
+
+    def _find_room(self, request: Request) -> bool:
+        request.size_bytes = size_of(request.command)
+        if request.size_bytes >= COUNTED_BYTES_MIN:
+            size_bytes = held_bytes(request.command)
+            if not self._waiting_bytes.admit(request.shard, size_bytes):
+                return False
+            request.admitted_bytes = size_bytes
+        return True
 
     def ended(self, request: _ClientRequest) -> None:
         """A request of this manager's own clients needs no answer any more."""
-        self._waiting_bytes.release(request)
+        if request.admitted_bytes:
+            self._waiting_bytes.release(request.shard, request.admitted_bytes)
         mine = self._mine[request.shard]
         del mine[request.counter]
         if not mine:
@@ -223,6 +241,7 @@ class Router:
             repeated=message.repeated,
             key=message.key,
             origin=message.origin,
+            unmetered=message.unmetered,
             connection=connection,
             number=message.request,
             router=self,
@@ -230,7 +249,7 @@ class Router:
         self._passing[connection, message.request] = request
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
-        elif not self._waiting_bytes.admit(request):
+        elif not self._find_room(request):
             request.finish(Verdict.EXPIRED)
         elif not self._own(request) and not self._pass_on(request):
             self.turned_down.add(request.shard)
@@ -254,7 +273,7 @@ class Router:
         if request.finished:
             return
         request.finished = True
-        self._waiting_bytes.release(request)
+        self._waiting_bytes.release(request.shard, request.admitted_bytes)
         self._passing.pop((request.connection, request.number), None)
         if verdict is Verdict.NOT_OWNER:  # the asker would go on believing a hint that has come back to us
             self._env.directory.refute_hint(request.shard, self._env.me)
@@ -265,7 +284,7 @@ class Router:
 
     # --- routing ---------------------------------------------------------------------------------------------------
 
-    def _route(self, request: Request) -> None:
+    def _route(self, request: PacedRequest) -> None:
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
         elif self.refuses(request.shard):
@@ -316,6 +335,7 @@ class Router:
                 max(0, request.expires_ms - self._env.now.monotonic_ms),
                 request.key,
                 request.origin,
+                request.unmetered,
             ),
         )
         return True
@@ -362,8 +382,14 @@ class Router:
             self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.DONE, message.result, message.summary)
 
-    def wait(self, request: Request) -> None:
-        """The request waits here, and is routed again after REROUTE_INTERVAL_MS."""
+    def wait(self, request: PacedRequest, backlog: Summary | None = None) -> None:
+        """The request waits here, and is routed again after REROUTE_INTERVAL_MS; with a ``backlog``, at once."""
+        if request.path is not None:
+            self.flow.leave(request.path, request, False)
+        self.flow.reroute(request.shard)
+        if backlog is not None:
+            self.flow.receive_sizes.hear_backlog(request.shard, backlog)
+            self._env.later(0, lambda: self.reconsider(request.shard))
         self._waiting.setdefault(request.shard, []).append(request)
         if not self._looking:
             self._looking = True
@@ -382,7 +408,7 @@ class Router:
         requests = self._waiting.pop(shard, [])
         for request in requests:
             if not request.finished:
-                self._route(request)
+                self.flow.offer(request)
 
     def recall(self, manager: str) -> None:
         """The link to a manager is down, or new: repeats what went over it or around it, under the same ids."""
@@ -414,9 +440,11 @@ class Router:
         return bool(self._mine or self._passing)
 
     def has_overdue(self, shard: ShardKey, by_ms: int) -> bool:
-        """Whether a request of our own clients is open so long after the end of its long poll, if any."""
+        """Whether a request of our own clients is open so long after the end of its long poll or of its wait."""
         since_ms, mine = self._env.now.monotonic_ms - by_ms, self._mine.get(shard)
-        return mine is not None and any(request.wait_until_ms <= since_ms for request in mine.values())
+        return mine is not None and any(
+            one.waiter is None and one.wait_until_ms + one.queued_ms <= since_ms for one in mine.values()
+        )
 
     def busy_shards(self) -> list[ShardKey]:
         """The shards with open requests."""
@@ -433,6 +461,7 @@ class Router:
             if request.forwarded:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
+        self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
         self._recalled = {number: entry for number, entry in self._recalled.items() if not entry[0].finished}
         for shard, requests in list(self._waiting.items()):
             left = [request for request in requests if not request.finished]

@@ -18,7 +18,6 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import (
     BYTES_UNDER_WAY_MAX,
     DEADLINE_SLACK_MS,
-    DEPENDENCY_WEIGHT_BYTES,
     ENTRIES_UNDER_WAY_MAX,
     ENTRY_FULL_OPERATIONS,
     ENTRY_PACE_MS,
@@ -32,26 +31,18 @@ from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
-    Accept,
     Bars,
-    Cancel,
-    ChangeVisibility,
     Command,
-    Delete,
-    Describe,
     Entry,
     Operation,
     Recall,
     Receive,
-    Report,
     Seal,
     Send,
     Session,
-    Submit,
     encode,
-    weight_bytes,
 )
-from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, ENTRY_BYTES_MAX, ENTRY_OPERATIONS_MAX, MESSAGE_WEIGHT_BYTES
+from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, ENTRY_BYTES_MAX, ENTRY_OPERATIONS_MAX
 
 UNIX_STEP_MS = 1_000
 """From this difference on, an entry corrects the offset to Unix time."""
@@ -107,21 +98,6 @@ class Sequencer:
         command = request.command
         if type(command) is Receive:
             self.expected_messages += command.max_messages
-        elif isinstance(command, Send):
-            request.size_bytes = weight_bytes(command.messages)
-            if type(command) is Submit:
-                dependencies = sum(len(item.task.after) for item in command.messages if item.task)
-                request.size_bytes += DEPENDENCY_WEIGHT_BYTES * dependencies
-        elif isinstance(command, Accept):
-            request.size_bytes = weight_bytes([item.content for item in command.messages])
-        elif isinstance(command, Delete):
-            request.size_bytes = MESSAGE_WEIGHT_BYTES * len(command.handles) + sum(map(len, command.results))
-        elif isinstance(command, ChangeVisibility):
-            request.size_bytes = sum(map(len, command.progress))
-        elif isinstance(command, Report):
-            request.size_bytes = sum(len(one.text + one.error + one.traceback) for _, _, one in command.reports)
-        elif isinstance(command, Cancel | Describe):
-            request.size_bytes = sum(len(name) + len(group_id) for name, group_id in command.references)
         self.waiting.append(request)
 
     def add(self, command: Command) -> None:

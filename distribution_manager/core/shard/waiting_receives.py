@@ -13,7 +13,8 @@ from collections import OrderedDict, deque
 from heapq import heappop, heappush
 from math import inf
 
-from distribution_manager.core.limits import ENTRY_PACE_MS
+from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.limits import ENTRY_PACE_MS, METERED_BACKLOG_BYTES
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Command, Receive, Send, Summary
 
@@ -73,12 +74,16 @@ class WaitingReceives:
             return []
         self.estimate = self.expected(now_ms)
         admitted = []
-        expected = self.estimate - promised
+        expected, summary = self.estimate - promised, self.summary
         while expected > 0 and self.parked:
             _, (request, _) = self.parked.popitem(last=False)
             if request.finished:
                 continue
             assert isinstance(request.command, Receive)
+            beyond = min(summary.ready, self.estimate) - request.command.max_messages
+            if request.unmetered and beyond * summary.held_bytes > METERED_BACKLOG_BYTES * summary.held:
+                request.finish(Verdict.BACKLOG, summary=summary)
+                continue
             expected -= request.command.max_messages
             admitted.append(request)
         return admitted

@@ -16,6 +16,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
@@ -24,13 +25,17 @@ from distribution_manager.access.key_cache import AccessKey, KeyRing
 from distribution_manager.access.principals import INTERNAL, Principal
 from distribution_manager.core.cluster.manager_messages import Origin
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.overload.cpu_scheduler import ENTRY_COST, SLOW_CALL_COST, Ticket
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.calls.errors import CallError, Code, call_error
 from distribution_manager.frontends.trace_parents import TraceParent
+from distribution_manager.later import Later
+from distribution_manager.queues.errors import OverloadedError
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
+from shadowq.protocol.saturation import Bottleneck
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.calls.spans import Spans
@@ -153,6 +158,18 @@ class Call:
         queue = await gate.queues.open_queue(name, action or self.record.operation, principal, caller.conditions)
         self._opened = name
         return queue
+
+    async def wait_turn(self, priority: int, messages: int, size_bytes: int = 0, *, is_new: bool = True) -> None:
+        """After ``queue``: waits for its fair share of the event loop. Raises OverloadedError."""
+        driver, cost = self._caller.gate.queues.driver, SLOW_CALL_COST + ENTRY_COST * messages + size_bytes
+        if driver.core.cpu_scheduler.begins_now(cost):
+            return
+        turn: Later[Bottleneck | None] = Later()
+        ticket = Ticket(turn.settle, size_bytes)
+        turn.on_cancel = partial(driver.core.cpu_scheduler.withdraw, ticket)
+        driver.enqueue(ticket, (self._caller.principal.access_key_id, self._opened, priority), cost, lambda: is_new)
+        if (refusal := await turn) is not None:
+            raise OverloadedError(refusal, is_new)
 
     def fail(self, error: Exception) -> CallError:
         refusal, record = call_error(error), self.record

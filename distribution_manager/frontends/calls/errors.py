@@ -60,14 +60,15 @@ def check_range(field: str, value: float, least: float, most: float, unit: str =
 
 
 _CODES: dict[Code, type[Exception] | tuple[type[Exception], ...]] = {
+    Code.RESOURCE_EXHAUSTED: (ThrottledError, errors.OverloadedError),
     Code.UNAVAILABLE: errors.TRY_AGAIN,
     Code.UNAUTHENTICATED: UnauthenticatedError,
     Code.PERMISSION_DENIED: AccessDeniedError,
-    Code.RESOURCE_EXHAUSTED: ThrottledError,
     Code.INVALID_ARGUMENT: RejectedError,
 }
 _REFUSALS = {
     RefusalReason.TOO_MANY_IN_FLIGHT: Code.RESOURCE_EXHAUSTED,
+    RefusalReason.OVERLOADED: Code.RESOURCE_EXHAUSTED,
     RefusalReason.NO_ROOM: Code.UNAVAILABLE,
     RefusalReason.FULL: Code.UNAVAILABLE,
     RefusalReason.OUTBOX_FULL: Code.UNAVAILABLE,

@@ -12,12 +12,13 @@ from functools import partial
 from hashlib import sha256
 
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import CallError, check_range, invalid, refused
 from distribution_manager.frontends.grpc.codec import content_of, invalid_task
 from distribution_manager.frontends.grpc.dependencies import Dependencies
-from distribution_manager.queues.errors import InvalidMessageError
+from distribution_manager.queues.errors import InvalidMessageError, OverloadedError
 from distribution_manager.queues.message_validation import content_bytes
 from distribution_manager.queues.results import RefusalReason
 from distribution_manager.queues.retry_headers import NO_INVOCATION, Invocation, invocation_of
@@ -30,7 +31,14 @@ from shadowq.v1.order import order_problem
 
 async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[str, str]) -> pb.SubmitResponse:
     ids: list[str] = []
-    spans = caller.gate.spans
+    spans, attempts, key = caller.gate.spans, caller.gate.queues.refused_attempts, caller.principal.access_key_id
+
+    @contextlib.contextmanager
+    def judging_refusals() -> Iterator[None]:
+        try:
+            yield
+        except OverloadedError as error:
+            raise attempts.refuse(error, metadata, key) from None
 
     async def send(call: Call, queue: QueueMetadata, batch: list[Content]) -> None:
         invocation = _invocation(caller, metadata, batch, len(request.tasks) - len(ids))
@@ -45,8 +53,10 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
             call.used.sent_bytes += content_bytes(content)
 
     try:
-        with caller.call("SendMessage") as call:
+        with caller.call("SendMessage") as call, judging_refusals():
             queue = await call.queue(request.queue)
+            is_new = attempts.is_new(metadata, key)
+            await call.wait_turn(SENDS, min(len(request.tasks), SUBMIT_MAX), request.ByteSize(), is_new=is_new)
             with spans.submit(call.record, caller.parent) if spans else contextlib.nullcontext(caller.parent) as span:
                 batches = _batches(await _checked(caller, queue, request.tasks, span.x_ray if span else "", metadata))
                 await send(call, queue, next(batches))

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.limits import LONG_POLL_SLICE_MS
+from distribution_manager.core.overload.fair_queue import RECEIVES
 from distribution_manager.core.queue_config.queue_attributes import redrive_policy
 from distribution_manager.frontends.calls.callers import Call, Caller
 from distribution_manager.frontends.calls.errors import RETRY_AFTER_S, CallError, Code, check_range, invalid
@@ -211,9 +212,11 @@ class WorkStream:
         """It waits briefly, so that it never has to be cancelled: that could strand what it has just taken."""
         with self._caller.call("ReceiveMessage") as call:
             key = self._caller.principal.access_key_id
+            queue = await call.queue(receive.source.queue)
+            await call.wait_turn(RECEIVES, receive.tasks)
             return await self._call_queue(
                 call,
-                await call.queue(receive.source.queue),
+                queue,
                 stream_recovery.invocation(key, self._id, receive.number) if self._id else NO_INVOCATION,
                 tasks=receive.tasks,
                 wait_ms=LONG_POLL_SLICE_MS if receive.waits else 0,

@@ -22,14 +22,14 @@ from http import HTTPStatus
 from typing import NamedTuple, Protocol, cast
 
 from distribution_manager.frontends.http.application import Application, Cancellable, ConnectionBounds
-from distribution_manager.frontends.http.byte_budget import ByteBudget
+from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, ByteBudget
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
 
 PIPELINED_MAX = 16
 """Reading pauses when this many requests wait. The requests of the last piece may exceed it."""
 PIECE_BYTES_MAX = 4096
-"""How much is parsed at a time. The smallest requests have 25 bytes."""
+"""How much is parsed at a time, except within a body. The smallest requests have 25 bytes."""
 EXCHANGE_BYTES = 1024
 """What an exchange that waits needs in memory, beside the bytes that came."""
 UNCOUNTED_BYTES_MAX = 4096
@@ -90,6 +90,7 @@ class Server(Protocol):
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
+    def may_parse(self, connection: HttpConnection, size: int) -> bool: ...
     def readiness(self) -> HttpResponse: ...
     def lines(self, version: str, *, stays: bool) -> str: ...
 
@@ -248,6 +249,11 @@ class HttpConnection(asyncio.Protocol):
 
     # --- reading ---------------------------------------------------------------------------------------------------
 
+    def parse_on(self) -> None:
+        """After ``may_parse`` has said no."""
+        self._go_on()
+        self._report()
+
     def _parse(self, data: bytes | memoryview) -> None:
         """Makes exchanges of the data."""
         reader = self._reader
@@ -376,7 +382,10 @@ class HttpConnection(asyncio.Protocol):
             if self._exchanges and self._running is None and not self._writing_paused:
                 self._take(self._exchanges.popleft())
             elif self._unread and len(self._exchanges) < PIPELINED_MAX:
-                piece, self._unread = self._unread[:PIECE_BYTES_MAX], self._unread[PIECE_BYTES_MAX:]
+                size = min(len(self._unread), max(PIECE_BYTES_MAX, self._reader.body_left))
+                if size > SMALL_BYTES_MAX and not self._server.may_parse(self, size):
+                    break
+                piece, self._unread = self._unread[:size], self._unread[size:]
                 self._parse(piece)
             else:
                 break

@@ -51,6 +51,8 @@ class RequestReader:
         self._fields: list[tuple[bytes, bytes]] = []
         self.more_body = bytearray()
         """The body of ``partial``, without its first part."""
+        self.body_left = 0
+        """Of its Content-Length."""
         self.barren_bytes = 0
         """Bytes read since the last head, part of a body, or end of a request."""
         self._framing_only = False
@@ -69,7 +71,7 @@ class RequestReader:
         return self._shape.read(data)
 
     def feed(self, data: bytes | memoryview) -> None:
-        """``data``: at most HEAD_BYTES_MAX. After a request that ends the connection, nothing more is read.
+        """``data``: at most HEAD_BYTES_MAX, or ``body_left``. Nothing is read after a connection's last request.
 
         Raises BadRequestError. Requests that were complete before stay in ``complete``.
         """
@@ -151,11 +153,15 @@ class RequestReader:
         request.problem = _TOO_MANY_FIELDS if len(self._fields) > FIELDS_MAX else self._problem_of(headers, version)
         self._shape = shape_of(request, self._fields) if request.problem is None else None
         self._target, self._fields = b"", []
+        self.body_left = (
+            int(length) if (length := headers.get("content-length", "")).isdigit() and not request.problem else 0
+        )
         if request.problem is not None and request.problem.status != TOO_LARGE:
             raise ValueError(request.problem.reason)  # ends the parser, and comes out of feed as BadRequestError
 
     def on_body(self, part: bytes) -> None:
         self.barren_bytes = 0
+        self.body_left -= len(part)
         request = self.partial
         assert request is not None, "a body follows a head"
         if request.problem is not None or self._dropping:

@@ -16,7 +16,10 @@ from distribution_manager.frontends.http.application import Application, Connect
 from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.client_connection import HttpConnection
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
+from shadowq.protocol.limits import MIB
 
+ROUND_BODY_BYTES_MAX = 4 * MIB
+"""Of large bodies, in one round of the loop. Further ones stay in their sockets, and small requests overtake them."""
 _UNREAD_WARNING = "answers that clients have not read hold %d bytes: the oldest connections are closed"
 
 
@@ -44,6 +47,8 @@ class HttpServer:
         self.turns_away = False
         """Whether an answer with status 503 ends its connection."""
         self._waiting: list[tuple[HttpConnection, HttpRequest]] = []
+        self._parsed_bytes = 0
+        self._held_back: dict[HttpConnection, None] = {}
         self._empty = asyncio.Event()
         self._second = 0
         self._date = ""
@@ -76,6 +81,22 @@ class HttpServer:
         waiting, self._waiting = self._waiting, []
         for connection, request in waiting:
             connection.begin(request)
+
+    def may_parse(self, connection: HttpConnection, size: int) -> bool:
+        if self._parsed_bytes >= ROUND_BODY_BYTES_MAX:
+            self._held_back[connection] = None
+            return False
+        if not self._parsed_bytes:
+            self.loop.call_soon(self._parse_more)
+        self._parsed_bytes += size
+        return True
+
+    def _parse_more(self) -> None:
+        self._parsed_bytes = 0
+        while self._held_back and self._parsed_bytes < ROUND_BODY_BYTES_MAX:
+            connection = next(iter(self._held_back))
+            del self._held_back[connection]
+            connection.parse_on()
 
     def readiness(self) -> HttpResponse:
         headers = {"Content-Type": "text/plain; charset=utf-8"}

@@ -14,6 +14,7 @@ from distribution_manager.access.bearer_tokens import ExpiredError, Unauthentica
 from distribution_manager.access.principals import Principal
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.core.cluster.records import QueueMetadata
+from distribution_manager.core.overload.cpu_scheduler import Ticket
 from distribution_manager.frontends.http.messages import HttpRequest, Respond
 from distribution_manager.frontends.sqs import errors
 from distribution_manager.frontends.sqs.config import SqsConfig
@@ -36,6 +37,7 @@ from distribution_manager.queues.errors import (
     InvalidTagError,
     NoSuchQueueError,
     OperationRefusedError,
+    OverloadedError,
     TooManyStatementsError,
     UnsupportedAttributeError,
 )
@@ -124,6 +126,9 @@ class Call(msgspec.Struct, eq=False):
     respond: Respond
     used: Counts
     """What the request adds to the usage. Operations on messages add theirs."""
+    body_bytes: int = 0
+    ticket: Ticket | None = None
+    """Set while the call waits for the event loop: see admission.py."""
     queue_name: str = ""
     """The queue that the request is for, once it is known that it exists and that the principal may do this."""
     named_queue: str = ""
@@ -132,9 +137,9 @@ class Call(msgspec.Struct, eq=False):
     trace_header: str = ""
     """If the request is traced: the AWSTraceHeader for its messages that have none."""
     work_alone: Later[None] | None = None
-    """Set if the call has waited for a bundle, and then had to go alone: see request_bundling.py."""
+    """Set if the call has waited, and then has gone alone."""
     bundle: SharedWork | None = None
-    """Set if the call is a receive that has been in a bundle."""
+    """Set if the call has been in a bundle that can be cancelled."""
 
     @property
     def has_hung_up(self) -> bool:
@@ -155,6 +160,9 @@ class Call(msgspec.Struct, eq=False):
             self.work_alone.cancel()
             return
         self.log_hang_up()
+        if self.ticket is not None:
+            self.queues.driver.core.cpu_scheduler.withdraw(self.ticket)
+            self.ticket = None
         if self.bundle is not None:
             self.bundle.leave()
 
@@ -168,7 +176,7 @@ class Call(msgspec.Struct, eq=False):
 
     def log_hang_up(self) -> None:
         if not self.named_queue and isinstance(self.asked, QueueRequest):  # the call has waited for its bundle
-            self.named_queue = _name_in(self.asked.queue_url or "")
+            self.named_queue = name_in(self.asked.queue_url or "")
         self.record.status = HUNG_UP
         self.log()
 
@@ -176,7 +184,7 @@ class Call(msgspec.Struct, eq=False):
         """As ``queue``, without waiting. None: this manager has not heard of it."""
         if not url:
             raise missing_parameter("QueueUrl")
-        name = self.named_queue = _name_in(url)
+        name = self.named_queue = name_in(url)
         queue = self.queues.open_known_queue(name, self.action, self.principal, self.conditions)
         if queue is not None:
             self.queue_name = queue.name
@@ -213,7 +221,7 @@ def check_count(entries: Sized, count_max: int, parameter: str) -> None:
         raise invalid_parameter(f"{parameter} has {len(entries)} entries. Maximum allowed is {count_max}.")
 
 
-def _name_in(url: str) -> str:
+def name_in(url: str) -> str:
     return url.rstrip("/").rpartition("/")[2]
 
 
@@ -238,6 +246,8 @@ def sqs_error(error: Exception, *, query: bool = False) -> SqsError:
     """SQS's error for any exception. It is an INTERNAL_FAILURE for exceptions that only a bug can raise."""
     if isinstance(error, SqsError):
         return error
+    if isinstance(error, OverloadedError):
+        return SqsError(errors.REQUEST_THROTTLED if error.is_certain else errors.SERVICE_UNAVAILABLE, str(error))
     if isinstance(error, NoSuchQueueError):
         return errors.queue_does_not_exist(query=query)
     if isinstance(error, OperationRefusedError):
@@ -264,6 +274,7 @@ def refusal_error(reason: RefusalReason, receipt: str = "") -> SqsError:  # noqa
             | RefusalReason.FULL
             | RefusalReason.OUTBOX_FULL
             | RefusalReason.ADOPTING
+            | RefusalReason.OVERLOADED
             | RefusalReason.RETRIED
         ):
             return SqsError(errors.SERVICE_UNAVAILABLE, reason.value)

@@ -18,24 +18,28 @@ from urllib.parse import unquote
 
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.application import Cancellable, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec
+from distribution_manager.frontends.sqs.admission import cost_of, flow_of
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.call import Call, Shared
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import Inflater
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
-from distribution_manager.frontends.sqs.request_bundling import Bundles, Outcome
+from distribution_manager.frontends.sqs.request_bundling import Bundles, Bundling, Outcome
 from distribution_manager.frontends.sqs.responses import Observe, Responses, error_response
 from distribution_manager.later import Later
+from distribution_manager.queues.errors import OverloadedError
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.protocol.limits import KIB
+from shadowq.protocol.saturation import Bottleneck
 from shadowq.telemetry.logs import printable
 
 if TYPE_CHECKING:
@@ -44,6 +48,8 @@ if TYPE_CHECKING:
 
 RECEIVE_BYTES_MAX = 64 * KIB
 """Of the body of a receive. Each of thousands of long polls holds its request for 20 seconds."""
+KEPT_BODY_BYTES = 2 * KIB
+"""Of a decoded request. Its beginning tells its protocol, and the rest would double what a waiting send holds."""
 _PROBLEMS = {
     400: errors.INVALID_HTTP_REQUEST,
     408: errors.REQUEST_TIMEOUT,
@@ -75,6 +81,7 @@ class SqsEndpoint:
         self.body_bytes_max = config.body_bytes_max
         self.body_seconds_max = config.body_seconds_max
         self._queues = queues
+        self._scheduler = queues.driver.core.cpu_scheduler
         self._shared = Shared(queues, config, now_ms, request_log)
         self._authenticator = authenticator
         self._everyone = Principal(config.account)
@@ -105,7 +112,8 @@ class SqsEndpoint:
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
-            operation, asked = self._decode(request, record, query=query)
+            body = self._inflater.body_of(request)
+            operation, asked = self._decode(request, body, record, query=query)
             call = Call(
                 self._shared,
                 self._queues,
@@ -120,6 +128,7 @@ class SqsEndpoint:
                 record,
                 respond,
                 Counts(1),
+                len(body),
             )
             trace = None if self._traced is None else self._traced.sample(call)
         except Exception as error:
@@ -127,10 +136,34 @@ class SqsEndpoint:
             self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
-        if operation.bundling is None or trace is not None or not operation.bundling.suits(asked):
+        if len(body) > KEPT_BODY_BYTES:
+            request.body = request.body[:KEPT_BODY_BYTES]
+        bundling = operation.bundling
+        if bundling is not None and (trace is not None or not bundling.suits(asked)):
+            bundling = None
+        cost = cost_of(call) if bundling is None else CALL_COST + len(body)
+        if not self._scheduler.begins_now(cost):
+            flow = flow_of(call)
+            call.named_queue = flow[1]
+            call.ticket = Ticket(partial(self._after_wait, call, bundling, trace), len(body))
+            is_new = partial(self._queues.refused_attempts.is_new, request.headers, principal.access_key_id)
+            self._queues.driver.enqueue(call.ticket, flow, cost, is_new)
+            return None if call.ticket is None else call
+        if bundling is None:
             return self.run_alone(call, trace)
-        self._bundles.add(operation.bundling, call)
+        self._bundles.add(bundling, call)
         return call
+
+    def _after_wait(
+        self, call: Call, bundling: Bundling | None, trace: Sampled | None, refusal: Bottleneck | None
+    ) -> None:
+        call.ticket = None
+        if refusal is not None:
+            self._responses.fail(call, OverloadedError(refusal))
+        elif bundling is None:
+            call.work_alone = self.run_alone(call, trace)
+        else:
+            self._bundles.add(bundling, call)
 
     async def _assume_role(self, sts: WebIdentity, request: HttpRequest, record: RequestRecord) -> HttpResponse:
         began_s = time.perf_counter()
@@ -193,10 +226,9 @@ class SqsEndpoint:
         return self._authenticator.authenticate(request), condition_keys(request)
 
     def _decode(
-        self, request: HttpRequest, record: RequestRecord, *, query: bool
+        self, request: HttpRequest, body: bytes, record: RequestRecord, *, query: bool
     ) -> tuple[ApiOperation, models.ApiRequest]:
         """The record gets the operation's name even if the parameters cannot be read."""
-        body = self._inflater.body_of(request)
         if query:
             form, path = query_codec.parse_form(request.query, body), unquote(request.path)
             operation = query_codec.decode_operation(form, path)

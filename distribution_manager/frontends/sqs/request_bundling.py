@@ -35,7 +35,7 @@ from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, MESSAGE_BYTES_MAX
 Outcome: TypeAlias = ApiResult | BaseException | None
 """What became of one call of a bundle."""
 
-_BODY = attrgetter("request.body")
+_BODY_BYTES = attrgetter("body_bytes")
 _NOT_FOR_ALL = (RefusalReason.FULL, RefusalReason.RETRIED)
 """Refusals of a bundle that some of its calls may not get alone. A queue may have a size that this manager has not
 heard of, and room for some messages. Or only one of the calls has been retried."""
@@ -149,7 +149,7 @@ class Bundles:
 
 def _split(calls: list[Call], calls_max: int) -> list[list[Call]]:
     """Into bundles that one operation can hold, judged by the largest request."""
-    largest_bytes = max(1, *map(len, map(_BODY, calls)))
+    largest_bytes = max(1, *map(_BODY_BYTES, calls))
     count = max(1, min(calls_max, MESSAGE_BYTES_MAX // largest_bytes))
     return [calls[start : start + count] for start in range(0, len(calls), count)]
 

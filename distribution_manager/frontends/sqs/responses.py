@@ -22,7 +22,7 @@ from distribution_manager.frontends.sqs.call import Call, sqs_error
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.frontends.sqs.request_bundling import Outcome
-from distribution_manager.queues.errors import drop_tracebacks
+from distribution_manager.queues.errors import OverloadedError, drop_tracebacks
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
@@ -93,7 +93,7 @@ class Responses:
                     raise outcome
                 response = _success(call, outcome)
             except (Exception, asyncio.CancelledError) as error:
-                self._fail(call, error)
+                self.fail(call, error)
                 continue
             record.queue = call.queue_name or shortened(call.named_queue)
             record.unix_s, record.seconds = unix_s, now_s - call.began_s
@@ -103,9 +103,12 @@ class Responses:
             self.request_log.add_all([call.record for call in succeeded])
         return succeeded
 
-    def _fail(self, call: Call, error: Exception | asyncio.CancelledError) -> None:
+    def fail(self, call: Call, error: Exception | asyncio.CancelledError) -> None:
         """After a hang-up or a bug, the connection gets an exception, and closes."""
         response: HttpResponse | BaseException
+        if type(error) is OverloadedError:
+            drop_tracebacks(error)
+            error = call.queues.refused_attempts.refuse(error, call.request.headers, call.principal.access_key_id)
         try:
             if isinstance(error, asyncio.CancelledError):
                 call.log_hang_up()
@@ -157,6 +160,8 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
     else:
         payload, more = json_codec.encode_error(refusal)
         content_type = json_codec.CONTENT_TYPE
+    if isinstance(error, OverloadedError) and not error.is_certain:
+        more["Retry-After"] = "1"
     return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id, **more}, record.status)
 
 

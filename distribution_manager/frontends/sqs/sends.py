@@ -7,7 +7,7 @@ from typing import TypeAlias
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.shard_layout import has_size
 from distribution_manager.frontends.sqs import errors
-from distribution_manager.frontends.sqs.call import Call, refusal_error, sqs_error
+from distribution_manager.frontends.sqs.call import Call, SharedWork, refusal_error, sqs_error
 from distribution_manager.frontends.sqs.errors import SqsError, invalid_parameter, invalid_value, missing_parameter
 from distribution_manager.frontends.sqs.md5_digests import attributes_md5, text_md5
 from distribution_manager.frontends.sqs.models import (
@@ -76,6 +76,10 @@ def _send_bundle(calls: list[Call], queue: QueueMetadata) -> Later[list[Outcome]
     if invocation is None:
         return None
     sending = calls[0].queues.send_checked(queue, contents, calls[0].principal, invocation)
+    if sending.on_cancel is not None:
+        bundle = SharedWork(sending, len(calls))
+        for call in calls:
+            call.bundle = bundle
     return sending.then(lambda outcomes: list(map(_send_result, calls, prepared, outcomes)))
 
 

@@ -44,49 +44,49 @@ class LocalClient(Client):
         super().ask(op, work, ended, self._manager)
 
 
-class Script(World):
-    """Runs at once, and must pass all checks. ``attributes``: of each queue. ``more``: other fields of the plan."""
+def line_plan(
+    *faults: Fault, regions: str = REGIONS, queues: int = 1, attributes: dict[str, str] | None = None, **more: Any
+) -> Plan:
+    """``attributes``: of each queue. ``more``: other fields of the plan."""
+    wanted = {"PreferredPrimaryRegion": "a"} | (attributes or {})
+    clients = max(6, queues)
+    fields: dict[str, Any] = {
+        "seed": 1,
+        "regions": list(regions),
+        "nodes": {f"n{region}": region for region in regions},
+        "managers": {f"m{region}": region for region in regions},
+        "latency_us": {a: {b: abs(ord(a) - ord(b)) * HOP_US or 100 for b in regions} for a in regions},
+        "etcd_leader": "a",
+        "jitter": 0.02,
+        "hiccups": 0.0,
+        "codec": False,
+        "turn_us": 300,
+        "fsync_us": 1_000,
+        "etcd_us": 1_000,
+        "lease_ms": 5_000,
+        "log_retained_bytes": 1 << 26,
+        "chunk_bytes": 262_144,
+        "chunk_us": MS,
+        "bounds": {},
+        "queues": [{"name": f"s{number}", "factor": 2, "attributes": wanted} for number in range(queues)],
+        "clients": clients,
+        "think_us": clients * SECOND // CALLS_PER_SECOND,
+        "weights": {"send": 2, "receive": 2, "delete": 2, "recreate": 0},
+        "load_us": max((one.at_us + one.lasts_us for one in faults), default=0) + 3 * SECOND,
+        "skew_ms": 0,
+        "drift": 0.0,
+        "faults": list(faults),
+        "timeouts_us": (25 * SECOND,),
+        "visible_ms_min": 5_000,
+    }
+    return Plan(**fields | more)
 
-    def __init__(
-        self,
-        *faults: Fault,
-        regions: str = REGIONS,
-        queues: int = 1,
-        attributes: dict[str, str] | None = None,
-        **more: Any,
-    ) -> None:
-        wanted = {"PreferredPrimaryRegion": "a"} | (attributes or {})
-        clients = max(6, queues)
-        fields: dict[str, Any] = {
-            "seed": 1,
-            "regions": list(regions),
-            "nodes": {f"n{region}": region for region in regions},
-            "managers": {f"m{region}": region for region in regions},
-            "latency_us": {a: {b: abs(ord(a) - ord(b)) * HOP_US or 100 for b in regions} for a in regions},
-            "etcd_leader": "a",
-            "jitter": 0.02,
-            "hiccups": 0.0,
-            "codec": False,
-            "turn_us": 300,
-            "fsync_us": 1_000,
-            "etcd_us": 1_000,
-            "lease_ms": 5_000,
-            "log_retained_bytes": 1 << 26,
-            "chunk_bytes": 262_144,
-            "chunk_us": MS,
-            "bounds": {},
-            "queues": [{"name": f"s{number}", "factor": 2, "attributes": wanted} for number in range(queues)],
-            "clients": clients,
-            "think_us": clients * SECOND // CALLS_PER_SECOND,
-            "weights": {"send": 2, "receive": 2, "delete": 2, "recreate": 0},
-            "load_us": max(one.at_us + one.lasts_us for one in faults) + 3 * SECOND,
-            "skew_ms": 0,
-            "drift": 0.0,
-            "faults": list(faults),
-            "timeouts_us": (25 * SECOND,),
-            "visible_ms_min": 5_000,
-        }
-        super().__init__(Plan(**fields | more))
+
+class Script(World):
+    """Runs at once, and must pass all checks. It takes the arguments of ``line_plan``."""
+
+    def __init__(self, *faults: Fault, **plan: Any) -> None:
+        super().__init__(line_plan(*faults, **plan))
         report = self.run()
         assert report.verdict == "valid", report.violations
 

@@ -1,0 +1,40 @@
+"""Which resource limits a path. The answer is for people and for promotion: flow control does not depend on it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from distribution_manager.core.cluster.quorum import quorum
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.overload.congestion_window import DELAY_MS
+from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU, Bottleneck
+
+BUSY_SHARE = 0.85
+
+
+def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:
+    """Pings wait for processors and links, but not for disks."""
+    me, to_owner = env.me.manager, env.links.managers.get(owner)
+    view = None if to_owner is None else to_owner.view
+    linked = {node: link for node in sorted(nodes) if (link := env.links.nodes.get(node)) is not None}
+
+    def of_quorum(values: dict[str, float]) -> tuple[float, str]:
+        """The worst among the best nodes that make a quorum."""
+        return max(sorted((value, node) for node, value in values.items())[: quorum(len(nodes))], default=(0, ""))
+
+    cpu, manager = max((env.cpu, me), ((view and view.cpu) or 0.0, owner))
+    node_cpu, node = of_quorum({node: link.load.cpu for node, link in linked.items()})
+    busiest = Bottleneck(MANAGER_CPU, manager) if cpu >= node_cpu else Bottleneck(NODE_CPU, node)
+    if max(cpu, node_cpu) >= BUSY_SHARE:
+        return busiest
+    if view is None:
+        queued_ms, node = of_quorum({node: link.round_trip.queued_ms for node, link in linked.items()})
+    else:
+        queued_ms, node = of_quorum({node: view.nodes[node].queued_ms for node in nodes if node in view.nodes})
+    link_name = f"{owner} to {node}"
+    if to_owner is not None and to_owner.round_trip.queued_ms >= queued_ms:
+        queued_ms, link_name = to_owner.round_trip.queued_ms, f"{me} to {owner}"
+    disk_busy, node = of_quorum({node: link.load.disk_busy for node, link in linked.items()})
+    if queued_ms >= DELAY_MS / 2:
+        return Bottleneck(LINK, link_name)
+    return Bottleneck(DISK, node) if disk_busy > max(cpu, node_cpu) else busiest

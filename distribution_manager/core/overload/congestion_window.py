@@ -1,0 +1,100 @@
+"""How much work may be in flight on a path: enough to keep its bottleneck busy, and little more.
+
+Model: whatever is scarce, work queues up before it, and acknowledgements take longer than the path's *base* latency.
+The window grows while this delay is below DELAY_MS, and shrinks above it. To measure the base, a path with a queue
+halves its flight for one round trip. All managers *probe* like this at the same Unix time, so the queue really empties.
+Invariant: an operation of any size passes an empty path.
+Sources: Wei et al. 2006 (FAST TCP); Kumar et al. 2020 (Swift); Cardwell et al. 2016 (BBR's ProbeRTT).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf, sqrt
+
+from shadowq.protocol.limits import KIB, MIB
+
+SIZE_BYTES_MIN = 16 * KIB
+SIZE_BYTES_INITIAL = 64 * KIB
+SIZE_BYTES_MAX = 24 * MIB
+DELAY_MS = 15
+BURST_MS = 5
+RAMP_GAIN = 0.6
+"""The growth per round trip until the first delay."""
+SHRINK_GAIN = 0.5
+PROBE_INTERVAL_MS = 2_000
+BASE_RISE_MAX = 1.5
+"""By one probe, which may have met a stall."""
+
+
+class CongestionWindow:
+    """More may be sent while ``flight`` is below ``limit``. The caller counts the flight."""
+
+    def __init__(self, unix_ms: Callable[[], int], size: float = 0) -> None:
+        self.flight = 0
+        self.limit = self.size = self._size_before = max(size, SIZE_BYTES_INITIAL)
+        self.base_ms = inf
+        self.next_send_ms = 0.0
+        self._unix_ms = unix_ms
+        self._is_probed = False
+        """Until then, the base is the least latency."""
+        self._ramps_up = True
+        self._next_probe_ms = 0
+        self._probe_ms = self._probe_end_ms = self._refilled_ms = -inf
+        self._probe_limit = 0.0
+        self._bytes = self._byte_ms = 0
+        """Acknowledged since the last probe was due, and the sum of their latencies."""
+        self._probe_bytes = self._probe_byte_ms = 0
+
+    def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool) -> None:
+        latency_ms = now_ms - sent_ms or 1
+        self._bytes += cost
+        self._byte_ms += cost * latency_ms
+        if latency_ms < self.base_ms and not self._is_probed:
+            self.base_ms = latency_ms
+        if self._probe_ms <= sent_ms < self._refilled_ms:
+            if sent_ms < self._probe_end_ms:
+                self._probe_bytes += cost
+                self._probe_byte_ms += cost * latency_ms
+        elif self._probe_bytes and sent_ms >= self._refilled_ms:
+            self.base_ms = min(self._probe_byte_ms / self._probe_bytes, BASE_RISE_MAX * self.base_ms + DELAY_MS)
+            self._probe_bytes, self._probe_byte_ms, self._is_probed = 0, 0, True
+        elif is_limiting or latency_ms > self.base_ms + DELAY_MS:
+            self._resize(cost, latency_ms, is_limiting)
+        if now_ms >= self._next_probe_ms:
+            self._probe_if_queued(now_ms)
+        self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
+
+    def _resize(self, cost: int, latency_ms: int, is_limiting: bool) -> None:
+        """The slack lets small windows catch up with large ones, and keeps every stage busy with large messages."""
+        spare_ms = self.base_ms + DELAY_MS - latency_ms
+        slack = max(sqrt(SIZE_BYTES_MIN * self.size), cost)
+        gain = min(1.0, spare_ms / latency_ms + slack / self.size)
+        if gain < 0:
+            self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
+        elif is_limiting:
+            if self._ramps_up and spare_ms > 0:
+                gain = max(gain, RAMP_GAIN)
+            self.size = min(SIZE_BYTES_MAX, self.size + gain * cost)
+
+    def _probe_if_queued(self, now_ms: int) -> None:
+        self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
+        mean_ms = self._byte_ms / self._bytes
+        if now_ms < self._refilled_ms + 3 * mean_ms:  # a distant path skips some probes
+            return
+        self._bytes, self._byte_ms, self._size_before = 0, 0, self.size
+        self.base_ms = min(self.base_ms, mean_ms)
+        self._ramps_up = mean_ms < self.base_ms + DELAY_MS / 2
+        if not self._ramps_up:
+            self._probe_ms, self._probe_end_ms, self._refilled_ms = now_ms, now_ms + mean_ms, now_ms + 1.5 * mean_ms
+            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight, self.size) / 2)
+
+    def pace(self, cost: int, now_ms: int) -> None:
+        """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
+        if self.base_ms < inf:
+            self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS) + min(1, cost / self.size) * self.base_ms
+
+    def forget_base(self) -> None:
+        """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""
+        self.base_ms, self._is_probed, self._ramps_up = inf, False, True
+        self.size = max(self.size, self._size_before)

@@ -1,0 +1,188 @@
+"""Weighted fair queueing of calls, and how long each can expect to wait.
+
+Model: a *flow* is the calls of one access key, for one queue, with one priority. Its weight is that of its priority,
+divided by the number of its key's waiting flows. The queue measures how fast it is served while it is not empty.
+Invariants: a flow keeps its order. No flow starves. Without a measurement, no call is expected to wait too long.
+Source: Golestani 1994, self-clocked fair queueing.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from heapq import heappop, heappush
+from statistics import median_high
+from typing import Generic, TypeVar
+
+import msgspec
+
+from distribution_manager.core.limits import ADMISSION_WAIT_MS, ADMISSION_WAIT_MS_MAX
+from distribution_manager.core.overload.waiting_limits import WaitingCalls
+
+T = TypeVar("T")
+
+DELETES, RECEIVES, SENDS, OTHERS, BACKGROUND = range(5)
+"""The priorities. A delete must not wait behind its consumer's receives, or its message's timeout would end."""
+WEIGHTS = (4.0, 4.0, 1.0, 1.0, 0.25)
+
+SAMPLE_MS = 200
+SAMPLES_MIN = 3
+SAMPLES_MAX = 5
+"""The rate is the median of so many samples, so that a stall does not count."""
+RAMP_UP = 1.2
+"""While each sample exceeds the earlier ones by this factor, a window is still opening, and the rate is unknown."""
+ESTIMATE_MARGIN = 1.5
+"""A call that already waits is shed only if its expected wait is too long by this factor."""
+
+FlowId = tuple[str, str, int]
+"""(access key id, queue name, priority)"""
+
+
+class Waiter(msgspec.Struct, Generic[T], eq=False):
+    """``calls``: of clients; several for a bundle."""
+
+    item: T
+    flow: FlowId
+    cost: int
+    since_ms: int
+    refusable: bool = True
+    calls: int = 1
+
+
+class Flow(msgspec.Struct, Generic[T], eq=False):
+    id: FlowId
+    waiters: OrderedDict[Waiter[T], None]
+    cost: int = 0
+    calls: int = 0
+
+
+class FairQueue(Generic[T]):
+    """``flows``: those that wait. ``since_ms``: when it was last empty."""
+
+    def __init__(self, room: WaitingCalls) -> None:
+        self.flows: dict[FlowId, Flow[T]] = {}
+        self.cost = 0
+        self.since_ms = 0
+        self._room = room
+        self._turns: list[tuple[float, int, Flow[T]]] = []
+        """A heap, by the virtual time at which each flow's first call ends. Empty flows are skipped."""
+        self._virtual_time = 0.0
+        self._number = 0
+        self._keys: dict[str, tuple[int, float]] = {}
+        """The number of each key's flows, and the sum of their priorities' weights."""
+        self._weight = 0.0
+        self._sampled_ms = 0
+        self._served = self._served_per_weight = 0.0
+        self._samples: deque[tuple[float, float]] = deque(maxlen=SAMPLES_MAX)
+        self._rate = self._rate_per_weight = 0.0
+        """Cost per millisecond; 0 while it is unknown."""
+
+    # --- order -----------------------------------------------------------------------------------------------------
+
+    def push(self, waiter: Waiter[T]) -> None:
+        flow = self.flows.get(waiter.flow)
+        if flow is None:
+            if not self.flows:
+                self.since_ms = self._sampled_ms = waiter.since_ms
+            flow = self.flows[waiter.flow] = Flow(waiter.flow, OrderedDict())
+            self._count_flow(flow.id, 1)
+            self._schedule(flow, waiter.cost)
+        flow.waiters[waiter] = None
+        flow.cost += waiter.cost
+        flow.calls += waiter.calls
+        self.cost += waiter.cost
+        self._room.count += waiter.calls
+
+    def pop(self, now_ms: int) -> Waiter[T]:
+        """The queue must not be empty."""
+        if now_ms - self._sampled_ms >= SAMPLE_MS:
+            self._sample(now_ms)
+        while True:
+            self._virtual_time, _, flow = heappop(self._turns)
+            if flow.waiters:
+                break
+        waiter = next(iter(flow.waiters))
+        self._served += waiter.cost
+        self._served_per_weight += waiter.cost / self._weight
+        self.remove(waiter)
+        if flow.waiters:
+            self._schedule(flow, next(iter(flow.waiters)).cost)
+        return waiter
+
+    def remove(self, waiter: Waiter[T]) -> None:
+        flow = self.flows[waiter.flow]
+        del flow.waiters[waiter]
+        flow.cost -= waiter.cost
+        flow.calls -= waiter.calls
+        self.cost -= waiter.cost
+        self._room.count -= waiter.calls
+        if flow.waiters:
+            return
+        del self.flows[flow.id]
+        self._count_flow(flow.id, -1)
+        if not self.flows:
+            self._turns.clear()
+            self._samples.clear()
+            self._virtual_time = self._weight = self._served = self._served_per_weight = self._rate = 0.0
+
+    def _schedule(self, flow: Flow[T], cost: int) -> None:
+        key, _, priority = flow.id
+        self._number += 1
+        heappush(self._turns, (self._virtual_time + cost * self._keys[key][0] / WEIGHTS[priority], self._number, flow))
+
+    def _count_flow(self, flow: FlowId, change: int) -> None:
+        key, _, priority = flow
+        count, weights = self._keys.pop(key, (0, 0.0))
+        if count:
+            self._weight -= weights / count
+        if count := count + change:
+            weights += change * WEIGHTS[priority]
+            self._keys[key] = count, weights
+            self._weight += weights / count
+
+    # --- waits -----------------------------------------------------------------------------------------------------
+
+    def _sample(self, now_ms: int) -> None:
+        passed_ms, samples = now_ms - self._sampled_ms, self._samples
+        samples.append((self._served / passed_ms, self._served_per_weight / passed_ms))
+        self._sampled_ms, self._served, self._served_per_weight = now_ms, 0.0, 0.0
+        rates, per_weight = zip(*samples, strict=True)
+        if self._rate or (len(rates) >= SAMPLES_MIN and rates[-1] <= RAMP_UP * max(rates[:-1])):
+            typical = max if now_ms - self.since_ms < ADMISSION_WAIT_MS else median_high
+            self._rate, self._rate_per_weight = typical(rates), typical(per_weight)
+
+    def has_room(self, flow_id: FlowId) -> bool:
+        flow = self.flows.get(flow_id)
+        return self._room.has_room(0 if flow is None else flow.calls)
+
+    def is_too_long(self, flow_id: FlowId, cost: int, now_ms: int, wait_ms: float = ADMISSION_WAIT_MS) -> bool:
+        """Whether a further call would wait for longer. In a burst, its share will grow as other flows end."""
+        if not self._rate or (now_ms - self.since_ms < ADMISSION_WAIT_MS and self.cost <= wait_ms * self._rate):
+            return False
+        (key, _, priority), flow = flow_id, self.flows.get(flow_id)
+        flows_of_key = self._keys.get(key, (0, 0))[0] + (flow is None)
+        cost += 0 if flow is None else flow.cost
+        return cost * flows_of_key / WEIGHTS[priority] > wait_ms * self._rate_per_weight
+
+    def shed(self, now_ms: int) -> list[Waiter[T]]:
+        """Removes the calls that were let in by a wrong estimate. A queue that stands still is not overloaded."""
+        shed: list[Waiter[T]] = []
+        if not self.is_moving(now_ms):
+            return shed
+        for flow in reversed(list(self.flows.values())):
+            while flow.waiters:
+                waiter = next(iter(flow.waiters))
+                if now_ms - waiter.since_ms < ADMISSION_WAIT_MS_MAX:
+                    if not self.is_too_long(flow.id, 0, now_ms, ESTIMATE_MARGIN * ADMISSION_WAIT_MS):
+                        break
+                    waiter = next(reversed(flow.waiters))
+                if not waiter.refusable:
+                    break
+                self.remove(waiter)
+                shed.append(waiter)
+        return shed
+
+    def is_moving(self, now_ms: int) -> bool:
+        return bool(self._samples) and now_ms - self._sampled_ms < 2 * SAMPLES_MAX * SAMPLE_MS
+
+    def oldest_ms(self) -> int:
+        return min(next(iter(flow.waiters)).since_ms for flow in self.flows.values())

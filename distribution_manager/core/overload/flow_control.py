@@ -1,0 +1,267 @@
+"""End-to-end flow control: an operation leaves its client's manager only when its path has room.
+
+Model: a *path* is an owner and a replica set, with all the links, processors and disks on the way. It has a congestion
+window, and a fair queue for what does not fit. So work waits where it can still be reordered, cancelled and refused.
+Invariants: only an operation that no owner has taken is refused. A shard that makes no progress blocks no other.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+
+from distribution_manager.core.cluster.manager_messages import Origin, Verdict
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.overload.bottleneck import bottleneck_of
+from distribution_manager.core.overload.congestion_window import BURST_MS, CongestionWindow
+from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS, LoadShedding
+from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
+from distribution_manager.core.routing.request import Request
+from shadowq.protocol.commands import Receive, Refusal, Refused, ShardKey
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB
+from shadowq.protocol.saturation import Bottleneck
+
+RESERVE_BYTES = 16 * KIB
+"""Beyond a full window, for the flows that have nothing waiting."""
+STUCK_MS = 500
+STUCK_LATENCIES = 4
+"""An operation leaves the window if its path is silent, or others overtake it, for so long plus so many latencies."""
+STUCK_BYTES_MAX = 64 * KIB
+"""A shard with more of those gets nothing until one has ended."""
+SILENT_MS = HEARTBEAT_INTERVAL_MS + 50
+PATH_KEPT_MS = 600_000
+OVERLOADED = Refused(Refusal.WAITING_FULL)
+
+_PathId = tuple[str, frozenset[str], bool]
+"""(owner, nodes, whether the queues are asynchronous)"""
+
+
+class Path:
+    def __init__(
+        self, env: Environment, shedding: LoadShedding, owner: str, nodes: frozenset[str], size: float
+    ) -> None:
+        self.owner, self.nodes = owner, nodes
+        self.window = CongestionWindow(env.unix_ms, size)
+        self.queue = FairQueue[PacedRequest](shedding.waiting_calls)
+        self.reserve_used = 0
+        self.used_ms = self.passed_ms = env.now.monotonic_ms
+        """When the last acknowledgement came, and when its operation was sent."""
+        self.has_alarm = False
+        self.bottleneck = shedding.cpu
+
+
+class PacedRequest(Request, kw_only=True):
+    """With a ``path``, it waits there (``waiter``), or is in flight since ``sent_ms``."""
+
+    path: Path | None = None
+    waiter: Waiter[PacedRequest] | None = None
+    cost: int = 0
+    sent_ms: int = 0
+    queued_ms: int = 0
+    of_window: int = 0
+    of_reserve: int = 0
+
+
+class FlowControl:
+    """``dispatch`` gets a request when it may go. ``postpone`` gets one that is to be offered again later."""
+
+    def __init__(
+        self,
+        env: Environment,
+        shedding: LoadShedding,
+        dispatch: Callable[[PacedRequest], None],
+        postpone: Callable[[PacedRequest], None],
+    ) -> None:
+        self.receive_sizes = ReceiveSizes()
+        self.opened: dict[Path, None] = {}
+        """The paths for ``resume``."""
+        self.waiting: dict[Origin, PacedRequest] = {}
+        """The sends that ``withdraw`` can end."""
+        self._env = env
+        self._shedding = shedding
+        self._dispatch = dispatch
+        self._postpone = postpone
+        self._paths: dict[_PathId, Path] = {}
+        self._known: dict[ShardKey, Path] = {}
+        self._stuck: set[ShardKey] = set()
+        self._heard: set[str] = set()
+
+    # --- the way in ------------------------------------------------------------------------------------------------
+
+    def offer(self, request: PacedRequest) -> None:
+        """Dispatches the request, now or later, or refuses it."""
+        shard, command = request.shard, request.command
+        if type(command) is Receive and shard in self.receive_sizes:
+            cost = OPERATION_BYTES + int(command.max_messages * self.receive_sizes[shard])
+            request.unmetered, request.wait_until_ms = False, request.arrived_ms
+        elif request.size_bytes:
+            cost = OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
+        else:
+            request.unmetered = type(command) is Receive
+            self._dispatch(request)
+            return
+        if shard in self._stuck:
+            self._postpone(request)
+            return
+        path = request.path = self._known.get(shard) or self._path_of(shard)
+        request.cost, window = cost, path.window
+        if window.flight < window.limit and not path.queue.flows:
+            window.flight += cost
+            request.of_window, request.sent_ms = cost, self._env.now.monotonic_ms
+            self._dispatch(request)
+        else:
+            self._enqueue(path, request)
+
+    def _path_of(self, shard: ShardKey) -> Path:
+        directory = self._env.directory
+        known, owner, queue = (
+            directory.shards.get(shard),
+            directory.epoch_and_owner(shard)[1],
+            directory.metadata(shard),
+        )
+        manager, nodes = "" if owner is None else owner.manager, frozenset(known[0].nodes if known else ())
+        key = manager, nodes, queue is not None and is_asynchronous(queue)
+        if key not in self._paths:
+            # after a takeover, the load is there at once
+            size = max((path.window.size for path in self._paths.values() if path.nodes == nodes), default=0)
+            self._paths[key] = Path(self._env, self._shedding, manager, nodes, size / 2)
+        path = self._known[shard] = self._paths[key]
+        return path
+
+    def reroute(self, shard: ShardKey) -> None:
+        """The shard's owner, replicas or settings may have changed."""
+        self._known.pop(shard, None)
+
+    def _flow_of(self, request: Request) -> FlowId:
+        queue = self._env.directory.metadata(request.shard)
+        return request.key, "" if queue is None else queue.name, priority_of(request.command)
+
+    def _enqueue(self, path: Path, request: PacedRequest) -> None:
+        flow, now_ms, command = self._flow_of(request), self._env.now.monotonic_ms, request.command
+        if flow not in path.queue.flows and path.reserve_used + request.cost <= RESERVE_BYTES:
+            path.reserve_used += request.cost
+            request.of_reserve, request.sent_ms = request.cost, now_ms
+            self._dispatch(request)
+            return
+        is_begun = request.repeated or (type(command) is Receive and bool(command.again))
+        refusable = flow[2] in (SENDS, RECEIVES) and not is_begun
+        waiter = Waiter(request, flow, request.cost, now_ms, refusable, 1 + len(request.origin.bundled))
+        if self._shedding.must_refuse(path.queue, waiter):
+            self.refuse(request, path.bottleneck)
+            return
+        request.waiter = waiter
+        path.queue.push(waiter)
+        if refusable and flow[2] == SENDS and request.origin.number:
+            self.waiting[request.origin] = request
+
+    def refuse(self, request: PacedRequest, bottleneck: Bottleneck | None = None) -> None:
+        """Without a ``bottleneck``, the request has found no memory to wait in."""
+        now_ms, queue = self._env.now.monotonic_ms, self._env.directory.metadata(request.shard)
+        if bottleneck is None:
+            path = self._path_of(request.shard)
+            bottleneck = path.bottleneck if path.queue.is_moving(now_ms) else self._shedding.memory
+        if queue is not None and queue.shards == 1:
+            self._shedding.refused_early[self._flow_of(request)] = now_ms + REFUSED_EARLY_MS, bottleneck
+        self._shedding.count_refusal(bottleneck, 1 + len(request.origin.bundled))
+        request.bottleneck = bottleneck
+        request.finish(Verdict.DONE, OVERLOADED)
+
+    def withdraw(self, origin: Origin) -> None:
+        """The client has hung up."""
+        if (request := self.waiting.get(origin)) is not None:
+            request.finish(Verdict.EXPIRED)
+
+    # --- the way out -----------------------------------------------------------------------------------------------
+
+    def leave(self, path: Path, request: PacedRequest, acknowledged: bool) -> None:
+        """The request has ended, or has to find another way."""
+        request.path = None
+        if request.waiter is not None:
+            path.queue.remove(request.waiter)
+            self._dequeued(request)
+            return
+        self._uncount(path, request)
+        if acknowledged:
+            path.used_ms = now_ms = self._env.now.monotonic_ms
+            path.passed_ms = request.sent_ms
+            path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows))
+        if self._stuck:
+            self._stuck.discard(request.shard)
+
+    def _uncount(self, path: Path, request: PacedRequest) -> None:
+        path.window.flight -= request.of_window
+        path.reserve_used -= request.of_reserve
+        request.of_window = request.of_reserve = 0
+        if path.queue.flows:
+            self.opened[path] = None
+
+    def _dequeued(self, request: PacedRequest) -> PacedRequest:
+        request.waiter = None
+        self.waiting.pop(request.origin, None)
+        return request
+
+    def resume(self) -> None:
+        """Dispatches what fits into the windows now."""
+        paths, self.opened, now_ms = self.opened, {}, self._env.now.monotonic_ms
+        for path in paths:
+            while path.queue.flows and path.window.flight < path.window.limit:
+                if path.window.next_send_ms > now_ms and path.window.flight:
+                    self._resume_later(path)
+                    break
+                waiter = path.queue.pop(now_ms)
+                request = self._dequeued(waiter.item)
+                request.queued_ms += now_ms - waiter.since_ms
+                shard = request.shard
+                has_drained = type(request.command) is Receive and shard not in self.receive_sizes
+                if has_drained or shard in self._stuck or (self._known.get(shard) or self._path_of(shard)) is not path:
+                    request.path = None
+                    self.offer(request)
+                else:
+                    path.window.flight += request.cost
+                    path.window.pace(request.cost, now_ms)
+                    request.of_window, request.sent_ms = request.cost, now_ms
+                    self._dispatch(request)
+
+    def _resume_later(self, path: Path) -> None:
+        def reopen() -> None:
+            path.has_alarm, self.opened[path] = False, None
+
+        if not path.has_alarm:
+            path.has_alarm = True
+            self._env.timers.at(int(path.window.next_send_ms) + BURST_MS // 2, reopen)
+
+    # --- time ------------------------------------------------------------------------------------------------------
+
+    def sweep(self, requests: Iterable[PacedRequest]) -> None:
+        """``requests``: all that are open."""
+        env, now_ms = self._env, self._env.now.monotonic_ms
+        self._write_off_stuck(requests, now_ms)
+        heard = {node for node, link in env.links.nodes.items() if now_ms - link.heard_ms < SILENT_MS}
+        silent, self._heard = self._heard - heard, heard
+        for key, path in list(self._paths.items()):
+            if silent & path.nodes and heard & path.nodes:
+                path.window.forget_base()
+            if path.queue.flows:
+                path.bottleneck = bottleneck_of(env, path.owner, path.nodes)
+                for request in [self._dequeued(waiter.item) for waiter in path.queue.shed(now_ms)]:
+                    self.refuse(request, path.bottleneck)
+            elif not path.window.flight and now_ms - path.used_ms > PATH_KEPT_MS:
+                del self._paths[key]
+                self._known.clear()
+
+    def _write_off_stuck(self, requests: Iterable[PacedRequest], now_ms: int) -> None:
+        stuck = Counter[ShardKey]()
+        for request in requests:
+            if request.waiter is not None or (path := request.path) is None:
+                continue
+            silent_ms = now_ms - max(request.sent_ms, path.used_ms)
+            bound_ms = STUCK_MS + STUCK_LATENCIES * min(path.window.base_ms, STUCK_MS)
+            if max(silent_ms, path.passed_ms - request.sent_ms) >= bound_ms:
+                self._uncount(path, request)
+                stuck[request.shard] += request.cost
+        self._stuck = {shard for shard, size_bytes in stuck.items() if size_bytes > STUCK_BYTES_MAX}
+
+    def queues(self) -> list[tuple[Bottleneck, FairQueue[PacedRequest]]]:
+        return [(path.bottleneck, path.queue) for path in self._paths.values()]

@@ -1,0 +1,83 @@
+"""What an operation costs its path, in bytes, and its priority there.
+
+Model: a receive costs what it will bring back. While a shard has no backlog, that is no more than was sent, and its
+receives wait at the owner for free. With a backlog, the owner returns them (Verdict.BACKLOG). They are then *metered*,
+and do not wait for messages, until one comes back empty.
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.limits import DEPENDENCY_WEIGHT_BYTES
+from distribution_manager.core.overload.fair_queue import BACKGROUND, DELETES, RECEIVES, SENDS
+from shadowq.protocol.commands import (
+    Accept,
+    Cancel,
+    ChangeVisibility,
+    Command,
+    Delete,
+    Describe,
+    Recall,
+    Receive,
+    Report,
+    Send,
+    ShardKey,
+    Submit,
+    Summary,
+    memory_bytes,
+    weight_bytes,
+)
+from shadowq.protocol.limits import MESSAGE_WEIGHT_BYTES
+
+OPERATION_BYTES = 256
+"""For its ids, and for the work that does not depend on its size."""
+SIZE_SMOOTHING = 0.25
+
+
+def priority_of(command: Command | None) -> int:
+    if isinstance(command, Send):
+        return SENDS
+    return RECEIVES if type(command) is Receive else BACKGROUND if type(command) is Accept else DELETES
+
+
+def size_of(command: Command | None) -> int:  # noqa: PLR0911 - a table
+    """What it counts against windows and entries. 0: flow control does not hold it back."""
+    if isinstance(command, Send):
+        if type(command) is not Submit:
+            return weight_bytes(command.messages)
+        dependencies = sum(len(item.task.after) for item in command.messages if item.task)
+        return weight_bytes(command.messages) + DEPENDENCY_WEIGHT_BYTES * dependencies
+    if type(command) is Receive:
+        return 0
+    if isinstance(command, Delete):
+        return MESSAGE_WEIGHT_BYTES * len(command.handles) + sum(map(len, command.results))
+    if isinstance(command, Accept):
+        return weight_bytes([item.content for item in command.messages])
+    if isinstance(command, ChangeVisibility):
+        return MESSAGE_WEIGHT_BYTES + sum(map(len, command.progress))
+    if isinstance(command, Report):
+        return MESSAGE_WEIGHT_BYTES + sum(len(one.text + one.error + one.traceback) for _, _, one in command.reports)
+    if isinstance(command, Cancel | Describe):
+        return sum(len(name) + len(group_id) for name, group_id in command.references)
+    return MESSAGE_WEIGHT_BYTES if type(command) is Recall else 0
+
+
+def held_bytes(command: Command | None) -> int:
+    """The memory of its messages."""
+    if isinstance(command, Send):
+        return sum(map(memory_bytes, command.messages))
+    return sum(memory_bytes(message.content) for message in command.messages) if type(command) is Accept else 0
+
+
+class ReceiveSizes(dict[ShardKey, float]):
+    """For the shards whose receives are metered: the bytes to expect for each message that is asked for."""
+
+    def hear_backlog(self, shard: ShardKey, summary: Summary) -> None:
+        self.setdefault(shard, summary.held_bytes / summary.held)
+
+    def hear_result(self, shard: ShardKey, command: Receive, size_bytes: int) -> None:
+        if shard not in self or not command.max_messages:
+            return
+        if size_bytes:
+            self[shard] += SIZE_SMOOTHING * (size_bytes / command.max_messages - self[shard])
+        else:
+            del self[shard]

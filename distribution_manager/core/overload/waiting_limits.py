@@ -1,0 +1,53 @@
+"""Limits on what waiting calls hold in a manager: memory, and clients' connections.
+
+Invariant: a queue's limit shrinks with what is free, so a few queues cannot take the room of all others.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
+from shadowq.protocol.limits import KIB
+
+COUNTED_BYTES_MIN = 2 * KIB
+"""Smaller operations take less than their requests do, whose number has a bound."""
+WAITING_CONNECTIONS_SHARE = 0.9
+HELD_PER_FREE_MAX = 4
+"""A flow's calls may hold this many connections for each that is left of that share."""
+
+
+class WaitingBytes:
+    """Of messages that are not committed yet. Without a quorum, they wait until their deadline."""
+
+    def __init__(self) -> None:
+        self._total = 0
+        self._by_holder: dict[str, int] = {}
+
+    def admit(self, holder: str, size_bytes: int) -> bool:
+        """Whether there is room. If so, call ``release`` later. ``holder``: a shard or a queue."""
+        if size_bytes < COUNTED_BYTES_MIN:
+            return True
+        held_bytes, free_bytes = self._by_holder.get(holder, 0), WAITING_BYTES_MAX - self._total
+        if held_bytes + size_bytes > WAITING_PER_SHARD_BYTES_MAX or max(held_bytes, size_bytes) > free_bytes:
+            return False
+        self._by_holder[holder] = held_bytes + size_bytes
+        self._total += size_bytes
+        return True
+
+    def release(self, holder: str, size_bytes: int) -> None:
+        if size_bytes >= COUNTED_BYTES_MIN:
+            self._total -= size_bytes
+            if left := self._by_holder.pop(holder) - size_bytes:
+                self._by_holder[holder] = left
+
+
+class WaitingCalls:
+    """In all fair queues. Each call holds a connection, and a manager without a free one serves no new client."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.connections_max = inf
+
+    def has_room(self, held: int) -> bool:
+        return held <= HELD_PER_FREE_MAX * (WAITING_CONNECTIONS_SHARE * self.connections_max - self.count)

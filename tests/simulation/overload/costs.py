@@ -1,0 +1,127 @@
+"""A cluster in which bytes and operations take time.
+
+Model: all connections from one region to another share its link. A process that has worked is paused for as long, and
+finds its inputs afterwards. Clients' calls pass the manager's CPU scheduler, as in the driver.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from math import inf
+from typing import Any
+
+import msgspec
+
+from distribution_manager.core.cluster.manager_messages import Forward
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
+from distribution_manager.core.overload.fair_queue import FlowId
+from tests.cluster.environment import Action
+from tests.cluster.loop import MS, SECOND
+from tests.cluster.process import Process, Waiting
+from tests.simulation.manager_process import ManagerProcess
+from tests.simulation.network import Pipe
+from tests.simulation.node_process import NodeProcess
+from tests.simulation.plan import Plan
+from tests.simulation.world import World
+
+READING_SHARE = 0.1
+"""Of a call's CPU time: what a refused one takes, too."""
+PROGRESS_US = 50 * MS
+"""As LinkSocket reports the parts of a large frame."""
+METER_US = 500 * MS
+
+
+class Capacities(msgspec.Struct, frozen=True):
+    """Bytes per second. For a manager, a call counts as CALL_COST more. ``owner_cpu``: for forwarded ones."""
+
+    link: float = inf
+    disk: float = inf
+    node_cpu: float = inf
+    manager_cpu: float = inf
+    owner_cpu: float = inf
+
+
+class CostlyWorld(World):
+    def __init__(self, plan: Plan, capacities: Capacities, tracing: bool) -> None:
+        super().__init__(plan, tracing)
+        self.capacities = capacities
+        self._link_free_us = Counter()
+        self._owed_us = Counter()
+        self._busy_us = Counter()
+        self._in_round = set()
+        for process in self.processes.values():
+            process.received = self._charging(process, process.received)
+        self.loop.later(METER_US, self._meter)
+
+    def transmitted_us(self, pipe: Pipe, payload: Any) -> int:
+        way = pipe.source.region, pipe.target.region
+        if way[0] == way[1] or self.network.cut(pipe.source, pipe.target):
+            return self.loop.now_us
+        begin_us = max(self._link_free_us[way], self.loop.now_us)
+        self._link_free_us[way] = begin_us + len(payload) * SECOND / self.capacities.link
+        for at_us in range(int(begin_us) + PROGRESS_US, int(self._link_free_us[way]), PROGRESS_US):
+            after_us = at_us - self.loop.now_us + self.plan.latency_us[way[0]][way[1]]
+            self.loop.later(after_us, pipe.connection.deliver, pipe.target, [])
+        return int(self._link_free_us[way])
+
+    def write(self, node: NodeProcess, written: Action) -> None:
+        took_us = (
+            self.plan.fsync_us * self.random.uniform(0.5, 1.5) + node.writing_bytes * SECOND / self.capacities.disk
+        )
+        self._busy_us[node, "disk"] += took_us
+        node.timer(took_us, written)
+
+    def _charging(self, process: Process, received: Callable[..., None]) -> Callable[..., None]:
+        def charged(link: Any, messages: list[Any]) -> None:
+            for message in messages:
+                if isinstance(message, Forward):
+                    self._work(process, (CALL_COST + len(link.encode([message]))) / self.capacities.owner_cpu)
+                elif isinstance(process, NodeProcess):
+                    self._work(process, sum(map(len, getattr(message, "entries", ()))) / self.capacities.node_cpu)
+            received(link, messages)
+
+        return charged
+
+    def _work(self, process: Process, seconds: float) -> None:
+        if seconds and not self._owed_us[process]:
+            self.loop.later(0, self._block, process)
+        self._owed_us[process] += seconds * SECOND
+        self._busy_us[process] += seconds * SECOND
+
+    def _block(self, process: Process) -> None:
+        process.pause()
+        self.loop.later(self._owed_us.pop(process), process.resume)
+
+    def order_after_pause(self, process: Process, waiting: list[Waiting]) -> list[Waiting]:
+        return waiting
+
+    def _meter(self) -> None:
+        self.loop.later(METER_US, self._meter)
+        for manager in self.manager_list:
+            manager.core.env.cpu = self._busy_us[manager] / METER_US
+            manager.input_now(manager.core.cpu_scheduler.shed, manager.now().monotonic_ms)
+        for node in self.node_list:
+            node.cpu, node.disk_busy = self._busy_us[node] / METER_US, self._busy_us[node, "disk"] / METER_US
+        self._busy_us.clear()
+
+    def schedule(self, manager: ManagerProcess, flow: FlowId, size_bytes: int, on_turn: Callable[[Any], None]) -> None:
+        seconds = (CALL_COST + size_bytes) / self.capacities.manager_cpu
+
+        def begin(refusal: Any) -> None:
+            self._work(manager, 0 if refusal else (1 - READING_SHARE) * seconds)
+            on_turn(refusal)
+
+        self._work(manager, READING_SHARE * seconds)
+        ticket, now_ms = Ticket(begin, size_bytes), manager.now().monotonic_ms
+        manager.core.cpu_scheduler.enqueue(ticket, flow, CALL_COST + size_bytes, now_ms, lambda: True)
+        if manager not in self._in_round:
+            self._in_round.add(manager)
+            manager.timer(1, self._next_round, manager)
+
+    def _next_round(self, manager: ManagerProcess) -> None:
+        manager.core.cpu_scheduler.next_round(manager.now().monotonic_ms)
+        if manager.core.cpu_scheduler.queue.flows:
+            manager.timer(1, self._next_round, manager)
+        else:
+            self._in_round.remove(manager)

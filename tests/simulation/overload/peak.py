@@ -1,0 +1,93 @@
+"""One seed: a scarce resource, a mix of sizes, queues and regions, and several times what the cluster can carry.
+
+It fails if throughput collapses, a queue starves, the quiet queue suffers, or refusals are slow, wrong or stored.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+
+import msgspec
+
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST
+from tests.cluster.loop import MS
+from tests.simulation.overload.costs import Capacities
+from tests.simulation.overload.world import LoadedWorld, goodput, percentile
+from tests.simulation.world import Report
+
+CALM_S, WARM_S, PEAK_S, END_S = 5, 9, 17, 28
+"""When the half load ends, measuring begins, the overload ends, and all calls have ended."""
+
+
+class Peak(msgspec.Struct):
+    """``per_s``: the sends that the resource carries."""
+
+    resource: str
+    size_bytes: int
+    per_s: int
+    times: float
+    regions: str
+    quiet_region: str
+    queues: int
+    trip_ms: int
+    fsync_ms: int
+
+
+def draw_peak(seed: int) -> Peak:
+    random = Random(seed)
+    resource = random.choice(("link", "link", "link", "disk", "node_cpu", "manager_cpu", "owner_cpu"))
+    size_bytes, per_s = random.choice(((4_000, 500), (20_000, 100), (50_000, 200), (250_000, 50), (1_000_000, 12)))
+    regions = random.choice({"manager_cpu": "ab", "owner_cpu": ("b", "bc")}.get(resource, ("a", "b", "ab", "abc")))
+    times = 2 if resource == "manager_cpu" else random.choice((2, 4, 10))
+    if resource == "manager_cpu":  # a round must take about as long as on a real processor
+        size_bytes, per_s = 4_000, 4_000
+    rest = random.choice("abc"), random.choice((1, 1, 3, 12)), random.choice((40, 40, 100)), random.choice((1, 1, 8))
+    return Peak(resource, size_bytes, per_s, times, regions, *rest)
+
+
+class PeakWorld(LoadedWorld):
+    def __init__(self, seed: int, tracing: bool = False) -> None:
+        self.peak = peak = draw_peak(seed)
+        cost = peak.size_bytes + CALL_COST * (peak.resource in ("manager_cpu", "owner_cpu"))
+        capacities = Capacities(**{peak.resource: cost * peak.per_s})
+        super().__init__(capacities, 1 + peak.queues, peak.trip_ms, tracing, seed=seed, fsync_us=peak.fsync_ms * MS)
+
+    def _phase(self, times: float, until_s: float) -> tuple[list, list[list]]:
+        peak = self.peak
+        quiet = self.produce(peak.quiet_region, [0], 100, 20, until_s)
+        queues, per_s = list(range(1, 1 + peak.queues)), times * peak.per_s / len(peak.regions)
+        loud = [self.produce(region, queues, peak.size_bytes, per_s, until_s) for region in peak.regions]
+        self.run_until(until_s)
+        return quiet, loud
+
+    def run(self) -> Report:
+        peak, epochs = self.peak, [record.epoch for record in self.records().values()]
+        calm, half = self._phase(0.5, CALM_S)
+        quiet, by_region = self._phase(peak.times, PEAK_S)
+        self.run_until(END_S)
+        loud = [call for calls in by_region for call in calls]
+        unloaded = [*calm, *quiet, *(call for calls in half for call in calls)]
+        statuses = Counter(call.status for call in [*loud, *unloaded])
+        refused = [call for call in loud if call.status != "ok"]
+        by_queue = [[call for call in loud if call.queue == 1 + queue] for queue in range(peak.queues)]
+
+        def least_share(parts: list[list]) -> float:
+            return len(parts) * min(goodput(calls, WARM_S, PEAK_S) for calls in parts) / peak.per_s
+
+        named = statuses[peak.resource.replace("owner", "manager")] / max(len(refused), 1)
+        self.figures = {  # each with its least and its greatest value
+            "goodput": (least_share([loud]), 0.8 if peak.resource == "link" else 0.7, 1.1),
+            "a queue's share": (least_share(by_queue), 0.3, 1.1),
+            "a region's share": (least_share(by_region), 0.3, 1.1),
+            "quiet p99": (percentile(quiet, 0.99) / percentile(calm, 0.99), 0, 3),
+            "refusals' p95": (percentile(refused, 0.95), 0, 1),
+            "named rightly": (named, 0.5, 1),
+            "failed": (statuses["failed"] + sum(call.status != "ok" for call in unloaded), 0, 0),
+            "refused but stored": (self.stored() - statuses["ok"], 0, 0),
+            "takeovers": (sum(record.epoch for record in self.records().values()) - sum(epochs), 0, 0),
+        }
+        found = self.figures.items()
+        wrong = [(name, f"{value:.2f} in {peak}") for name, (value, least, most) in found if not least <= value <= most]
+        counts = statuses.total(), statuses["ok"], 0, 0, 0, 0, 0, {f"scarce {peak.resource}": 1}, self.loop.steps
+        return Report(self.plan.seed, "invalid" if wrong else "valid", wrong, self.now_s, *counts)
