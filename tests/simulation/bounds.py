@@ -8,8 +8,16 @@ from typing import Any
 
 from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector
+from distribution_manager.core.overload import congestion_window, fair_queue, flow_control
 from distribution_manager.core.placement import node_balance, node_imbalance, node_rates, repair
-from distribution_manager.core.shard import async_acks, log_fetch, membership_changes, replication_and_commit, sequencer
+from distribution_manager.core.shard import (
+    async_acks,
+    log_fetch,
+    membership_changes,
+    replication_and_commit,
+    sequencer,
+    waiting_receives,
+)
 from distribution_manager.core.sharding import autoscaler
 from shadow_nodes.core import node, replica, replica_catch_up
 from shadow_nodes.core.machine import machine, outbox, state
@@ -27,6 +35,11 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
     "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
     "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication_and_commit, "APPEND_BYTES_MAX")],
+    "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "INITIAL", "MAX")],
+    "reserve_bytes": [(flow_control, "RESERVE_BYTES")],
+    "stuck_bytes": [(flow_control, "STUCK_BYTES_MAX")],
+    "admission_wait_ms": [(fair_queue, "ADMISSION_WAIT_MS"), (fair_queue, "SAMPLE_MS")],
+    "metered_bytes": [(waiting_receives, "METERED_BACKLOG_BYTES")],
     "ahead_ms": [(async_acks, "AHEAD_MS_MAX")],
     "ahead_messages": [(async_acks, "AHEAD_MESSAGES_MAX")],
     "fetch_entries": [(log_fetch, "FETCH_ENTRIES_MAX")],

@@ -325,12 +325,11 @@ MUTATIONS = (
     Mutation(
         "a repeated operation gets a new id",
         f"{MANAGER}/routing/router.py",
-        "            self.repeated |= verdict is Verdict.RETRY\n            self.router.wait(self)\n",
+        "            self.repeated |= verdict is Verdict.RETRY\n",
         "            self.router._mine[self.shard].pop(self.counter)\n"
         "            self.router._counter += 1\n"
         "            self.counter = self.router._counter\n"
-        "            self.router._mine[self.shard][self.counter] = self\n"
-        "            self.router.wait(self)\n",
+        "            self.router._mine[self.shard][self.counter] = self\n",
     ),
     Mutation(
         "a repeated receive is treated as a new one",

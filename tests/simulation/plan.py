@@ -339,6 +339,7 @@ def _swarm(plan: Plan, random: Random) -> Plan:
         plan.queues = [{**queue, "attributes": _without_retention(queue["attributes"])} for queue in plan.queues]
     if "etcd_restore" not in kinds and random.random() < 0.85:  # only a restored etcd needs these waits
         plan.bounds |= {"set_logged_ms": 200, "settle_after_ms": 500, "membership_retry_ms": 100}
+    plan.bounds |= swarm.draw_congestion(Random(f"congestion {plan.seed}"))
     upgrades = [fault for fault in plan.faults if fault.kind == "finish_upgrade" and fault.at_us < plan.load_us]
     faults = [Fault(*fault) for kind in kinds for fault in swarm.draw_faults(random, kind, plan.load_us)]
     return msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))

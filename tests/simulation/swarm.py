@@ -16,6 +16,14 @@ REGIONS = (3, 3, 3, 4, 4, 4, 5, 5)
 WORKLOADS = (*9 * ("messages",), "tasks", "mixed-tasks", "repairs", "targets")
 FEATURES = {"shards": 0.2, "async": 0.15, "deep": 0.2, "bundles": 0.15, "balance": 0.1, "files": 0.05, "members": 0.35}
 """The chance of each. ``members``: etcd has a member in each region."""
+CONGESTION_CHANCE = 0.2
+CONGESTION = {
+    "flight_bytes": (1, 1, 1_500),
+    "reserve_bytes": (0, 0, 500),
+    "stuck_bytes": (500, 65_536),
+    "admission_wait_ms": (20, 200),
+    "metered_bytes": (0, 100),
+}
 FAMILIES = {
     "replicas": (
         0.8,
@@ -69,6 +77,13 @@ def draw_features(random: Random) -> list[str]:
     workload = "payloads" if random.random() < 0.02 else random.choice(WORKLOADS)
     own = () if workload == "messages" else ("shards", "async", "deep", "balance")  # the others draw their own queues
     return [workload, *(name for name, chance in FEATURES.items() if random.random() < chance and name not in own)]
+
+
+def draw_congestion(random: Random) -> dict[str, int]:
+    """Bounds by which a few calls fill a path, so that they wait and are refused in the midst of faults."""
+    if random.random() >= CONGESTION_CHANCE:
+        return {}
+    return {name: random.choice(values) for name, values in CONGESTION.items()}
 
 
 def draw_kinds(random: Random, features: list[str]) -> list[str]:

@@ -27,6 +27,7 @@ SEEDS = {
     "payloads": (2, 8),
     "bundles": (0, 15),
     "files": (3, 30),
+    "overload": (4, 40),
 }
 """By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
 QUICK_SEEDS = {

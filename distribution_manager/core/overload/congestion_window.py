@@ -18,6 +18,8 @@ SIZE_BYTES_MIN = 16 * KIB
 SIZE_BYTES_INITIAL = 64 * KIB
 SIZE_BYTES_MAX = 24 * MIB
 DELAY_MS = 15
+SLACK_BYTES = 4 * KIB
+"""A window may queue the geometric mean of this and its size on top of that delay."""
 BURST_MS = 5
 RAMP_GAIN = 0.6
 """The growth per round trip until the first delay."""
@@ -68,7 +70,7 @@ class CongestionWindow:
     def _resize(self, cost: int, latency_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones, and keeps every stage busy with large messages."""
         spare_ms = self.base_ms + DELAY_MS - latency_ms
-        slack = max(sqrt(SIZE_BYTES_MIN * self.size), cost)
+        slack = max(sqrt(SLACK_BYTES * self.size), cost)
         gain = min(1.0, spare_ms / latency_ms + slack / self.size)
         if gain < 0:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False

@@ -154,8 +154,9 @@ class FairQueue(Generic[T]):
         flow = self.flows.get(flow_id)
         return self._room.has_room(0 if flow is None else flow.calls)
 
-    def is_too_long(self, flow_id: FlowId, cost: int, now_ms: int, wait_ms: float = ADMISSION_WAIT_MS) -> bool:
-        """Whether a further call would wait for longer. In a burst, its share will grow as other flows end."""
+    def is_too_long(self, flow_id: FlowId, cost: int, now_ms: int, margin: float = 1) -> bool:
+        """Whether a further call would wait too long. In a burst, its share will grow as other flows end."""
+        wait_ms = margin * ADMISSION_WAIT_MS
         if not self._rate or (now_ms - self.since_ms < ADMISSION_WAIT_MS and self.cost <= wait_ms * self._rate):
             return False
         (key, _, priority), flow = flow_id, self.flows.get(flow_id)
@@ -172,7 +173,7 @@ class FairQueue(Generic[T]):
             while flow.waiters:
                 waiter = next(iter(flow.waiters))
                 if now_ms - waiter.since_ms < ADMISSION_WAIT_MS_MAX:
-                    if not self.is_too_long(flow.id, 0, now_ms, ESTIMATE_MARGIN * ADMISSION_WAIT_MS):
+                    if not self.is_too_long(flow.id, 0, now_ms, ESTIMATE_MARGIN):
                         break
                     waiter = next(reversed(flow.waiters))
                 if not waiter.refusable:

@@ -92,6 +92,6 @@ class LoadShedding:
             for (key, name, _), flow in queue.flows.items():
                 costs[key, name] += flow.cost
         return tuple(
-            TopUser(key, name if name in self._env.directory.names else "", cost / costs.total())
+            TopUser(key, name if name in self._env.directory.queue_ids else "", cost / costs.total())
             for (key, name), cost in costs.most_common(TOP_USERS_MAX)
         )

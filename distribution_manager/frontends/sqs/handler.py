@@ -136,7 +136,7 @@ class SqsEndpoint:
             self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
-        if len(body) > KEPT_BODY_BYTES:
+        if len(body) > KEPT_BODY_BYTES and request.connection is not None:
             request.body = request.body[:KEPT_BODY_BYTES]
         bundling = operation.bundling
         if bundling is not None and (trace is not None or not bundling.suits(asked)):

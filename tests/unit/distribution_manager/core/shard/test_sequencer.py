@@ -18,6 +18,7 @@ from distribution_manager.core.limits import (
     STALL_MS,
     SWEEP_INTERVAL_MS,
 )
+from distribution_manager.core.overload import congestion_window
 from shadowq.protocol.commands import (
     Accept,
     Batch,
@@ -86,6 +87,13 @@ def test_an_operation_takes_one_round_trip_to_the_nearer_shadow() -> None:
     assert max(taken_ms) <= 2 * NEARER_MS + PACE_SLACK_MS
 
 
+@pytest.fixture
+def open_windows(monkeypatch):
+    """As if many managers sent, or one of release 0.3."""
+    monkeypatch.setattr(congestion_window, "SIZE_BYTES_INITIAL", congestion_window.SIZE_BYTES_MAX)
+
+
+@pytest.mark.usefixtures("open_windows")
 def test_replicas_get_a_bounded_number_of_dependencies_at_once() -> None:
     """One entry has room for 300,000. Applying it would outlast the bound on silence, on all replicas."""
     world = World()
@@ -115,6 +123,7 @@ def test_replicas_get_a_bounded_number_of_dependencies_at_once() -> None:
     ],
     ids=["trace headers", "trace headers of copies", "small sends", "deletes"],
 )
+@pytest.mark.usefixtures("open_windows")
 def test_messages_with_small_bodies_fill_an_entry(command: Command, weight_bytes: int) -> None:
     """Otherwise an entry could have 64,000 messages, and be larger than any frame."""
     world = World()

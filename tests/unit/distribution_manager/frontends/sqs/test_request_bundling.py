@@ -223,13 +223,6 @@ async def test_calls_are_freed_without_the_garbage_collector(sqs: Endpoint) -> N
         gc.enable()
 
 
-async def test_a_send_that_finds_no_room_to_wait_is_told_the_limit(sqs: Endpoint) -> None:
-    await sqs.queues.create_queue("q", {}, {})
-    sqs.manager.refusal = Refusal.WAITING_FULL
-    response = await sqs.send()
-    assert (response.status, b"the limit is 512 MiB" in response.body) == (503, True)
-
-
 async def test_a_fifo_queue_finds_duplicates_within_a_bundle(sqs: Endpoint) -> None:
     await sqs.queues.create_queue("q.fifo", FIFO, {})
     calls = [sqs.send(QueueUrl="q.fifo", MessageGroupId="g", MessageDeduplicationId=name) for name in "aba"]
@@ -294,7 +287,7 @@ async def test_calls_of_several_queues_that_end_together_have_their_own_answers_
     for name in names:
         await sqs.queues.create_queue(name, {}, {})
     monkeypatch.setattr(sqs.manager, "submit", lambda *asked: ManagerDriver.submit(sqs.manager, *asked))
-    monkeypatch.setattr(sqs.manager.core.router, "_route", held.append)
+    monkeypatch.setattr(sqs.manager.core.router.flow, "offer", held.append)
     first, fails, hangs_up, last = (sqs.send(name, QueueUrl=name) for name in names)
     for _ in range(20):
         await asyncio.sleep(0)

@@ -1,0 +1,109 @@
+"""Scripted cases of overload, in virtual time. The profile ``overload`` draws others."""
+
+from __future__ import annotations
+
+import pytest
+
+from distribution_manager.core.overload import congestion_window
+from tests.cluster.loop import MS
+from tests.simulation.overload.costs import Capacities
+from tests.simulation.overload.peak import PeakWorld
+from tests.simulation.overload.world import LoadedWorld, goodput, percentile
+
+SIZE, PER_S = 50_000, 60
+LINK = Capacities(link=SIZE * PER_S)
+
+
+def statuses(*calls):
+    return {call.status for some in calls for call in some}
+
+
+@pytest.mark.parametrize(
+    ("region", "size", "link", "queues", "trip_ms"),
+    [
+        ("b", SIZE, 3e6, 1, 40),
+        pytest.param("a", 250_000, 12.5e6, 5, 40, marks=pytest.mark.slow),
+        pytest.param("b", 250_000, 12.5e6, 1, 40, marks=pytest.mark.slow),
+        pytest.param("b", 1_000_000, 12.5e6, 1, 40, marks=pytest.mark.slow),
+        pytest.param("b", 1_000_000, 60e6, 1, 40, marks=pytest.mark.slow),
+        pytest.param("b", 20_000, 12.5e6, 1, 150, marks=pytest.mark.slow),
+    ],
+)
+@pytest.mark.parametrize("lasts_s", [0.05, 1.5])
+def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, link, queues, trip_ms, lasts_s):
+    world = LoadedWorld(Capacities(link=link), queues, trip_ms)
+    burst = world.produce(region, list(range(queues)), size, 3 * link / size / lasts_s, lasts_s)
+    world.run_until(4 + 25 * trip_ms / 1000)
+    assert statuses(burst) == {"ok"}
+
+
+def test_keys_share_equally_however_many_queues_they_use():
+    world = LoadedWorld(LINK, 5)
+    many = world.produce("b", [1, 2, 3, 4], SIZE, 4 * PER_S, 8, key="many")
+    one = world.produce("b", [0], SIZE, PER_S, 8, key="one")
+    world.run_until(8)
+    assert goodput(one, 2, 8) == pytest.approx(goodput(many, 2, 8), rel=0.1)
+    (saturation,) = world.managers["mb"].core.env.saturations
+    assert (saturation.bottleneck.resource, saturation.users[0].key, saturation.users[0].queue) == ("link", "one", "s0")
+    world.run_until(16)
+    assert world.managers["mb"].core.env.saturations == ()
+
+
+@pytest.mark.parametrize("region", "ab")
+def test_consumers_keep_up_with_a_flood_of_sends(region):
+    world = LoadedWorld(LINK)
+    sends = world.produce("b", [0], SIZE, 4 * PER_S, 9)
+    world.run_until(2)
+    receives, deletes = world.consume(region, 0, 20, 9)
+    world.run_until(9)
+    assert goodput(receives, 2, 9) > goodput(sends, 2, 9) > 0.1 * PER_S
+    assert percentile([call for call in deletes if call.began_s < 8], 0.99) < 1
+
+
+def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue():
+    world = LoadedWorld(LINK)
+    world.produce("a", [1], 10_000, 250, 6)
+    world.run_until(7)
+    quiet = world.produce("b", [0], 100, 20, 11)
+    receives, _ = world.consume("b", 1, 80, 11)
+    world.run_until(12)
+    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert goodput(receives, 8, 11) * 10_000 > 0.8 * LINK.link
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("dark", "clients", "trip_ms"), [("a", "bc", 40), ("a", "b", None), ("b", "a", None)])
+@pytest.mark.parametrize("size", [20_000, 250_000])
+def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_ms, size):
+    world = LoadedWorld(Capacities(link=12.5e6), 1, trip_ms)
+    sends = [world.produce(region, [0], size, 10e6 / size / len(clients), 15) for region in clients]
+    world.run_until(6)
+    inside, outside = (f"m{dark}", f"n{dark}"), [name for name in world.processes if name[1] != dark]
+    world.network.cut_ways([way for one in inside for other in outside for way in ((one, other), (other, one))])
+    world.run_until(17)
+    assert statuses(*sends) == {"ok"}
+    assert max(call.took_s for some in sends for call in some) < 2
+    assert max(some[-1].took_s for some in sends) < 0.3
+
+
+def test_a_disk_that_is_slow_to_sync_is_not_taken_for_a_full_one():
+    world = LoadedWorld(Capacities(), fsync_us=60 * MS)
+    quiet, sends = world.produce("a", [0], 100, 20, 8), world.produce("a", [1], 20_000, 400, 8)
+    world.run_until(8.5)
+    assert statuses(quiet, sends) == {"ok"}
+
+
+def test_a_stuck_shard_does_not_hold_up_the_others_of_its_path():
+    world = LoadedWorld(LINK)
+    world.managers["ma"].leader(world.shards[1]).take = lambda request: None
+    stuck, healthy = world.produce("b", [1], SIZE, 20, 6), world.produce("b", [0], SIZE, 20, 6)
+    world.run_until(7)
+    assert (statuses(stuck), statuses(healthy)) == ({"failed"}, {"ok"})
+    assert percentile(healthy, 0.5) < 0.2
+
+
+@pytest.mark.slow
+def test_a_run_without_flow_control_fails(monkeypatch):
+    for bound in ("MIN", "INITIAL", "MAX"):
+        monkeypatch.setattr(congestion_window, f"SIZE_BYTES_{bound}", 1 << 40)
+    assert {"quiet p99", "failed"} <= {check for check, _ in PeakWorld(22).run().violations}

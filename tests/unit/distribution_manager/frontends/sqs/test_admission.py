@@ -1,0 +1,111 @@
+"""What SQS clients see of overload: the order of their calls, refusals, and hang-ups."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+import pytest
+
+from distribution_manager.access.access_control import AccessControl
+from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.overload import waiting_limits
+from distribution_manager.core.overload.congestion_window import SIZE_BYTES_INITIAL
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST
+from distribution_manager.driver import ManagerDriver
+from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import CONFIG, Endpoint, statuses
+from tests.unit.distribution_manager.memory_manager import start_memory_manager
+
+ROUND = ROUND_COST // CALL_COST
+LARGE = "x" * SIZE_BYTES_INITIAL
+
+
+@pytest.fixture
+async def sqs(monkeypatch):
+    manager = await start_memory_manager(AccessControl(CONFIG.region, CONFIG.account))
+    for name in ("q", "quiet"):
+        await manager.queues.create_queue(name, {}, {})
+    await settle()
+    yield Endpoint(manager, monkeypatch)
+    assert manager.core.shedding.waiting_calls.count == 0
+    await manager.close()
+
+
+@pytest.fixture
+def dispatched(sqs, monkeypatch):
+    """Operations pass the real flow control, and end up in this list."""
+    requests = []
+    monkeypatch.setattr(sqs.manager, "submit", lambda *asked: ManagerDriver.submit(sqs.manager, *asked))
+    monkeypatch.setattr(sqs.manager.core.router.flow, "_dispatch", requests.append)
+    return requests
+
+
+async def settle():
+    for _ in range(30):
+        await asyncio.sleep(0)
+
+
+async def stored(sqs):
+    return (await sqs.queues.counts(sqs.manager.find("q"))).waiting
+
+
+@pytest.mark.parametrize(
+    ("operation", "body", "key"),
+    [
+        ("SendMessage", {"MessageBody": "x", "QueueUrl": "quiet"}, "a"),
+        ("SendMessage", {"MessageBody": "x"}, "b"),
+        ("ReceiveMessage", {}, "a"),
+    ],
+    ids=["another queue", "another key", "a consumer"],
+)
+async def test_a_call_overtakes_a_flood(sqs, operation, body, key):
+    flood = [sqs.send() for _ in range(16 * ROUND)]
+    assert (await sqs.call(operation, body, key=key)).status == 200
+    assert sum(call.waits for call in flood) > len(flood) / 2
+    assert set(await statuses(*flood)) == {200}
+
+
+async def test_a_flood_leaves_connections_for_others_and_its_refused_sends_are_not_stored(sqs):
+    sqs.manager.core.shedding.waiting_calls.connections_max = 100
+    flood = [sqs.send() for _ in range(3 * ROUND)]
+    assert await statuses(sqs.send(QueueUrl="quiet")) == [200]
+    responses = await asyncio.gather(*flood)
+    assert responses[-1].headers["x-amzn-query-error"] == "RequestThrottled;Sender"
+    assert "the CPU of manager m is saturated" in json.loads(responses[-1].body)["message"]
+    assert ROUND < await stored(sqs) == sum(response.status == 200 for response in responses) < ROUND + 100
+
+
+@pytest.mark.usefixtures("dispatched")
+async def test_only_a_call_whose_attempts_were_all_refused_is_throttled(sqs, monkeypatch):
+    monkeypatch.setattr(waiting_limits, "WAITING_BYTES_MAX", 1)
+
+    async def attempt(call, number):
+        headers = {"amz-sdk-invocation-id": call, "amz-sdk-request": f"attempt={number}; max=9"}
+        response = await sqs.call("SendMessage", {"MessageBody": LARGE}, **headers)
+        return response.status, response.headers.get("Retry-After")
+
+    assert [await attempt("one", number) for number in (1, 2, 3, 5, 6)] == 3 * [(403, None)] + 2 * [(503, "1")]
+    assert await attempt("another", 2) == (503, "1")
+
+
+async def test_a_call_whose_client_has_gone_does_not_get_the_event_loop(sqs):
+    calls = [sqs.send() for _ in range(3 * ROUND)]
+    for call in calls[2 * ROUND :]:
+        call.cancel()
+    await statuses(*calls[: 2 * ROUND])
+    await settle()
+    assert await stored(sqs) == 2 * ROUND
+
+
+@pytest.mark.parametrize("bundled", [1, 2])
+async def test_a_send_whose_client_has_gone_does_not_leave_the_manager(sqs, dispatched, bundled):
+    first = sqs.send(LARGE)
+    await settle()
+    abandoned = [sqs.send(LARGE) for _ in range(bundled)]
+    await settle()
+    for call in abandoned:
+        call.cancel()
+    dispatched[0].finish(Verdict.DONE)
+    assert await statuses(first) == [200]
+    await settle()
+    assert len(dispatched) == 1
