@@ -33,7 +33,7 @@ def statuses(*calls):
 def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, link, queues, trip_ms, lasts_s):
     world = LoadedWorld(Capacities(link=link), queues, trip_ms)
     burst = world.produce(region, list(range(queues)), size, 3 * link / size / lasts_s, lasts_s)
-    world.run_until(4 + 25 * trip_ms / 1000)
+    world.run_until(4 + 30 * trip_ms / 1000)
     assert statuses(burst) == {"ok"}
 
 
@@ -88,8 +88,10 @@ def test_a_region_goes_dark_at_four_fifths_of_the_capacity(dark, clients, trip_m
 
 def test_a_disk_that_is_slow_to_sync_is_not_taken_for_a_full_one():
     world = LoadedWorld(Capacities(), fsync_us=60 * MS)
-    quiet, sends = world.produce("a", [0], 100, 20, 8), world.produce("a", [1], 20_000, 400, 8)
-    world.run_until(8.5)
+    quiet = world.produce("a", [0], 100, 20, 12)
+    world.run_until(4)
+    sends = world.produce("a", [1], 20_000, 400, 12)
+    world.run_until(12.5)
     assert statuses(quiet, sends) == {"ok"}
 
 

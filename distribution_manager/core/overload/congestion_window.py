@@ -18,10 +18,12 @@ SIZE_BYTES_MIN = 16 * KIB
 SIZE_BYTES_INITIAL = 64 * KIB
 SIZE_BYTES_MAX = 24 * MIB
 DELAY_MS = 15
+DELAY_SHARE = 0.25
+"""Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 4 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
 BURST_MS = 5
-RAMP_GAIN = 0.6
+RAMP_GAIN = 0.8
 """The growth per round trip until the first delay."""
 SHRINK_GAIN = 0.5
 PROBE_INTERVAL_MS = 2_000
@@ -36,12 +38,16 @@ class CongestionWindow:
         self.flight = 0
         self.limit = self.size = self._size_before = max(size, SIZE_BYTES_INITIAL)
         self.base_ms = inf
+        self.to_owner_ms = 0
+        """The round trip. Without it, all managers aim at the same delay, and get equal shares."""
+        self.ramped_ms = -inf
+        """When it last grew by RAMP_GAIN."""
         self.next_send_ms = 0.0
         self._unix_ms = unix_ms
         self._is_probed = False
         """Until then, the base is the least latency."""
         self._ramps_up = True
-        self._next_probe_ms = 0
+        self._latency_ms = self._next_probe_ms = 0
         self._probe_ms = self._probe_end_ms = self._refilled_ms = -inf
         self._probe_limit = 0.0
         self._bytes = self._byte_ms = 0
@@ -49,7 +55,7 @@ class CongestionWindow:
         self._probe_bytes = self._probe_byte_ms = 0
 
     def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool) -> None:
-        latency_ms = now_ms - sent_ms or 1
+        latency_ms = self._latency_ms = now_ms - sent_ms or 1
         self._bytes += cost
         self._byte_ms += cost * latency_ms
         if latency_ms < self.base_ms and not self._is_probed:
@@ -62,21 +68,21 @@ class CongestionWindow:
             self.base_ms = min(self._probe_byte_ms / self._probe_bytes, BASE_RISE_MAX * self.base_ms + DELAY_MS)
             self._probe_bytes, self._probe_byte_ms, self._is_probed = 0, 0, True
         elif is_limiting or latency_ms > self.base_ms + DELAY_MS:
-            self._resize(cost, latency_ms, is_limiting)
+            self._resize(cost, latency_ms, now_ms, is_limiting)
         if now_ms >= self._next_probe_ms:
             self._probe_if_queued(now_ms)
         self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
 
-    def _resize(self, cost: int, latency_ms: int, is_limiting: bool) -> None:
+    def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones, and keeps every stage busy with large messages."""
-        spare_ms = self.base_ms + DELAY_MS - latency_ms
+        spare_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms)) - latency_ms
         slack = max(sqrt(SLACK_BYTES * self.size), cost)
         gain = min(1.0, spare_ms / latency_ms + slack / self.size)
         if gain < 0:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
-        elif is_limiting:
-            if self._ramps_up and spare_ms > 0:
-                gain = max(gain, RAMP_GAIN)
+        elif is_limiting and self.flight + cost >= self.size / 2:
+            if self._ramps_up and spare_ms > 0 and self.size < SIZE_BYTES_MAX:
+                gain, self.ramped_ms = max(gain, RAMP_GAIN), now_ms
             self.size = min(SIZE_BYTES_MAX, self.size + gain * cost)
 
     def _probe_if_queued(self, now_ms: int) -> None:
@@ -93,8 +99,8 @@ class CongestionWindow:
 
     def pace(self, cost: int, now_ms: int) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
-        if self.base_ms < inf:
-            self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS) + min(1, cost / self.size) * self.base_ms
+        pause_ms = min(1, cost / self.size) * min(self.base_ms, self._latency_ms)
+        self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS) + pause_ms
 
     def forget_base(self) -> None:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""

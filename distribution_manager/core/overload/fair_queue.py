@@ -150,6 +150,10 @@ class FairQueue(Generic[T]):
             typical = max if now_ms - self.since_ms < ADMISSION_WAIT_MS else median_high
             self._rate, self._rate_per_weight = typical(rates), typical(per_weight)
 
+    def forget_rate(self) -> None:
+        """It is rising."""
+        self._rate = 0.0
+
     def has_room(self, flow_id: FlowId) -> bool:
         flow = self.flows.get(flow_id)
         return self._room.has_room(0 if flow is None else flow.calls)

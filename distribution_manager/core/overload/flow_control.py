@@ -187,6 +187,8 @@ class FlowControl:
             path.used_ms = now_ms = self._env.now.monotonic_ms
             path.passed_ms = request.sent_ms
             path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows))
+            if path.window.ramped_ms == now_ms:
+                path.queue.forget_rate()
         if self._stuck:
             self._stuck.discard(request.shard)
 
@@ -243,6 +245,8 @@ class FlowControl:
         for key, path in list(self._paths.items()):
             if silent & path.nodes and heard & path.nodes:
                 path.window.forget_base()
+            if (link := env.links.managers.get(path.owner)) is not None:
+                path.window.to_owner_ms = link.round_trip.least_ms
             if path.queue.flows:
                 path.bottleneck = bottleneck_of(env, path.owner, path.nodes)
                 for request in [self._dequeued(waiter.item) for waiter in path.queue.shed(now_ms)]:

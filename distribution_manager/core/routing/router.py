@@ -24,7 +24,7 @@ from distribution_manager.core.limits import (
 )
 from distribution_manager.core.overload.flow_control import FlowControl, PacedRequest
 from distribution_manager.core.overload.load_shedding import LoadShedding
-from distribution_manager.core.overload.operation_costs import held_bytes, size_of
+from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, held_bytes, size_of
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.request import Request
@@ -62,14 +62,15 @@ class _ClientRequest(PacedRequest, kw_only=True):
             self.router.wait(self, summary)
             return
         self.finished = True
-        if self.path is not None:
-            self.router.flow.leave(self.path, self, verdict is _DONE and type(result) is not Refused)
         self.router.ended(self)
         if type(result) is Batch and type(self.command) is Receive:
             size_bytes = weight_bytes([one.content for one in result.messages])
             self.router.flow.receive_sizes.hear_result(self.shard, self.command, size_bytes)
+            self.cost = OPERATION_BYTES + size_bytes
             if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
                 self.router.confirm_soon(self)
+        if self.path is not None:
+            self.router.flow.leave(self.path, self, verdict is _DONE and type(result) is not Refused)
         if summary is not None and summary.states:
             self.router.hear_shards(self, summary)
         self.answered(self, verdict, result, summary)
