@@ -218,8 +218,15 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     key_requests_per_second: int = field(
         default=0, metadata=about("rate limit per access key, unless the key has its own; 0: no limit", int)
     )
+    key_bytes_per_second: int = field(
+        default=0,
+        metadata=about("quota for sent messages per access key, unless the key has its own; 0: no limit", int),
+    )
     key_connections_max: int = field(
         default=0, metadata=about("connection limit per access key, unless the key has its own; 0: no limit", int)
+    )
+    default_max_bytes_per_shard: int = field(
+        default=0, metadata=about("size limit for queues without MaxBytesPerShard; 0: no limit", int)
     )
     connections_max: int = field(default=10_000, metadata=about("maximum number of client connections", int))
     request_bytes_max: int = field(default=8 * MIB, metadata=about("maximum size of a request body, decompressed", int))
@@ -404,7 +411,8 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
                 f"link-listen: {self.link_listen} is not loopback, and would be open to unauthenticated clients: "
                 "set secret-file or link-tls-cert, or allow-anonymous on a trusted network"
             )
-        self._check_at_least(0, "key_requests_per_second", "key_connections_max")
+        self._check_at_least(0, "key_requests_per_second", "key_bytes_per_second", "key_connections_max")
+        self._check_at_least(0, "default_max_bytes_per_shard")
         self._check_at_least(0, "name_reuse_s", "heal_after_s", "balance_after_s", "stop_delay_s")
         self._check_at_least(1, "connections_max", "head_timeout_s", "body_timeout_s", "idle_timeout_s")
         if self.request_bytes_max < REQUEST_BYTES_MAX_MIN:

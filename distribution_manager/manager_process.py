@@ -148,6 +148,7 @@ class Manager:
             self.coordination,
             self.links,
         )
+        self.driver.core.env.default_shard_bytes_max = config.default_max_bytes_per_shard
         self.driver.core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
         self.peers = PeerHttp(resolver, secret, link_settings.client_tls)
         heard_peers = HeardPeers(self.driver.core, resolver, secret, link_settings.client_tls)

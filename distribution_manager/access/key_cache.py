@@ -33,6 +33,7 @@ ACCOUNT = re.compile(r"\d{12}", re.ASCII)
 SECRET_CHARACTERS_MIN = 16
 RATE_MAX = 10**9
 """A greater limit on requests counts as this one: a record may have a number that no float can hold."""
+BYTE_RATE_MAX = 10**15
 
 _QUEUE_PATTERN = re.compile(r"[\w.*?-]+", re.ASCII)
 _log = logging.getLogger(__name__)
@@ -56,6 +57,8 @@ def check_record(record: AccessKeyRecord) -> None:
         raise InvalidKeyError(f"secret: must have at least {SECRET_CHARACTERS_MIN} characters")
     if record.requests_per_second < 0 or record.connections_max < 0:
         raise InvalidKeyError("requests per second, connections: must not be negative")
+    if record.bytes_per_second < 0:
+        raise InvalidKeyError("bytes per second: must not be negative")
     for grant in record.grants:
         check_grant(grant)
 
@@ -117,7 +120,7 @@ class AccessKey:
 class KeyRing:
     """All access keys. ``find_record``: the current record of an access key id.
 
-    ``account``, ``requests_per_second``, ``connections_max``: for keys whose record names none. 0 means no limit.
+    ``account`` and the three limits: for keys whose record names none. 0 means no limit.
     ``cipher``: decrypts the secrets that are stored encrypted. ``now_s`` is monotonic.
     """
 
@@ -126,6 +129,7 @@ class KeyRing:
     cipher: SecretCipher | None = None
     _: KW_ONLY
     requests_per_second: int = 0
+    bytes_per_second: int = 0
     connections_max: int = 0
     now_s: Callable[[], float]
 
@@ -157,7 +161,7 @@ class KeyRing:
             raise UnreadableValueError(f"This manager cannot check access key {record.access_key_id}.") from error
         rate = min(record.requests_per_second or self.requests_per_second, RATE_MAX)
         limit = record.connections_max or self.connections_max
-        requests = known.requests if known is not None and known.requests.rate == rate else None
+        byte_rate = min(record.bytes_per_second or self.bytes_per_second, BYTE_RATE_MAX)
         connections = known.connections if known is not None and known.connections.limit == limit else None
         key_id, account = record.access_key_id, record.account or self.account
         key = AccessKey(
@@ -166,12 +170,17 @@ class KeyRing:
             Principal(key_id, key_id, record.user, account, record.grants, partial(self._holder, key_id, secret)),
             SigningKeys(secret),
             TokenChecker(secret),
-            requests or TokenBucket(rate, self.now_s()),
+            self._bucket(rate, known.requests if known else None),
             connections or ConnectionLimit(limit),
         )
+        if byte_rate:
+            key.principal.send_quota = self._bucket(byte_rate, known.principal.send_quota if known else None)
         self._keys[record.access_key_id] = key
         self._logged.discard(record.access_key_id)
         return key
+
+    def _bucket(self, rate: int, known: TokenBucket | None) -> TokenBucket:
+        return known if known is not None and known.rate == rate else TokenBucket(rate, self.now_s())
 
     def _holder(self, access_key_id: str, secret: str) -> Principal:
         key = self.find(access_key_id)

@@ -53,6 +53,7 @@ def make_key_ring(config: ManagerConfig, find_record: Callable[[str], AccessKeyR
         config.account_id,
         read_cipher(config),
         requests_per_second=config.key_requests_per_second,
+        bytes_per_second=config.key_bytes_per_second,
         connections_max=config.key_connections_max,
         now_s=time.monotonic,
     )

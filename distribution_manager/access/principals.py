@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from distribution_manager.access.iam_wildcards import Matcher, any_matcher
+from distribution_manager.access.rate_limits import TokenBucket
 from distribution_manager.core.cluster.records import Grant
 
 ALLOWED_CACHE_MAX = 10_000
@@ -20,6 +21,7 @@ class Principal:
 
     ``access_key_id``: the operation log records it; "" without a key. ``sender_id``: what receivers of a message see
     as its sender. ``look_up``: see ``latest``. ``session`` and ``issued_s``: name and Unix time of a role's session.
+    ``send_quota``: in bytes, if the key has one.
     """
 
     sender_id: str
@@ -30,6 +32,7 @@ class Principal:
     look_up: Callable[[], Principal] | None = None
     session: str = ""
     issued_s: int = 0
+    send_quota: TokenBucket | None = None
     arn: str = field(init=False)
     _matchers: list[tuple[Matcher, Matcher]] = field(init=False)
     _allowed: dict[tuple[str, str], bool] = field(init=False, default_factory=dict)

@@ -1,6 +1,6 @@
-"""Limits per access key: requests per second, and connections. Each manager counts for itself.
+"""Limits per access key: requests and sent bytes per second, and connections. Each manager counts for itself.
 
-Invariant: in any span of t seconds a bucket gives at most ``burst + rate * t`` tokens.
+Invariant: in any span of t seconds a bucket gives at most ``burst + rate * t`` tokens, and one overdraft.
 """
 
 from __future__ import annotations
@@ -39,8 +39,11 @@ class TokenBucket:
         self._tokens = self._burst
         self._updated_s = now_s
 
-    def take(self, now_s: float) -> bool:
-        """Takes a token. False: there is none. ``now_s`` is monotonic."""
+    def take(self, now_s: float, count: int = 1) -> bool:
+        """False: there is no token. ``now_s`` is monotonic.
+
+        One token is enough for any ``count``, and the rest is owed. So small takers cannot starve a large one.
+        """
         if not self.rate:
             return True
         tokens = min(self._burst, self._tokens + (now_s - self._updated_s) * self.rate)
@@ -48,7 +51,7 @@ class TokenBucket:
         if tokens < 1:
             self._tokens = tokens
             return False
-        self._tokens = tokens - 1
+        self._tokens = tokens - count
         return True
 
 

@@ -35,6 +35,7 @@ class Role(msgspec.Struct, frozen=True):
     session_s: int = 3_600
     requests_per_second: int = 0
     connections_max: int = 0
+    bytes_per_second: int = 0
 
 
 class Roles(msgspec.Struct, frozen=True):
@@ -97,6 +98,8 @@ def _check_role(role: Role) -> None:
         raise ValueError("subjects: none may be empty, or wildcards alone: that admits all users of an issuer")
     if not 1 <= role.session_s <= SESSION_S_MAX:
         raise ValueError(f"session_s: must be 1 to {SESSION_S_MAX}")
+    if role.bytes_per_second < 0:
+        raise ValueError("bytes_per_second: must not be negative")
     if role.requests_per_second < 0 or role.connections_max < 0:
         raise ValueError("requests_per_second, connections_max: must not be negative")
     for grant in nonempty(role.grants):

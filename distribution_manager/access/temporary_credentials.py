@@ -86,6 +86,7 @@ class RoleSessions:
                 role.name,
                 grants=role.grants,
                 requests_per_second=role.requests_per_second,
+                bytes_per_second=role.bytes_per_second,
                 connections_max=role.connections_max,
             )
         self._opened.cache_clear()

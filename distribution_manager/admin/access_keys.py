@@ -112,6 +112,7 @@ def shown(record: AccessKeyRecord) -> KeyRow:
         "account": record.account,
         "grants": [{"actions": grant.actions, "queues": grant.queues} for grant in record.grants],
         "requests_per_second": record.requests_per_second,
+        "bytes_per_second": record.bytes_per_second,
         "connections_max": record.connections_max,
         "created": utc_text(record.created_ms),
         "encrypted": bool(record.sealed),

@@ -77,6 +77,8 @@ class Environment:
         self.sequenced_calls = ResendDetector()
         self.sealed: set[ShardKey] = set()
         """The owned shards whose queues are being deleted."""
+        self.default_shard_bytes_max = 0
+        """For the owned shards of queues without MaxBytesPerShard; 0: no limit."""
         self.away_windows_bytes = 0
         """What all owners keep of their logs for unreachable replicas: see shard/replication_and_commit.py."""
         self.cpu = 0.0

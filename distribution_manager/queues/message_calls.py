@@ -7,6 +7,7 @@ for more than the answer of one shard.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.principals import INTERNAL, Principal
+from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.coordination.interface import Coordination
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.metadata import idempotent_changes
@@ -35,6 +37,7 @@ from distribution_manager.queues.message_validation import (
     check_receive,
     check_references,
     check_task_texts,
+    content_bytes,
     default_wait_ms,
     errors_of,
 )
@@ -140,6 +143,7 @@ class MessageCalls(QueueFinder):
             return sent_messages(answer.session, answer.counter, len(messages), result, answer.shard, fifo=queue.fifo)
 
         command = self._send_command(Send, queue, messages, invocation)
+        _charge(principal, messages)
         return self.driver.submit(queue.home, command, principal.access_key_id).then(sent)
 
     def _send_command(
@@ -172,6 +176,7 @@ class MessageCalls(QueueFinder):
             command = Submit if any(content.task for content in valid) else Send
         if any(errors):
             valid = [message for message, error in zip(valid, errors, strict=True) if error is None]
+        _charge(principal, valid)
         try:
             if queue.shards > 1 and queue.fifo:
                 sent = await self._send_by_group(queue, command(valid), principal)
@@ -599,6 +604,14 @@ class MessageCalls(QueueFinder):
         content = await self.check_message(queue, content, (INTERNAL, NO_CONDITIONS))
         command = Accept(f"send/{message_id(*identity)}", [OutboxMessage(1, identity, content, 0, "")], after=0)
         await self.execute(queue, shard_of_group(queue, content.group_id), command, INTERNAL)
+
+
+def _charge(principal: Principal, messages: list[Content]) -> None:
+    """Raises ThrottledError past the key's quota."""
+    quota = principal.send_quota
+    if quota is not None and messages and not quota.take(time.monotonic(), sum(map(content_bytes, messages))):
+        text = f"The access key is over its quota of {quota.rate} bytes per second."
+        raise ThrottledError(text, principal.access_key_id)
 
 
 def _unknown_places(result: Result | None) -> list[int]:

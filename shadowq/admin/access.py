@@ -25,6 +25,7 @@ class KeyFields(TypedDict, total=False):
     account: str
     grants: list[GrantRow]
     requests_per_second: int
+    bytes_per_second: int
     connections_max: int
 
 

@@ -47,6 +47,13 @@ def add_commands(commands: Any) -> None:
         help="rate limit per manager (default: the manager's)",
     )
     create.add_argument(
+        "--bytes-per-second",
+        type=int,
+        default=0,
+        metavar="N",
+        help="quota for sent messages per manager (default: the manager's)",
+    )
+    create.add_argument(
         "--connections-max",
         type=int,
         default=0,
@@ -92,6 +99,7 @@ def run_create(options: argparse.Namespace) -> int:
         "secret": secret,
         "account": options.account,
         "requests_per_second": options.requests_per_second,
+        "bytes_per_second": options.bytes_per_second,
         "connections_max": options.connections_max,
         "created_ms": time.time_ns() // 1_000_000,
     }

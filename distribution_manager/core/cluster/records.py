@@ -333,7 +333,7 @@ class Grant(StoredRecord, frozen=True):
 class AccessKeyRecord(StoredRecord, frozen=True):
     """The secret is either in ``secret`` or, encrypted, in ``sealed``.
 
-    ``user``: the last part of the principal's ARN. ``account``: "" means the managers' own account. The two limits
+    ``user``: the last part of the principal's ARN. ``account``: "" means the managers' own account. The limits
     apply in each manager separately; 0 means the manager's default.
     """
 
@@ -346,6 +346,7 @@ class AccessKeyRecord(StoredRecord, frozen=True):
     requests_per_second: int = 0
     connections_max: int = 0
     created_ms: int = 0
+    bytes_per_second: int = 0
 
     def __repr__(self) -> str:
         return f"AccessKeyRecord({self.access_key_id!r}, user={self.user!r})"

@@ -14,10 +14,12 @@ from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ShardLost
 from distribution_manager.core.limits import LOCK_OVERDUE_MS, OPERATIONS_WAITING_MAX, TAKEOVER_RETRY_MS
+from distribution_manager.core.queue_config.shard_layout import SHARD_BYTES
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.takeover import Step, Takeover
 from distribution_manager.core.shard.traffic import Traffic
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Accept, Receive, Refusal, Refused, Seal, Send, Submit, Watch
 from shadowq.protocol.node_messages import FromReplica
 
@@ -105,8 +107,8 @@ class ShardOwner:
             request.finish(Verdict.DONE, Refused(Refusal.NO_ROOM))
         elif leader is None:
             self._arrived.append(request)
-        elif sent and not request.repeated and leader.outbox_is_full:
-            request.finish(Verdict.DONE, Refused(Refusal.OUTBOX_FULL))
+        elif sent and not request.repeated and (leader.outbox_is_full or self._is_over_default_size(leader)):
+            request.finish(Verdict.DONE, Refused(Refusal.OUTBOX_FULL if leader.outbox_is_full else Refusal.FULL))
         elif type(command) is Receive and not request.repeated and leader.receive_takes_too_much_memory():
             request.finish(Verdict.DONE, Refused(Refusal.OVER_LIMIT))
             if leader.summary_is_outdated:
@@ -114,6 +116,16 @@ class ShardOwner:
         else:
             leader.take(request)
         return True
+
+    def _is_over_default_size(self, leader: Leader) -> bool:
+        """The default is in no record and no log. So managers may differ in it, and it cannot evict."""
+        env = self._env
+        if not env.default_shard_bytes_max or env.version < versions.SHARDED_QUEUES:
+            return False
+        if leader.summary is None or leader.summary.held_bytes < env.default_shard_bytes_max:
+            return False
+        queue = env.directory.metadata(self.shard)
+        return queue is not None and SHARD_BYTES not in queue.attributes
 
     # --- what comes from nodes -------------------------------------------------------------------------------------
 

@@ -73,6 +73,8 @@ def test_every_setting_is_documented() -> None:
         ({"link_listen": "10.0.0.1:9424"}, "link-listen: 10.0.0.1:9424 is not loopback"),
         ({"keys_file": __file__}, "require-auth: is required with keys-file"),
         ({"signing_regions": "x,y"}, "require-auth: is required with keys-file"),
+        ({"key_bytes_per_second": "-1"}, "key-bytes-per-second: must not be negative"),
+        ({"default_max_bytes_per_shard": "-1"}, "default-max-bytes-per-shard: must not be negative"),
         ({"key_requests_per_second": "-1"}, "key-requests-per-second: must not be negative"),
         ({"heal_after_s": "-1"}, "heal-after-s: must not be negative"),
         ({"head_timeout_s": "0"}, "head-timeout-s: must be at least 1"),

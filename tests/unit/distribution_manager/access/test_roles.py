@@ -258,8 +258,9 @@ async def test_credentials_carry_what_policies_ask_of_a_session(manager: Manager
 
 
 async def test_sessions_share_their_roles_limit(manager: Manager, issuer: LocalIssuer) -> None:
-    manager.load(issuer.roles(requests_per_second=1))
+    manager.load(issuer.roles(requests_per_second=1, bytes_per_second=10))
     first, second = [manager.find(await manager.assume(issuer.token())) for _ in range(2)]
+    assert [one.principal.send_quota.take(0, 10) for one in (first, second)] == [True, False]
     first.count_request(None, 0)
     with pytest.raises(ThrottledError):
         second.count_request(None, 0)

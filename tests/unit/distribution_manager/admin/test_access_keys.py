@@ -65,6 +65,7 @@ async def test_a_request_can_be_repeated(manager: MemoryManager, address: str) -
         (["create", "a b"], "no access key was created: user: must be"),
         (["create", "me", "--account", "1"], "no access key was created: account: must be 12 digits"),
         (["create", "me", "--allow", "Fly:*"], "no access key was created: grants: 'Fly' is not an SQS action"),
+        (["create", "me", "--bytes-per-second", "-1"], "no access key was created: bytes per second"),
         (["create", "me", "--requests-per-second", "-1"], "no access key was created: requests per second"),
         (["revoke", "AKIA9"], "AKIA9 is not revoked: there is no such access key"),
     ],
