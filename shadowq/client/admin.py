@@ -32,7 +32,7 @@ from shadowq.admin.rollbacks import PutBack, PutBackQuery, RolledBackShard, Unli
 from shadowq.admin.route import Q, Request, Route
 from shadowq.admin.status import Health, UpgradeState
 from shadowq.client.failover import Failover
-from shadowq.client.retry_policy import ADMIN_CALL, ADMIN_STREAM, AttemptError, Cause, Retries
+from shadowq.client.retry_policy import ADMIN_CALL, ADMIN_STREAM, AttemptError, Cause, Retries, asks_to_back_off
 from shadowq.client.roll_call import ANSWER_S, RollCall
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.protocol.answers import decode_json
@@ -53,6 +53,10 @@ Record = dict[str, Any]
 
 class ClusterError(ShadowQError):
     """A command on a cluster failed. The message is one line that says why, and what to do."""
+
+
+class ClusterBusyError(ClusterError):
+    """The cluster is overloaded. No other manager was asked: back off, and repeat the request."""
 
 
 class _UnavailableError(AttemptError):
@@ -419,6 +423,8 @@ class AdminClient:
                 if response.status == http.HTTPStatus.UNAUTHORIZED:
                     reason = _joined(reason, self._secret_hint)
                     raise _UnavailableError(url, reason, reason)
+                if asks_to_back_off(response.status, response.getheader("Retry-After")):
+                    raise ClusterBusyError(reason)
                 if response.status < http.HTTPStatus.INTERNAL_SERVER_ERROR:
                     raise ClusterError(reason)
                 raise _UnavailableError(url, reason, reason)

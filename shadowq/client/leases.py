@@ -12,9 +12,19 @@ import math
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
+
+from shadowq.client.retry_policy import BUSY_S_MAX
+
+LAST_ATTEMPT_S: Final = 1.5
+"""So much of a lease is kept for a report at another manager."""
 
 Outcome = TypeVar("Outcome")
+
+
+def report_timeout_s(lease_s: float, interval_s: float) -> float:
+    """A report waits for a busy manager for as long as the lease allows. ``interval_s``: between renewals."""
+    return max(interval_s, min(BUSY_S_MAX, lease_s - interval_s - LAST_ATTEMPT_S))
 
 
 @dataclass(eq=False, kw_only=True)

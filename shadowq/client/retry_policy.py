@@ -6,6 +6,7 @@ Invariants:
 - A call that is not idempotent is retried only while it has certainly not been sent.
 - A failover does not wait: if a healthy endpoint is untried in this round, the next attempt goes there at once.
 - Each further round follows a backoff, which is no shorter than the server has asked for.
+- A throttled call backs off and stays at its endpoint, which has not failed.
 - No retry begins after the caller's deadline.
 """
 
@@ -44,17 +45,25 @@ SQS_CAUSES: Final = {
 """Refusals that pass with time. They must not end a worker."""
 
 
-def proxied_cause(status: int, *, closes: bool) -> Cause | None:
+def asks_to_back_off(status: int, retry_after: str | None) -> bool:
+    """Whether an HTTP answer means THROTTLED, whatever its body says. ``retry_after``: that header."""
+    return status in (429, 503) and retry_after is not None
+
+
+def proxied_cause(status: int, retry_after: str | None, *, closes: bool) -> Cause | None:
     """None: the answer is for the SDK. A manager that is itself the cause of a 503 closes the connection."""
+    if asks_to_back_off(status, retry_after):
+        return None
     if status == 503 and not closes:
         return Cause.QUEUE_UNAVAILABLE
     return Cause.FAILED if status in (502, 503, 504) else None
 
 
 class AttemptError(Exception):
-    def __init__(self, problem: str, cause: Cause = Cause.FAILED) -> None:
+    def __init__(self, problem: str, cause: Cause = Cause.FAILED, retry_after_s: float = 0) -> None:
         super().__init__(problem)
         self.cause = cause
+        self.retry_after_s = retry_after_s
 
 
 @dataclass(frozen=True)
@@ -73,9 +82,15 @@ class RetryPolicy:
     avoids: tuple[Cause, ...] = ()
     slow_s: float = math.inf
     """After these causes, or an attempt that took so long, other calls avoid the endpoint."""
-    stays_if_throttled: bool = False
+    throttled_s_max: float = math.inf
+    """So long after a call has begun, it is not retried if it is throttled."""
 
 
+BUSY_S_MAX: Final = 8.5
+"""A healthy manager may take so long to answer under overload. A shorter timeout would add to its load."""
+THROTTLED_BACKOFF: Final = Backoff(0.5, 5)
+RETRY_AFTER_S: Final = 1
+"""What managers say in that header."""
 PROXY_ATTEMPT_S_MAX: Final = 55.0
 """Longer than a long poll and a manager's own deadline; shorter than boto3's read timeout."""
 PROXY_OUTAGE_S_MAX: Final = 5.0
@@ -89,10 +104,12 @@ PROXY: Final = RetryPolicy(
     outdated_s=PROXY_OUTAGE_S_MAX,
     grace_factor=2,
 )
-GRPC_CALL: Final = RetryPolicy(_BRIEF, avoids=(Cause.TIMED_OUT,), stays_if_throttled=True)
+GRPC_CALL: Final = RetryPolicy(_BRIEF, avoids=(Cause.TIMED_OUT,))
 WORK_STREAM: Final = RetryPolicy(_BRIEF, outdated_s=10, avoids=tuple(Cause))
 """Without ``avoids``, a worker would fail back at its next heartbeat."""
-SQS_CALL: Final = RetryPolicy(Backoff(0.3, 0.6), rounds_max=3, rounds_s_max=10, avoids=(Cause.TIMED_OUT,))
+SQS_CALL: Final = RetryPolicy(
+    Backoff(0.3, 0.6), rounds_max=3, rounds_s_max=10, avoids=(Cause.TIMED_OUT,), throttled_s_max=20
+)
 """Of Celery and Django."""
 ADMIN_CALL: Final = RetryPolicy(_BRIEF, rounds_max=1)
 ADMIN_STREAM: Final = RetryPolicy(Backoff(1, 3), rounds_max=5)
@@ -115,13 +132,14 @@ class Retries:
         self._idempotent = idempotent
         self._deadline_s = deadline_s
         self._last_round_s = now_s + policy.rounds_s_max
+        self._throttled_until_s = min(now_s + policy.throttled_s_max, deadline_s)
         self._grace_s = GRACE_S if idempotent else math.inf
         self.progressed()
 
     def progressed(self) -> None:
         """Forgets the failures so far."""
         self._tried: set[int] = set()
-        self._rounds = 0
+        self._rounds = self._throttles = 0
         self._give_up_s = math.inf
 
     def begin(self, now_s: float, index: int | None = None) -> Attempt:
@@ -139,8 +157,10 @@ class Retries:
         """Returns the pause before the next attempt, or None if the call has failed. ``chance``: from 0 to 1."""
         if not self._idempotent and cause is not Cause.NOT_SENT:
             return None
-        if cause is Cause.THROTTLED and self.policy.stays_if_throttled:
-            return self._back_off(now_s, chance, retry_after_s)
+        if cause is Cause.THROTTLED:
+            return self._slow_down(now_s, chance, retry_after_s)
+        if self._throttles and now_s >= self._deadline_s:  # the pauses have used the time up, not the endpoint
+            return None
         self._note_failure(cause, now_s)
         following = self._failover.choose(now_s, self._tried)
         is_tried, is_down = following in self._tried, bool(self._failover.problem(following))
@@ -168,8 +188,19 @@ class Retries:
         self._tried.add(self._index)
         self._give_up_s = min(self._give_up_s, now_s + policy.outage_s_max)
 
+    def _slow_down(self, now_s: float, chance: float, retry_after_s: float) -> float | None:
+        self._failover.heard(self._index)
+        self._throttles = 1 if now_s - self._began_s >= self.policy.outdated_s else self._throttles + 1
+        pause_s = _pause(THROTTLED_BACKOFF, self._throttles, chance, retry_after_s)
+        return pause_s if now_s + pause_s < self._throttled_until_s else None
+
     def _back_off(self, now_s: float, chance: float, retry_after_s: float) -> float | None:
         self._rounds += 1
-        pause_s = max(pause_after(self.policy.backoff, self._rounds, chance), retry_after_s)
+        pause_s = _pause(self.policy.backoff, self._rounds, chance, retry_after_s)
         is_over = self._rounds >= self.policy.rounds_max or now_s >= min(self._give_up_s, self._last_round_s)
         return None if is_over or now_s + pause_s >= self._deadline_s else pause_s
+
+
+def _pause(backoff: Backoff, failures: int, chance: float, retry_after_s: float) -> float:
+    """The server asks all clients for the same pause, so that needs jitter, too."""
+    return max(pause_after(backoff, failures, chance), retry_after_s * (1 + chance / 2))

@@ -22,7 +22,7 @@ from typing import Final
 from shadowq.client.attempts import Attempt, Attempts
 from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S, is_ready
 from shadowq.client.retry_policy import AttemptError, Cause
-from shadowq.contrib.http_messages import encode_request, read_response
+from shadowq.contrib.http_messages import Response, encode_request, read_response
 
 CONNECT_S_MAX: Final = 5.0
 IDLE_S_MAX: Final = 50.0
@@ -100,8 +100,8 @@ class Connections:
 
     def post(
         self, attempt: Attempt, headers: Mapping[str, str], body: bytes, timeout_s: float, hang_up: HangUp
-    ) -> tuple[int, bytes]:
-        """Returns the status and the body. Raises AttemptError."""
+    ) -> Response:
+        """Raises AttemptError."""
         request = _Request("POST", "/", body, headers)
         try:
             if self._attempts.begin(attempt, request.abandon) and not _start(self._keep_ticking):
@@ -128,16 +128,16 @@ class Connections:
         try:
             request = _Request("GET", "/readyz", b"", {"host": authority_of(*self._hosts[index])})
             try:
-                status, body = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
+                answer = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
             except ConnectionError:  # perhaps only an idle connection was closed
-                status, body = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
-            problem = "" if is_ready(status, body) else f"not ready: HTTP {status}"
+                answer = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
+            problem = "" if is_ready(answer.status, answer.body) else f"not ready: HTTP {answer.status}"
         except OSError as error:
             problem = str(error) or problem
         finally:
             self.failover.probed(index, time.monotonic(), problem)
 
-    def _exchange(self, index: int, request: _Request, timeout_s: float, hang_up: HangUp) -> tuple[int, bytes]:
+    def _exchange(self, index: int, request: _Request, timeout_s: float, hang_up: HangUp) -> Response:
         reusable = False
         try:
             connection = self._idle_connection(index) or self._connect(index, request, min(timeout_s, CONNECT_S_MAX))
@@ -146,7 +146,8 @@ class Connections:
                 connection.settimeout(timeout_s)
             connection.sendall(request.data)
             hang_up.watch(connection)
-            status, body, reusable = read_response(connection)
+            answer = read_response(connection)
+            reusable = answer.reusable
         except OSError:
             if not hang_up.wanted.is_set():
                 _close([self._idle[index]])
@@ -161,7 +162,7 @@ class Connections:
                     used.close()
         if request.abandoned:  # an answer may be cut short
             raise ConnectionAbortedError(request.abandoned)
-        return status, body
+        return answer
 
     def _idle_connection(self, index: int) -> socket.socket | None:
         with contextlib.suppress(IndexError):

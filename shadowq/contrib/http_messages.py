@@ -9,12 +9,21 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 import httptools
 
 READ_BYTES: Final = 64 * 1024
 HEAD_BYTES_MAX: Final = 256 * 1024
+
+
+class Response(NamedTuple):
+    """``reusable``: the connection can be used again. ``retry_after``: that header, or None."""
+
+    status: int
+    body: bytes
+    reusable: bool
+    retry_after: str | None = None
 
 
 def encode_request(method: str, path: str, headers: Mapping[str, str], body: bytes) -> bytes:
@@ -25,8 +34,8 @@ def encode_request(method: str, path: str, headers: Mapping[str, str], body: byt
     return "\r\n".join([*lines, "accept-encoding: identity", "", ""]).encode() + body
 
 
-def read_response(connection: socket.socket) -> tuple[int, bytes, bool]:
-    """Returns the status, the body, and whether the connection can be used again. Raises OSError."""
+def read_response(connection: socket.socket) -> Response:
+    """Raises OSError."""
     response, read_bytes = _Response(), 0
     try:
         while not response.complete:
@@ -42,7 +51,7 @@ def read_response(connection: socket.socket) -> tuple[int, bytes, bool]:
         raise ConnectionError(f"the response is not HTTP/1.1: {error}") from None
     finally:
         del response.parser  # a reference cycle would keep the body in memory
-    return response.status, b"".join(response.chunks), response.keep_alive
+    return Response(response.status, b"".join(response.chunks), response.keep_alive, response.retry_after)
 
 
 class _Response:
@@ -51,6 +60,7 @@ class _Response:
     def __init__(self) -> None:
         self.status = 0
         self.chunks: list[bytes] = []
+        self.retry_after: str | None = None
         self.framed = self.complete = self.keep_alive = False
         self.parser = httptools.HttpResponseParser(self)
 
@@ -58,8 +68,10 @@ class _Response:
         if self.complete:
             raise ValueError("a second response")
 
-    def on_header(self, name: bytes, _: bytes) -> None:
+    def on_header(self, name: bytes, value: bytes) -> None:
         self.framed |= name.lower() in (b"content-length", b"transfer-encoding")
+        if name.lower() == b"retry-after":
+            self.retry_after = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
         if (status := self.parser.get_status_code()) >= 200:

@@ -18,7 +18,8 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from shadowq.client.backoff import Backoff
-from shadowq.client.leases import Lease, LeaseTable
+from shadowq.client.leases import Lease, LeaseTable, report_timeout_s
+from shadowq.client.retry_policy import SQS_CAUSES
 from shadowq.contrib.queues import Delivery
 from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, SqsClient, UnavailableError
 from shadowq.contrib.threads import Pool
@@ -27,7 +28,6 @@ from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 LEASE_S: Final = 10
 LEASE_S_RANGE: Final = range(2, 3601)
 HEARTBEATS_PER_LEASE: Final = 4
-"""One interval is also the timeout of an attempt. So a lease outlasts two silent managers."""
 BACKOFF: Final = Backoff(0.2, 0.4)
 """Shorter than the shortest interval."""
 ROUND_S_MIN: Final = 0.02
@@ -194,7 +194,13 @@ class LeaseRenewer:
                 entries[-1]["VisibilityTimeout"] = step.visibility_s
         action = "DeleteMessageBatch" if batch[0].visibility_s is None else "ChangeMessageVisibilityBatch"
         try:
-            answer = self._managers.call(action, timeout_s=self._interval_s, QueueUrl=queue, Entries=entries)
+            answer = self._managers.call(
+                action,
+                timeout_s=report_timeout_s(self.lease_s, self._interval_s),
+                throttled_s_max=self._interval_s,  # longer pauses would use the leases up
+                QueueUrl=queue,
+                Entries=entries,
+            )
         except NoSuchQueueError:
             return {}
         except RefusedError as error:
@@ -204,7 +210,7 @@ class LeaseRenewer:
         refusals = {}
         for failure in answer.get("Failed", ()):
             reason = refusals[int(failure["Id"])] = failure.get("Message") or failure["Code"]
-            if not failure["SenderFault"]:
+            if not failure["SenderFault"] or failure["Code"] in SQS_CAUSES:
                 raise UnavailableError(reason)
         return refusals
 

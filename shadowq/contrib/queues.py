@@ -19,7 +19,14 @@ from typing import Any, Final
 
 from shadowq.client.tracing import current_trace
 from shadowq.contrib.connections import HangUp
-from shadowq.contrib.sqs_client import TIMEOUT_S, NoSuchQueueError, RefusedError, SqsClient, UnavailableError
+from shadowq.contrib.sqs_client import (
+    TIMEOUT_S,
+    NoSuchQueueError,
+    RefusedError,
+    SqsClient,
+    ThrottledError,
+    UnavailableError,
+)
 from shadowq.protocol.limits import (
     BATCH_MESSAGES_MAX,
     QUEUE_NAME_CHARACTERS_MAX,
@@ -170,7 +177,7 @@ class Queues:
         try:
             self.send(delivery.queue, delivery.body, attributes, due_unix_s)
             self.managers.call("DeleteMessage", QueueUrl=delivery.queue, ReceiptHandle=delivery.handle)
-        except RefusedError as error:  # it comes back after its lease, and would end each worker in turn
+        except (RefusedError, ThrottledError) as error:  # it comes back after its lease, and must stop no other
             log.error("cannot renew the delay of message %s of %s: %s", delivery.message_id, delivery.queue, error)
         return True
 

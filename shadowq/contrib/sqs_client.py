@@ -16,27 +16,41 @@ import random
 import ssl
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from shadowq.client.idempotency import attempt_headers
 from shadowq.client.redirect import SQS_REDIRECT
-from shadowq.client.retry_policy import SQS_CALL, SQS_CAUSES, AttemptError, Cause, Retries
+from shadowq.client.retry_policy import (
+    RETRY_AFTER_S,
+    SQS_CALL,
+    SQS_CAUSES,
+    AttemptError,
+    Cause,
+    Retries,
+    asks_to_back_off,
+)
 from shadowq.contrib import quick_json
 from shadowq.contrib.connections import Connections, HangUp, authority_of
+from shadowq.contrib.http_messages import Response
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
+from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.text.text_files import wrong_encoding
 
 DEFAULT_PORT: Final = 9324
 DEFAULT_REGION: Final = "us-east-1"
-TIMEOUT_S: Final = 5.0
-"""For one attempt. It is longer than a takeover, during which managers hold their calls."""
+TIMEOUT_S: Final = OPERATION_HOLD_MS / 1000 + 2
+"""For one attempt. It is longer than managers hold a call, in a takeover or under overload."""
 URL_FORM: Final = "shadowq://KEY:SECRET@HOST:PORT/PREFIX, or shadowqs:// for TLS. Separate several URLs with ;"
 
 
 class UnavailableError(OutcomeUnknownError):
     """No manager has carried out the call, as far as we know."""
+
+
+class ThrottledError(UnavailableError):
+    """The manager is healthy, but has kept asking for fewer calls."""
 
 
 class RefusedError(RejectedError):
@@ -103,27 +117,38 @@ class SqsClient:
         action: str,
         *,
         timeout_s: float = TIMEOUT_S,
+        throttled_s_max: float | None = None,
         hang_up: HangUp | None = None,
         headers: Mapping[str, str] | None = None,
         **request: object,
     ) -> dict[str, Any]:
         """Raises RefusedError or UnavailableError. After a hang-up, the answer may be empty."""
         if (test := os.environ.get(SQS_REDIRECT)) and (other := Address.parse(f"shadowq://{test}")) != self.address:
-            return _of_test(other).call(action, timeout_s=timeout_s, hang_up=hang_up, headers=headers, **request)
+            return _of_test(other).call(
+                action,
+                timeout_s=timeout_s,
+                throttled_s_max=throttled_s_max,
+                hang_up=hang_up,
+                headers=headers,
+                **request,
+            )
         if self._connections.pid != os.getpid():
             self._connections = Connections(self.address.hosts, self._tls)
         body, hang_up, connections = json.dumps(request).encode(), hang_up or HangUp(), self._connections
         invocation, problems = attempt_headers(headers.items() if headers else ()), {}
-        retries = Retries(SQS_CALL, connections.failover, time.monotonic())
+        policy = SQS_CALL if throttled_s_max is None else replace(SQS_CALL, throttled_s_max=throttled_s_max)
+        retries = Retries(policy, connections.failover, time.monotonic())
         while not hang_up.wanted.is_set():
             attempt = retries.begin(time.monotonic())
             authority = self.address.authority(attempt.index)
             head = dict(next(invocation)) | _signed_headers(self.address, authority, action, body)
             try:
-                answer = _decode(*connections.post(attempt, head, body, timeout_s, hang_up))
+                answer = _decode(connections.post(attempt, head, body, timeout_s, hang_up))
             except AttemptError as error:
                 problems[authority] = f"{authority}: {error}"
-                pause_s = retries.failed(error.cause, time.monotonic(), random.random())
+                pause_s = retries.failed(error.cause, time.monotonic(), random.random(), error.retry_after_s)
+                if pause_s is None and error.cause is Cause.THROTTLED:
+                    raise ThrottledError(f"ShadowQ throttles {action}: {problems[authority]}") from None
             else:
                 retries.succeeded(time.monotonic())
                 return answer
@@ -142,7 +167,8 @@ def managers_at(address: Address) -> SqsClient:
 _of_test = functools.lru_cache(maxsize=1)(SqsClient)
 
 
-def _decode(status: int, body: bytes) -> dict[str, Any]:
+def _decode(response: Response) -> dict[str, Any]:
+    status, body, _, retry_after = response
     try:
         answer = quick_json.loads(body or b"{}")
     except ValueError:
@@ -152,6 +178,8 @@ def _decode(status: int, body: bytes) -> dict[str, Any]:
     if status == 200:
         return answer
     code, message = answer.get("__type", "").rpartition("#")[2], answer.get("message", f"HTTP {status}")
+    if asks_to_back_off(status, retry_after):
+        raise AttemptError(message, Cause.THROTTLED, RETRY_AFTER_S)
     if status >= 500 or not code or code in SQS_CAUSES:
         raise AttemptError(message, SQS_CAUSES.get(code, Cause.FAILED))
     raise (NoSuchQueueError if code == "QueueDoesNotExist" else RefusedError)(message, code, status)

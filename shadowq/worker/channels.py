@@ -77,6 +77,10 @@ def client_error(failure: Any) -> ClientError:
     return error
 
 
+def is_throttled(error: ClientError) -> bool:
+    return error.retry_after_s is not None and error.code not in GRPC_CAUSES
+
+
 def pause_before_retry(retries: Retries, error: ClientError) -> float | None:
     """As ``Retries.failed``."""
     if error.retry_after_s is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -18,12 +19,13 @@ from shadowq.client.idempotency import Headers, attempt_headers
 from shadowq.client.redirect import GRPC_REDIRECT
 from shadowq.client.retry_policy import GRPC_CALL, AttemptError, Cause, Retries
 from shadowq.client.tracing import span
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.settings import variable
 from shadowq.text.quoting import excerpt
 from shadowq.v1 import MESSAGE_BYTES_MAX, SUBMIT_MAX
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.v1.order import order_problem
-from shadowq.worker.channels import Channels, ClientError, Manager, client_error, pause_before_retry
+from shadowq.worker.channels import Channels, ClientError, Manager, client_error, is_throttled, pause_before_retry
 from shadowq.worker.task import text_of
 from shadowq.worker.tokens import Key, key_from_environment
 
@@ -31,7 +33,7 @@ LOCAL_MANAGERS = "127.0.0.1:9724,127.0.0.1:9725,127.0.0.1:9726"
 """Those of ``shadowq up``."""
 PATIENCE_S = 30.0
 ATTEMPT_S = 15.0
-"""Longer than a manager waits for a failover."""
+"""Longer than a manager waits for a failover. A submission has it for each batch: they are stored in turn."""
 
 T = TypeVar("T")
 
@@ -225,8 +227,9 @@ class Client:
         invocation, end = attempt_headers(headers.items()), len(ids) + len(tasks)
         while (first := len(ids)) < end:
             request = pb.SubmitRequest(queue=queue, tasks=tasks[first - end :])
+            batches = math.ceil(len(request.tasks) / BATCH_MESSAGES_MAX)
             try:
-                ids.extend((await self._call("Submit", request, invocation)).ids)
+                ids.extend((await self._call("Submit", request, invocation, batches)).ids)
             except ClientError as error:
                 ids.extend(error.stored)
                 if not error.stored or error.retry_after_s is None:
@@ -277,7 +280,9 @@ class Client:
 
         return await self._with_retries(begin)
 
-    async def _call(self, method: str, request: object, headers: Iterator[Headers] | None = None) -> Any:
+    async def _call(
+        self, method: str, request: object, headers: Iterator[Headers] | None = None, batches: int = 1
+    ) -> Any:
         """``headers``: for each attempt, in turn."""
         headers = headers or attempt_headers()
 
@@ -285,19 +290,21 @@ class Client:
             metadata = [*self.managers.metadata(), *next(headers)]
             return manager.methods[method](request, metadata=metadata)
 
-        return await self._with_retries(call)
+        return await self._with_retries(call, batches)
 
-    async def _with_retries(self, call: Callable[[Manager], Awaitable[T]]) -> T:
+    async def _with_retries(self, call: Callable[[Manager], Awaitable[T]], batches: int = 1) -> T:
         managers = self.managers  # a retry that outlives its test stays with the fixture
-        until_s = time.monotonic() + self._patience_s
+        until_s, attempt_s = time.monotonic() + self._patience_s, batches * ATTEMPT_S
         retries = Retries(GRPC_CALL, managers.failover, time.monotonic(), deadline_s=until_s)
         while True:
             attempt = retries.begin(time.monotonic())
             manager = managers.open()[attempt.index]
-            timeout_s = min(until_s - attempt.began_s, ATTEMPT_S) if self._patience_s > 0 else ATTEMPT_S
+            timeout_s = min(until_s - attempt.began_s, attempt_s) if self._patience_s > 0 else attempt_s
             try:
                 answer = await _answer(managers, manager, attempt, call(manager), timeout_s)
             except ClientError as error:
+                if error.stored and is_throttled(error):  # the caller goes on with the rest
+                    await asyncio.sleep(pause_before_retry(retries, error) or 0)
                 if error.stored or (pause_s := pause_before_retry(retries, error)) is None:
                     raise
             else:

@@ -6,8 +6,8 @@ import enum
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from shadowq.client.leases import Lease, LeaseTable
-from shadowq.v1 import HEARTBEAT_S_MAX
+from shadowq.client.leases import Lease, LeaseTable, report_timeout_s
+from shadowq.v1 import HEARTBEAT_S_MAX, HEARTBEATS_PER_LEASE
 from shadowq.v1 import tasks_pb2 as pb
 
 REPORTS_PER_REQUEST = 250
@@ -88,6 +88,11 @@ class Heartbeat:
     def __init__(self, shortest_s: float) -> None:
         self.seconds = self._shortest_s = shortest_s
         self._delay_s = 0.0
+
+    @property
+    def timeout_s(self) -> float:
+        """For the answer to a request."""
+        return max(self.seconds, report_timeout_s(HEARTBEATS_PER_LEASE * self._shortest_s, self._shortest_s))
 
     def note_delay(self, seconds: float) -> None:
         self._delay_s = max(self._delay_s, seconds)

@@ -1,7 +1,7 @@
 """A worker's Work stream, and the next one when that fails.
 
-Model: a lease lasts three heartbeats. The first passes until it is renewed. For the second at most, the worker waits
-for the answer. The third is left to renew it at another manager. If probes find its manager down, it does not wait: the
+Model: a lease lasts three heartbeats. The first passes until it is renewed. Then the worker waits for the answer, but
+leaves enough of the lease to renew it at another manager. If probes find its manager down, it does not wait: the
 next stream begins at once, and recalls the tasks that were on their way. The abandoned one is asked to stop. If it has
 no id for a recall (release 0.2), its tasks are still taken for a heartbeat.
 Invariants: a stream's tasks are taken from it or from its recall, never from both. Only the newest stream reports.
@@ -22,7 +22,7 @@ import grpc
 from shadowq.client.attempts import Attempt
 from shadowq.client.retry_policy import WORK_STREAM, Retries
 from shadowq.v1 import tasks_pb2 as pb
-from shadowq.worker.channels import Channels, ClientError, Manager, client_error, pause_before_retry
+from shadowq.worker.channels import Channels, ClientError, Manager, client_error, is_throttled, pause_before_retry
 from shadowq.worker.heartbeats import Heartbeat, Reports
 from shadowq.worker.stream_recovery import Recalls, Seen
 
@@ -94,7 +94,7 @@ class Link:
                     retries.progressed()
                 elif (pause_s := pause_before_retry(retries, error)) is not None:
                     self._complain(stream.manager, error)
-                    await asyncio.sleep(pause_s)
+                    await asyncio.sleep(min(pause_s, self.heartbeat.seconds) if self.leases.held else pause_s)
                 else:
                     self._refused(error)
                     if queues is None:
@@ -120,7 +120,8 @@ class Link:
         now_s = time.monotonic()
         if now_s > self._complained_s + COMPLAIN_S:
             self._complained_s = now_s
-            log.warning("manager %s has failed, trying the next: %s", failed.address, error)
+            what = "is busy, backing off" if is_throttled(error) else "has failed, trying the next"
+            log.warning("manager %s %s: %s", failed.address, what, error)
 
 
 class _Stream:
@@ -248,6 +249,6 @@ class _Stream:
             if not self.abandoned.done():
                 waited_s = max(waited_s, began_s + pause_s - self._link.leases.oldest_sent_s)
                 heartbeat.note_delay(max(waited_s, time.monotonic() - began_s - pause_s))
-            if waited_s > heartbeat.seconds:
+            if waited_s > heartbeat.timeout_s:
                 raise ClientError("DEADLINE_EXCEEDED", f"no answer for {waited_s:.1f} s")
             self._link.changed.set()

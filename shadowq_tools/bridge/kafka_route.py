@@ -17,9 +17,10 @@ from confluent_kafka import KafkaException
 
 from shadowq.admin import routes
 from shadowq.admin.queues import BridgedQueue, BridgeQuery
-from shadowq.admin.route import Post
-from shadowq.client.admin import TIMEOUT_S, AdminClient, ClusterError
-from shadowq.client.backoff import Backoff
+from shadowq.admin.route import Post, Request
+from shadowq.client.admin import AdminClient, ClusterBusyError, ClusterError
+from shadowq.client.backoff import Backoff, pauses
+from shadowq.client.retry_policy import BUSY_S_MAX, THROTTLED_BACKOFF
 from shadowq.protocol.errors import ProtocolError
 from shadowq_tools.bridge import metrics
 from shadowq_tools.bridge.kafka import BridgeError, Kafka, reason_of
@@ -45,11 +46,11 @@ class Route(ABC):
         self.messages = 0
         """How many this process has delivered."""
         self._kafka = kafka
-        self._admin = admin.sticky(slow_s=TIMEOUT_S / 4)
+        self._admin = admin.sticky(slow_s=BUSY_S_MAX)
         self._stop = stop
         self._queue_id = ""
         self._labels = (self.direction, topic, queue)
-        for metric in (metrics.MESSAGES, metrics.FAILURES, metrics.UP):
+        for metric in (metrics.MESSAGES, metrics.FAILURES, metrics.THROTTLED, metrics.UP):
             metric.labels(*self._labels)
 
     def __str__(self) -> str:
@@ -96,7 +97,19 @@ class Route(ABC):
         metrics.UP.labels(*self._labels).set(1)
 
     def _look_at_queue(self) -> BridgedQueue:
-        return self._admin.call(routes.BRIDGE_QUEUE({"queue": self.queue}))
+        return self._call(routes.BRIDGE_QUEUE({"queue": self.queue}))
 
     def _post(self, route: Post[BridgeQuery, B, T], body: B) -> T:
-        return self._admin.call(route({"queue": self.queue, "id": self._queue_id}, body))
+        return self._call(route({"queue": self.queue, "id": self._queue_id}, body))
+
+    def _call(self, request: Request[T]) -> T:
+        """Throttling does not end the session: the next one would read the same records from Kafka again."""
+        pauses_s = pauses(THROTTLED_BACKOFF)
+        while True:
+            try:
+                return self._admin.call(request)
+            except ClusterBusyError as error:
+                metrics.THROTTLED.labels(*self._labels).inc()
+                log.info("%s is backing off: %s", str(self), error)
+                if self._stop.wait(next(pauses_s)):
+                    raise

@@ -67,7 +67,8 @@ class Forwarder:
                 if not idempotent:
                     await self._check(attempt.index)
                 answer = await self._attempt(attempt, request._replace(fields=next(headers)), share)
-                if (cause := proxied_cause(answer.status, closes=answer.closes)) is None:
+                retry_after = next((value for name, value in answer.fields if name.lower() == "retry-after"), None)
+                if (cause := proxied_cause(answer.status, retry_after, closes=answer.closes)) is None:
                     retries.succeeded(time.monotonic())
                     return answer
                 problem = f"HTTP status {answer.status}"

@@ -24,6 +24,7 @@ from django.test import override_settings
 from django.utils import timezone
 from django.views.debug import SafeExceptionReporterFilter
 
+from shadowq.contrib.sqs_client import SqsClient, ThrottledError
 from shadowq_dev.testing import ShadowQ
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.ports import free_ports
@@ -95,6 +96,20 @@ def test_a_result_from_ready_to_forgotten(dev: ShadowQ) -> None:
     for result_id in (result.id, "", "default:a b", "other:" + "0" * 24, "mail.out:" + "0" * 24):
         with pytest.raises(exceptions.TaskResultDoesNotExist):
             tasks.add.get_result(result_id)
+
+
+def test_a_throttled_worker_does_not_give_its_task_back(caplog: pytest.LogCaptureFixture) -> None:
+    call, refusals = SqsClient.call, [ThrottledError()] * 3
+
+    def throttled(client: SqsClient, action: str, **request: Any) -> object:
+        if action == "ChangeMessageVisibility" and refusals:
+            raise refusals.pop()
+        return call(client, action, **request)
+
+    with patch.object(SqsClient, "call", throttled), working():
+        assert finished(tasks.add.enqueue(1, 2)).return_value == 3
+    assert not refusals
+    assert "goes back" not in caplog.text
 
 
 def test_failures_and_large_values() -> None:

@@ -10,8 +10,11 @@ import time
 from collections.abc import Iterator
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
 
 import pytest
+from amqp.exceptions import RecoverableConnectionError
+from celery import Celery
 from kombu import Connection, Queue
 
 from shadowq.client.retry_policy import SQS_CALL
@@ -56,7 +59,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def relay(dev: ShadowQ, url: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Relay]:
-    monkeypatch.setattr("shadowq.contrib.sqs_client.SQS_CALL", replace(SQS_CALL, rounds_max=1))
+    monkeypatch.setattr("shadowq.contrib.sqs_client.SQS_CALL", replace(SQS_CALL, rounds_max=1, throttled_s_max=0))
     queues_at(url).create("q")
     with Relay(dev.url.removeprefix("http://")) as server:
         threading.Thread(target=server.serve_forever, args=[0.02]).start()
@@ -71,6 +74,21 @@ def test_a_publish_that_kombu_repeats_is_stored_once(dev: ShadowQ, relay: Relay)
         for count in (1, 2):
             producer.publish("same", routing_key="q", retry=True)
             assert len(dev.messages("q")) == count
+
+
+def test_only_a_workers_task_waits_out_any_throttling(dev: ShadowQ, relay: Relay) -> None:
+    with Connection(relay.url) as connection, Celery(set_as_current=False) as app:
+
+        @app.task(bind=True, shared=False)
+        def publish(task: Any, in_worker: bool) -> None:
+            task.request.called_directly = not in_worker
+            relay.instead["SendMessage"] = 403, "RequestThrottled"
+            connection.Producer().publish("x", routing_key="q")
+
+        publish(True)
+        assert (relay.actions.count("SendMessage"), len(dev.messages("q"))) == (2, 1)
+        with pytest.raises(RecoverableConnectionError, match="throttles"):
+            publish(False)
 
 
 def test_a_bare_200_is_no_proof_of_a_send(relay: Relay) -> None:

@@ -30,6 +30,7 @@ from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.ports import free_ports
 from shadowq_tools.local_cluster.state import ClusterState, Member
+from tests.busy_managers import REFUSALS, busy_managers
 from tests.certificates import certify, make_authority
 from tests.waiting import until, wait_for
 
@@ -159,6 +160,21 @@ def balancer(request: Any, files: Path, tmp_path: Path, cluster: LocalCluster, c
         cluster.launch(name)
     cluster.wait_ready()
     return Balancer(request.param, files, tmp_path, commands.ports)
+
+
+@pytest.mark.parametrize("kind", ["haproxy", "nginx"])
+def test_a_busy_manager_gets_each_call_once_and_is_not_ejected(kind: str, files: Path, tmp_path: Path) -> None:
+    with busy_managers(3) as managers:
+        ports = {one.url: dict.fromkeys((READY, *FRONT_ENDS), one.server_port) for one in managers}
+        managers[0].statuses, refused = [*REFUSALS] * 6, 0
+        with (balancer := Balancer(kind, files, tmp_path, ports)).run(), balancer.sqs() as sqs:
+            for number in range(36):
+                managers[0].wait_s = 8 if number < len(managers) else 0
+                try:
+                    sqs.send_message(QueueUrl="q", MessageBody="x")
+                except ClientError:
+                    refused += 1
+    assert (refused, [one.calls for one in managers]) == (12, [12, 12, 12])
 
 
 def test_signatures_large_messages_and_long_polls(balancer: Balancer) -> None:

@@ -7,6 +7,8 @@ Invariant: a message of a FIFO group is sent only with, or after, all that prece
 
 from __future__ import annotations
 
+import asyncio
+import time
 from collections import defaultdict
 from typing import Final
 
@@ -22,6 +24,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.queues.shard_calls import batched, together
 from shadowq.admin import routes
 from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT, Content
+from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import BRIDGE_SENDER_ID, NO_OPTIONS
 from shadowq.protocol.transfers import (
@@ -39,6 +42,8 @@ from shadowq.protocol.transfers import (
 SENDER_ID: Final = BRIDGE_SENDER_ID
 RECEIVES_AT_ONCE: Final = (1, 3, 3, 3)
 """The rounds of a Poll. Each costs a commit, and each receive may bring ten of the largest messages."""
+ROUNDS_S_MAX: Final = 3.0
+"""So long after a request has begun, it makes no further call. Under overload, its bridge would time out."""
 _BEHIND: Final = Outcome("busy", "An earlier message of its group is not stored.")
 
 
@@ -76,8 +81,11 @@ async def first_missing_dependency(
 
 
 class Transfers:
+    """For one request."""
+
     def __init__(self, queues: QueueService) -> None:
         self._queues = queues
+        self._last_round_s = time.monotonic() + ROUNDS_S_MAX
 
     async def send(self, queue: QueueMetadata, body: bytes) -> list[Outcome]:
         request = routes.BRIDGE_SEND.decode_body(body)
@@ -116,6 +124,8 @@ class Transfers:
             outcomes += map(_outcome, sent)
             if any(outcome != STORED for outcome in outcomes[start:]):
                 return outcomes
+            if len(outcomes) < len(contents) and time.monotonic() > self._last_round_s:
+                return outcomes
         return outcomes + refusal
 
     async def _content(self, queue: QueueMetadata, source: str, message: Message) -> Content:
@@ -135,7 +145,7 @@ class Transfers:
     async def receive(self, queue: QueueMetadata, body: bytes) -> list[Message]:
         poll, messages = routes.BRIDGE_RECEIVE.decode_body(body), list[Message]()
         for receives in RECEIVES_AT_ONCE:
-            batches = await together(
+            calls = (
                 self._queues.receive(
                     queue,
                     INTERNAL,
@@ -147,7 +157,14 @@ class Transfers:
                 )
                 for _ in range(receives)
             )
+            answers = await asyncio.gather(*calls, return_exceptions=True)
+            batches = [[] if isinstance(one, BaseException) else one for one in answers]
             messages += (_leaving(queue, message) for batch in batches for message in batch)
+            for one in answers:  # what has come must go on, or it would lose an attempt
+                if isinstance(one, BaseException) and not (messages and isinstance(one, RejectedError)):
+                    raise one
+            if time.monotonic() > self._last_round_s:
+                break
             is_drained = any(len(batch) < BATCH_MESSAGES_MAX for batch in batches)
             if is_drained or sum(message.size_bytes for message in messages) >= TRANSFER_BYTES_MAX:
                 break

@@ -28,7 +28,7 @@ from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.multi_queue_poll import Inbox, Subscription
 from shadowq.contrib.queues import Delivery
-from shadowq.contrib.sqs_client import NoSuchQueueError, UnavailableError
+from shadowq.contrib.sqs_client import NoSuchQueueError, ThrottledError, UnavailableError
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
 """During a deployment, a newer worker may know the task."""
@@ -115,12 +115,7 @@ class Worker:
         exhausted = len(call.attempts) >= self._backend.attempts_max
         if not exhausted:
             call = replace(call, attempts=[*call.attempts, (self.id, time.time())])
-            self._cluster.managers.call(
-                "ChangeMessageVisibility",
-                QueueUrl=delivery.queue,
-                ReceiptHandle=f"{delivery.handle}#{call.progress()}",
-                VisibilityTimeout=self._leases.lease_s,
-            )
+            self._record_attempt(delivery, call)
         try:
             if exhausted:
                 raise TaskAbandoned(f"Its worker was lost in each of {len(call.attempts)} attempts.")
@@ -129,6 +124,22 @@ class Worker:
             self._finish(delivery, task, call, Outcome(time.time(), value))
         except BaseException as error:  # Django logs the exception that is being handled
             self._finish(delivery, task, call, Outcome.failure(time.time(), error))
+
+    def _record_attempt(self, delivery: Delivery, call: Call) -> None:
+        """Waits throttling out: a task that went back could become a dead letter without ever having run."""
+        while True:
+            try:
+                self._cluster.managers.call(
+                    "ChangeMessageVisibility",
+                    QueueUrl=delivery.queue,
+                    ReceiptHandle=f"{delivery.handle}#{call.progress()}",
+                    VisibilityTimeout=self._leases.lease_s,
+                )
+            except ThrottledError:
+                if self.stopping:
+                    raise
+            else:
+                return
 
     def _call(self, task: Any, call: Call) -> object:
         result = self._backend.result_of(task, call, running=True)

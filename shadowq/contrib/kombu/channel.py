@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import sys
 import uuid
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -24,7 +25,7 @@ from shadowq.contrib.kombu.session import Session
 from shadowq.contrib.multi_queue_poll import Subscription
 from shadowq.contrib.queues import Delivery
 from shadowq.contrib.read_ahead import ReadAhead
-from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, UnavailableError
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, ThrottledError, UnavailableError
 from shadowq.contrib.threads import in_parallel
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq.protocol.tasks import ANY_SHARD_KEY_PREFIX
@@ -35,6 +36,12 @@ UNANSWERED_KEY: Final = "shadowq_unanswered_key"
 dictionary of properties, so the message is stored once."""
 
 log = logging.getLogger(__name__)
+
+
+def _is_in_worker_task() -> bool:
+    """Celery drops a task whose retry it cannot publish, and likewise the rest of a chain."""
+    task = getattr(sys.modules.get("celery"), "current_task", None)
+    return bool(task and not (task.request.called_directly or task.request.is_eager))
 
 
 @contextlib.contextmanager
@@ -188,11 +195,15 @@ class Channel(virtual.Channel):
             return
         self._inplace_augment_message(message, exchange, routing_key)
         unique_key = message["properties"].pop(UNANSWERED_KEY, None) or ANY_SHARD_KEY_PREFIX + uuid.uuid4().hex
-        try:
-            stored = self._publish(message, exchange, routing_key, unique_key)
-        except UnavailableError:
-            message["properties"][UNANSWERED_KEY] = unique_key
-            raise
+        stored = None
+        while stored is None:
+            try:
+                stored = self._publish(message, exchange, routing_key, unique_key)
+            except UnavailableError as error:
+                if not (isinstance(error, ThrottledError) and _is_in_worker_task()):
+                    message["properties"][UNANSWERED_KEY] = unique_key
+                    raise
+                log.warning("a task waits to publish: %s", error)
         if not stored and "task" in message["headers"]:
             log.warning("a task is dropped: no queue is bound to exchange %r with key %r", exchange, routing_key)
 

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 from shadowq.admin import routes
 from shadowq.admin.queues import BridgeQuery
 from shadowq.admin.route import Request
-from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.client.admin import AdminClient, ClusterBusyError, ClusterError
 from shadowq.protocol import transfers
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.protocol.transfers import Deliver, Message, Outcome, Poll, Receipts
-from shadowq_tools.bridge.sqs.ends import EndError
+from shadowq_tools.bridge.sqs.ends import EndError, ThrottledError
 
 SILENCE_S_MAX: Final = OPERATION_HOLD_MS / 1000 + 2
 DEPTH_SILENCE_S_MAX: Final = 4.0
@@ -40,7 +40,7 @@ class ClusterQueue:
         return self._call(routes.BRIDGE_QUEUE(self._query), DEPTH_SILENCE_S_MAX)["held"]
 
     def receive(self, visibility_s: int, wait_s: int) -> list[Message]:
-        return self._call(routes.BRIDGE_RECEIVE(self._query, Poll(visibility_s, wait_s)))
+        return self._call(routes.BRIDGE_RECEIVE(self._query, Poll(visibility_s, wait_s)), wait_s + SILENCE_S_MAX)
 
     def next_batch(self, pending: list[Message]) -> list[Message]:
         return transfers.first_batch(pending, transfers.TRANSFER_MESSAGES_MAX, transfers.TRANSFER_BYTES_MAX)
@@ -58,5 +58,7 @@ class ClusterQueue:
     def _call(self, request: Request[T], timeout_s: float = SILENCE_S_MAX) -> T:
         try:
             return self._admin.call(request, timeout_s=timeout_s)
+        except ClusterBusyError as error:
+            raise ThrottledError(str(error)) from error
         except (ClusterError, ProtocolError) as error:
             raise EndError(str(error)) from error

@@ -17,6 +17,7 @@ from botocore import exceptions, xform_name  # type: ignore[import-untyped]
 from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.parsers import ResponseParserError  # type: ignore[import-untyped]
 
+from shadowq.client.retry_policy import asks_to_back_off
 from shadowq.text.quoting import abridged
 from shadowq_tools.bridge.sqs.ends import EndError, ThrottledError, UnreachableError
 
@@ -113,6 +114,8 @@ class Endpoint:
             if error.operation_name != action:
                 answer = f"no credentials for {place}: {error.operation_name} fails with {code} ({_one_line(text)})"
                 raise CredentialsError(f"{answer}: check the role, and the token or key that assumes it") from error
+            if asks_to_back_off(status, error.response["ResponseMetadata"].get("HTTPHeaders", {}).get("retry-after")):
+                raise ThrottledError(f"{place} throttles {action} ({_one_line(text)})") from error
             raise error_of(place, action, code, text, by_server=status >= 500) from error
         except (exceptions.ConnectionError, exceptions.HTTPClientError, ResponseParserError) as error:
             advice = "name its CA in AWS_CA_BUNDLE" if isinstance(error, exceptions.SSLError) else "check the URL"

@@ -11,7 +11,7 @@ from shadowq.client.admin import AdminClient
 from shadowq.protocol.errors import ConfigError
 from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
 from shadowq_tools.bridge.sqs.endpoint import Endpoint
-from shadowq_tools.bridge.sqs.ends import UnreachableError
+from shadowq_tools.bridge.sqs.ends import ThrottledError, UnreachableError
 from shadowq_tools.bridge.sqs.remote_queue import RemoteQueue, evicts
 from shadowq_tools.bridge.sqs.route import Route, Rules
 
@@ -44,6 +44,7 @@ def _check(queues: list[RemoteQueue], targets: list[RemoteQueue]) -> None:
     with ThreadPoolExecutor(len(queues)) as threads:
         probes = {threads.submit(queue.attributes): queue for queue in queues}
     reached = [probe for probe in probes if not isinstance(probe.exception(), UnreachableError)]
-    for probe in reached or probes:
+    throttles = any(isinstance(probe.exception(), ThrottledError) for probe in probes)
+    for probe in reached if reached or throttles else probes:
         if evicts(probe.result()) and probes[probe] in targets:
             raise ConfigError(f"{probes[probe]} would turn a backlog into dead letters: set its OnFull to refuse")

@@ -170,7 +170,14 @@ class Route:
                 self._stop.wait(TICK_S)
                 continue
             wait_s = 0 if budget.is_tight else min(POLL_S_MAX, self._rules.visibility_s // 4)
-            lease = self._receive(wait_s)
+            try:
+                lease = self._receive(wait_s)
+            except ThrottledError as error:
+                budget.release(RECEIVE_BYTES_MAX)
+                self._has_backlog.clear()
+                self._note_throttling(str(error))
+                self._stop.wait(next(pauses_s))
+                continue
             size_bytes = sum(message.size_bytes for message in lease.messages)
             budget.release(RECEIVE_BYTES_MAX - size_bytes)
             if self._receives:
@@ -192,6 +199,8 @@ class Route:
         lease = BatchLease([], until_s=time.monotonic() + self._rules.visibility_s)
         try:
             received = self._source.receive(self._rules.visibility_s, wait_s)
+        except ThrottledError:
+            raise
         except EndError as error:
             self._receives = False
             self._report(str(error))
@@ -209,7 +218,11 @@ class Route:
             obstacle = None
             while lease.pending and obstacle is None:
                 obstacle = self._send(lease)
-            self._delete(lease)
+            try:
+                self._delete(lease)
+            except ThrottledError as error:
+                obstacle = Outcome("busy", str(error))
+                self._note_throttling(obstacle.reason)
             lease.is_obstructed = bool(lease.pending or lease.stored)
             if obstacle is not None and obstacle.verdict == "busy":
                 give_up_s = time.monotonic() + timeout_s
@@ -248,14 +261,13 @@ class Route:
         try:
             outcomes = target.end.send(self._source.name, batch)
         except EndError as error:
-            outcomes = [Outcome("failed", str(error))] * len(batch)
+            outcomes = [Outcome("busy" if isinstance(error, ThrottledError) else "failed", str(error))] * len(batch)
         obstacle = self._settle(lease, target, list(zip(batch, outcomes, strict=True)))
         if obstacle is not None and obstacle.verdict == "failed":
             target.failed(began_s, time.monotonic())
             self._report(obstacle.reason)
         elif obstacle is not None:
-            metrics.THROTTLED.labels(*self._labels).inc()
-            log.info("%s is backing off: %s", str(self), obstacle.reason)
+            self._note_throttling(obstacle.reason)
         return obstacle
 
     def _settle(self, lease: BatchLease, target: Target, sent: list[tuple[Message, Outcome]]) -> Outcome | None:
@@ -287,6 +299,8 @@ class Route:
         if lease.stored:
             try:
                 self._source.delete(lease.stored)
+            except ThrottledError:
+                raise
             except EndError as error:
                 self._report(str(error))
             else:
@@ -294,6 +308,10 @@ class Route:
                 lease.messages = [message for message in lease.messages if message.receipt not in deleted]
                 lease.stored = []
             self._deletes = not lease.stored
+
+    def _note_throttling(self, reason: str) -> None:
+        metrics.THROTTLED.labels(*self._labels).inc()
+        log.info("%s is backing off: %s", str(self), reason)
 
     def _report(self, problem: str) -> None:
         metrics.FAILURES.labels(*self._labels).inc()

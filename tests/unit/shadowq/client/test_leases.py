@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from shadowq.client.leases import Lease, LeaseTable
+from shadowq.client.leases import Lease, LeaseTable, report_timeout_s
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker.heartbeats import AnswerCode, Reports, TaskLease
 
@@ -76,3 +76,12 @@ def test_a_worker_reports_progress_until_it_is_saved_and_done_even_after_a_loss(
     assert (losses, reports.held) == (["expired"], {})
     reports.finish(lease, done := pb.Report(done={}))
     assert reports.take_reports(2) == [done]
+
+
+@pytest.mark.parametrize(
+    ("lease_s", "interval_s", "timeout_s"), [(15, 5, 8.5), (10, 2.5, 6), (2, 0.5, 0.5), (90, 30, 30)]
+)
+def test_a_report_waits_for_a_busy_manager_while_its_lease_allows(
+    lease_s: int, interval_s: float, timeout_s: float
+) -> None:
+    assert report_timeout_s(lease_s, interval_s) == timeout_s

@@ -50,7 +50,7 @@ class Call:
 def test_a_failover_does_not_wait_and_skips_what_is_down(policy: RetryPolicy) -> None:
     call = Call(policy, down=(1,))
     assert call.fail(retry_after_s=9) == 0
-    assert call.fail(retry_after_s=9) == (None if policy is ADMIN_CALL else 9)
+    assert call.fail(retry_after_s=9) == (None if policy is ADMIN_CALL else 9 * 1.5)
     assert call.visited == [0, 2]
 
 
@@ -92,9 +92,26 @@ def test_a_worker_never_gives_up_and_stays_quick_to_leave(cause: Cause) -> None:
     assert call.retries.begin(call.now_s).grace_s == GRACE_S
 
 
-def test_a_throttled_call_waits_where_it_is() -> None:
-    call = Call(GRPC_CALL, deadline_s=2.5)
-    assert (call.keep_failing(Cause.THROTTLED, retry_after_s=1), call.visited) == ([1, 1], [0, 0, 0])
+@pytest.mark.parametrize("policy", [GRPC_CALL, WORK_STREAM, SQS_CALL])
+def test_a_throttled_call_backs_off_where_it_is(policy: RetryPolicy) -> None:
+    call = Call(policy, deadline_s=math.inf if policy is SQS_CALL else 20)
+    assert call.keep_failing(Cause.THROTTLED) == [0.5, 1, 2, 4, 5, 5]
+    assert {*call.visited, call.failover.choose(call.now_s)} == {0}
+
+
+def test_a_manager_is_not_blamed_for_a_deadline_that_throttling_has_used_up() -> None:
+    call = Call(GRPC_CALL, deadline_s=2)
+    call.fail(Cause.THROTTLED)
+    assert call.fail(Cause.TIMED_OUT, took_s=1.5) is None
+    assert call.failover.choose(call.now_s) == 0
+
+
+@pytest.mark.parametrize("cause", [Cause.FAILED, Cause.THROTTLED])
+@pytest.mark.parametrize(("chance", "pause_s"), [(0, 1), (1, 1.5)])
+def test_the_pause_that_a_server_asks_for_gets_jitter(cause: Cause, chance: float, pause_s: float) -> None:
+    retries = Retries(GRPC_CALL, Failover(1), 0)
+    retries.begin(0)
+    assert retries.failed(cause, 0, chance, retry_after_s=1) == pause_s
 
 
 def test_an_outage_counts_from_the_first_failure_and_anew_after_a_long_poll() -> None:
