@@ -12,11 +12,13 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 import msgspec
 from aiohttp import web
 
+from distribution_manager.queues.errors import OverloadedError
 from shadowq.admin import routes
 from shadowq.admin.route import A, Q, Route
 from shadowq.text.quoting import ERROR_CHARACTERS_MAX, abridged
@@ -94,7 +96,10 @@ async def _serve(
     except tuple(errors) as error:
         if (mapped := next(one for kind, one in errors.items() if isinstance(error, kind))) is None:
             raise
-        return refusal(mapped[0], mapped[1].format(error))
+        response = refusal(mapped[0], mapped[1].format(error))
+        if isinstance(error, OverloadedError) and response.status == HTTPStatus.TOO_MANY_REQUESTS:
+            response.headers["Retry-After"] = "1"
+        return response
     if isinstance(answer, web.StreamResponse):
         return answer
     if isinstance(answer, Slowly):

@@ -25,7 +25,12 @@ from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError
 from distribution_manager.core.cluster.records import QueueMetadata, number_of
 from distribution_manager.core.limits import MESSAGES_PER_ACCEPT_MAX
 from distribution_manager.core.queue_config.shard_layout import fixed_shards, places_by_shard
-from distribution_manager.queues.errors import InvalidMessageError, NoSuchQueueError, OperationRefusedError
+from distribution_manager.queues.errors import (
+    InvalidMessageError,
+    NoSuchQueueError,
+    OperationRefusedError,
+    OverloadedError,
+)
 from distribution_manager.queues.message_validation import Attribute, check_attributes, errors_of, pack_attributes
 from distribution_manager.queues.option_validation import check_dependencies, may_ask, with_options
 from distribution_manager.queues.shard_calls import named_shard, together
@@ -41,6 +46,7 @@ _ERRORS: Final[Errors] = {
     ProtocolError: (400, "invalid bridge request: {}"),
     NoSuchQueueError: (404, "there is no queue {.args[0]!r}: create it first"),
     OperationRefusedError: (429, "{}"),
+    OverloadedError: (429, "{}"),
 }
 
 

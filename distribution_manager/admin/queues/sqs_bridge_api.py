@@ -16,7 +16,7 @@ from distribution_manager.access.principals import INTERNAL
 from distribution_manager.core.cluster.records import QueueMetadata
 from distribution_manager.core.queue_config.task_options import DEPENDENCIES_MAX, PROGRESS
 from distribution_manager.queues import results
-from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError
+from distribution_manager.queues.errors import InvalidMessageError, OperationRefusedError, OverloadedError
 from distribution_manager.queues.message_calls import SendOutcome
 from distribution_manager.queues.message_validation import check_attributes, pack_attributes, unpack_attributes
 from distribution_manager.queues.option_validation import invalid_option, may_ask
@@ -81,11 +81,8 @@ async def first_missing_dependency(
 
 
 class Transfers:
-    """For one request."""
-
     def __init__(self, queues: QueueService) -> None:
         self._queues = queues
-        self._last_round_s = time.monotonic() + ROUNDS_S_MAX
 
     async def send(self, queue: QueueMetadata, body: bytes) -> list[Outcome]:
         request = routes.BRIDGE_SEND.decode_body(body)
@@ -104,6 +101,7 @@ class Transfers:
 
     async def _send_in_order(self, queue: QueueMetadata, source: str, messages: list[Message]) -> list[Outcome]:
         """The outcomes end where a message is not stored."""
+        last_round_s = time.monotonic() + ROUNDS_S_MAX
         contents, refusal, outcomes = list[Content](), list[Outcome](), list[Outcome]()
         for message in messages:
             try:
@@ -121,10 +119,12 @@ class Transfers:
                 sent = await self._queues.send(queue, contents[start : start + len(batch)], INTERNAL, invocation=retry)
             except OperationRefusedError as error:
                 sent = [error.reason]
+            except OverloadedError as error:
+                return [*outcomes, Outcome("busy", str(error))]
             outcomes += map(_outcome, sent)
             if any(outcome != STORED for outcome in outcomes[start:]):
                 return outcomes
-            if len(outcomes) < len(contents) and time.monotonic() > self._last_round_s:
+            if len(outcomes) < len(contents) and time.monotonic() > last_round_s:
                 return outcomes
         return outcomes + refusal
 
@@ -144,6 +144,7 @@ class Transfers:
 
     async def receive(self, queue: QueueMetadata, body: bytes) -> list[Message]:
         poll, messages = routes.BRIDGE_RECEIVE.decode_body(body), list[Message]()
+        last_round_s = time.monotonic() + ROUNDS_S_MAX
         for receives in RECEIVES_AT_ONCE:
             calls = (
                 self._queues.receive(
@@ -163,7 +164,7 @@ class Transfers:
             for one in answers:  # what has come must go on, or it would lose an attempt
                 if isinstance(one, BaseException) and not (messages and isinstance(one, RejectedError)):
                     raise one
-            if time.monotonic() > self._last_round_s:
+            if time.monotonic() > last_round_s:
                 break
             is_drained = any(len(batch) < BATCH_MESSAGES_MAX for batch in batches)
             if is_drained or sum(message.size_bytes for message in messages) >= TRANSFER_BYTES_MAX:

@@ -2,18 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
+from unittest.mock import AsyncMock, patch
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
 
 from distribution_manager.access.principals import INTERNAL
 from distribution_manager.admin.queues.kafka_bridge_api import BridgeApi
 from distribution_manager.admin.queues.sqs_bridge_api import Transfers
+from distribution_manager.admin.route_dispatch import add_routes
+from distribution_manager.queues.errors import OverloadedError
+from shadowq.client.admin import AdminClient
 from shadowq.protocol.bridging import Incoming, Run
 from shadowq.protocol.commands import Upgrade, encode
+from shadowq.protocol.saturation import DISK, Bottleneck
 from shadowq.protocol.transfers import Attribute, Deliver, Message, Poll
+from shadowq_tools.bridge.sqs.cluster_queue import ClusterQueue
+from shadowq_tools.bridge.sqs.ends import ThrottledError
 from shadowq_tools.bridge.sqs.remote_queue import _message
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
+
+BUSY = Bottleneck(DISK, "a")
 
 
 @pytest.fixture
@@ -81,3 +93,33 @@ async def test_a_task_leaves_with_its_progress(manager: MemoryManager) -> None:
     await manager.queues.change_visibility(queue, [begun.receipt], [0], INTERNAL, ["half"])
     (message,) = await transfers.receive(queue, encode(Poll(30, 0)))
     assert message.attributes == [Attribute("shadowq.progress", "String", "half")]
+
+
+async def test_overload_reaches_the_bridge_as_throttling(manager: MemoryManager) -> None:
+    await manager.queues.create_queue("q", {}, {})
+    add_routes(app := web.Application(), BridgeApi(manager.admin_context()))
+    refuse = AsyncMock(side_effect=OverloadedError(BUSY))
+    async with TestServer(app) as server:
+        end = ClusterQueue("q", AdminClient([f"http://{host}:{server.port}" for host in ("127.0.0.1", "localhost")]))
+        with patch.multiple(manager.queues, send=refuse, receive=refuse):
+            (outcome,) = await asyncio.to_thread(end.send, "old", [Message("1", "", "x")])
+            with pytest.raises(ThrottledError, match="the disk of node a"):
+                await asyncio.to_thread(end.receive, 30, 0)
+    assert (outcome.verdict, refuse.call_count) == ("busy", 2)
+
+
+async def test_a_refused_receive_strands_no_earlier_ones_messages(manager: MemoryManager) -> None:
+    queue = await manager.queues.create_queue("q", {}, {})
+    await Transfers(manager.queues).send(queue, encode(Deliver("old", [Message(str(n), "", "x") for n in range(10)])))
+    full = await manager.queues.receive(queue, INTERNAL, max_messages=10)
+    with patch.object(manager.queues, "receive", AsyncMock(side_effect=[full, *[OverloadedError(BUSY)] * 3])):
+        assert len(await Transfers(manager.queues).receive(queue, encode(Poll(30, 0)))) == 10
+
+
+async def test_a_slow_request_ends_early(manager: MemoryManager, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("distribution_manager.admin.queues.sqs_bridge_api.ROUNDS_S_MAX", -1)
+    queue, transfers = await manager.queues.create_queue("q.fifo", {"FifoQueue": "true"}, {}), Transfers(manager.queues)
+    messages = [Message(f"{group}{n}", "", "x", [], group) for group in "ab" for n in range(11)]
+    outcomes = await transfers.send(queue, encode(Deliver("old.fifo", messages)))
+    assert [one.verdict for one in outcomes] == (["stored"] * 10 + ["busy"]) * 2
+    assert len(await transfers.receive(queue, encode(Poll(30, 0)))) == 10
