@@ -170,7 +170,7 @@ class GrpcManager:
 
     async def _work(self, requests: AsyncIterator[pb.WorkRequest], context: Any) -> AsyncIterator[bytes]:
         async for request in requests:
-            if request.recallable:
+            if request.reports:  # the last request: gRPC reports INTERNAL if a write meets the end of its stream
                 await self._admit(context)
             await asyncio.sleep(self.wait_s if request.reports else 0)
             answers = [pb.Answer(receipt=one.receipt) for one in request.reports]
