@@ -8,8 +8,9 @@ from typing import Any
 
 from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector
-from distribution_manager.core.overload import congestion_window, fair_queue, flow_control
+from distribution_manager.core.overload import congestion_window, fair_queue
 from distribution_manager.core.placement import node_balance, node_imbalance, node_rates, repair
+from distribution_manager.core.routing import flow_control
 from distribution_manager.core.shard import (
     async_acks,
     log_fetch,

@@ -57,7 +57,8 @@ def test_consumers_keep_up_with_a_flood_of_sends(region):
     receives, deletes = world.consume(region, 0, 20, 9)
     world.run_until(9)
     assert goodput(receives, 2, 9) > goodput(sends, 2, 9) > 0.1 * PER_S
-    assert percentile([call for call in deletes if call.began_s < 8], 0.99) < 1
+    world.run_until(11)
+    assert percentile(deletes, 0.9) < 1 < percentile([call for call in sends if call.status == "ok"], 0.5)
 
 
 def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue():

@@ -26,6 +26,8 @@ BURST_MS = 5
 RAMP_GAIN = 0.8
 """The growth per round trip until the first delay."""
 SHRINK_GAIN = 0.5
+FAR_TOO_LARGE = 0.4
+"""If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
 BASE_RISE_MAX = 1.5
 """By one probe, which may have met a stall."""
@@ -50,6 +52,8 @@ class CongestionWindow:
         self._latency_ms = self._next_probe_ms = 0
         self._probe_ms = self._probe_end_ms = self._refilled_ms = -inf
         self._probe_limit = 0.0
+        self._late_since: tuple[int, float] | None = None
+        """Since when it is far too large, and its size then."""
         self._bytes = self._byte_ms = 0
         """Acknowledged since the last probe was due, and the sum of their latencies."""
         self._probe_bytes = self._probe_byte_ms = 0
@@ -60,14 +64,15 @@ class CongestionWindow:
         self._byte_ms += cost * latency_ms
         if latency_ms < self.base_ms and not self._is_probed:
             self.base_ms = latency_ms
-        if self._probe_ms <= sent_ms < self._refilled_ms:
-            if sent_ms < self._probe_end_ms:
+        if sent_ms < self._refilled_ms:
+            is_limiting = False
+            if self._probe_ms <= sent_ms < self._probe_end_ms:
                 self._probe_bytes += cost
                 self._probe_byte_ms += cost * latency_ms
-        elif self._probe_bytes and sent_ms >= self._refilled_ms:
+        elif self._probe_bytes:
             self.base_ms = min(self._probe_byte_ms / self._probe_bytes, BASE_RISE_MAX * self.base_ms + DELAY_MS)
             self._probe_bytes, self._probe_byte_ms, self._is_probed = 0, 0, True
-        elif is_limiting or latency_ms > self.base_ms + DELAY_MS:
+        if is_limiting or latency_ms > self.base_ms + DELAY_MS or self._late_since is not None:
             self._resize(cost, latency_ms, now_ms, is_limiting)
         if now_ms >= self._next_probe_ms:
             self._probe_if_queued(now_ms)
@@ -75,13 +80,19 @@ class CongestionWindow:
 
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones, and keeps every stage busy with large messages."""
-        spare_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms)) - latency_ms
+        target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms))
         slack = max(sqrt(SLACK_BYTES * self.size), cost)
-        gain = min(1.0, spare_ms / latency_ms + slack / self.size)
+        gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
+        if gain > -FAR_TOO_LARGE:
+            self._late_since = None
+        elif self._late_since is None:
+            self._late_since = now_ms, self.size
+        elif now_ms - self._late_since[0] >= target_ms:  # after a mere stall, the late ones come all at once
+            self.size = min(self.size, (1 + gain) * self._late_since[1])
         if gain < 0:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
-            if self._ramps_up and spare_ms > 0 and self.size < SIZE_BYTES_MAX:
+            if self._ramps_up and latency_ms < target_ms and self.size < SIZE_BYTES_MAX:
                 gain, self.ramped_ms = max(gain, RAMP_GAIN), now_ms
             self.size = min(SIZE_BYTES_MAX, self.size + gain * cost)
 

@@ -22,11 +22,11 @@ from distribution_manager.core.limits import (
     REROUTE_INTERVAL_MS,
     UNREACHED_MS,
 )
-from distribution_manager.core.overload.flow_control import FlowControl, PacedRequest
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, held_bytes, size_of
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN
 from distribution_manager.core.queue_config.shard_layout import further_shards
+from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
