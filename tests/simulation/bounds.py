@@ -8,7 +8,7 @@ from typing import Any
 
 from distribution_manager.core import commit_notices, ownership, timers
 from distribution_manager.core.cluster import failure_detector
-from distribution_manager.core.overload import congestion_window, fair_queue
+from distribution_manager.core.overload import congestion_window, cpu_scheduler, fair_queue
 from distribution_manager.core.placement import node_balance, node_imbalance, node_rates, repair
 from distribution_manager.core.routing import flow_control
 from distribution_manager.core.shard import (
@@ -37,6 +37,8 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
     "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication_and_commit, "APPEND_BYTES_MAX")],
     "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "INITIAL", "MAX")],
+    "round_cost": [(cpu_scheduler, "ROUND_COST")],
+    "round_cost_max": [(cpu_scheduler, "ROUND_COST_MAX")],
     "reserve_bytes": [(flow_control, "RESERVE_BYTES")],
     "stuck_bytes": [(flow_control, "STUCK_BYTES_MAX")],
     "admission_wait_ms": [(fair_queue, "ADMISSION_WAIT_MS"), (fair_queue, "SAMPLE_MS")],

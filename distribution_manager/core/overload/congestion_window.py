@@ -22,6 +22,7 @@ DELAY_SHARE = 0.25
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 4 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
+ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
 RAMP_GAIN = 0.8
 """The growth per round trip until the first delay."""
@@ -29,6 +30,8 @@ SHRINK_GAIN = 0.5
 FAR_TOO_LARGE = 0.4
 """If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
+PROBE_MS_MIN = 160
+"""Near managers hold back for long enough that distant ones can measure."""
 BASE_RISE_MAX = 1.5
 """By one probe, which may have met a stall."""
 
@@ -42,6 +45,8 @@ class CongestionWindow:
         self.base_ms = inf
         self.to_owner_ms = 0
         """The round trip. Without it, all managers aim at the same delay, and get equal shares."""
+        self.round_ms = 0.0
+        """Of this manager's event loop, if that is saturated. No window can shorten it."""
         self.ramped_ms = -inf
         """When it last grew by RAMP_GAIN."""
         self.next_send_ms = 0.0
@@ -81,6 +86,7 @@ class CongestionWindow:
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones, and keeps every stage busy with large messages."""
         target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms))
+        target_ms += ROUNDS_PER_OPERATION * self.round_ms
         slack = max(sqrt(SLACK_BYTES * self.size), cost)
         gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
         if gain > -FAR_TOO_LARGE:
@@ -105,13 +111,14 @@ class CongestionWindow:
         self.base_ms = min(self.base_ms, mean_ms)
         self._ramps_up = mean_ms < self.base_ms + DELAY_MS / 2
         if not self._ramps_up:
-            self._probe_ms, self._probe_end_ms, self._refilled_ms = now_ms, now_ms + mean_ms, now_ms + 1.5 * mean_ms
+            self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
+            self._refilled_ms = self._probe_end_ms + mean_ms / 2
             self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight, self.size) / 2)
 
     def pace(self, cost: int, now_ms: int) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
         pause_ms = min(1, cost / self.size) * min(self.base_ms, self._latency_ms)
-        self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS) + pause_ms
+        self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS - 2 * self.round_ms) + pause_ms
 
     def forget_base(self) -> None:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""

@@ -26,6 +26,9 @@ ROUND_COST = 128 * CALL_COST
 REFUSAL_CREDIT = 2 * CALL_COST
 ROUND_COST_MAX = 3 * ROUND_COST
 """Refusals take time, too. Each lengthens its round, or a manager might do nothing else."""
+ROUND_MS_MAX = 100
+"""A longer round is a stall."""
+SMOOTHING = 0.1
 
 
 class Ticket(msgspec.Struct, eq=False):
@@ -42,6 +45,8 @@ class CpuScheduler:
         self._shedding = shedding
         self._left = ROUND_COST
         self._credit = 0
+        self._busy_ms: int | None = None
+        """When the last round began, if it has left calls waiting."""
 
     def begins_now(self, cost: int) -> bool:
         """The usual case. Otherwise, call ``enqueue``."""
@@ -69,10 +74,13 @@ class CpuScheduler:
 
     def next_round(self, now_ms: int) -> None:
         self._left, self._credit = min(ROUND_COST + self._credit, ROUND_COST_MAX), 0
+        took_ms = 0 if self._busy_ms is None else min(now_ms - self._busy_ms, ROUND_MS_MAX)
+        self._shedding.round_ms += SMOOTHING * (took_ms - self._shedding.round_ms)
         while self._left > 0 and self.queue.flows:
             waiter = self.queue.pop(now_ms)
             self._left -= waiter.cost
             self._release(waiter).on_turn(None)
+        self._busy_ms = now_ms if self.queue.flows else None
 
     def shed(self, now_ms: int) -> None:
         for ticket in list(map(self._release, self.queue.shed(now_ms))):

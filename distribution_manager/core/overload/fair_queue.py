@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from heapq import heappop, heappush
-from statistics import median_high
 from typing import Generic, TypeVar
 
 import msgspec
@@ -26,11 +25,13 @@ WEIGHTS = (4.0, 4.0, 1.0, 1.0, 0.25)
 
 SAMPLE_MS = 200
 SAMPLES_MIN = 3
-SAMPLES_MAX = 5
-"""The rate is the median of so many samples, so that a stall does not count."""
+SAMPLES_MAX = 10
+SAMPLE_MS_MAX = 600
+"""A longer one has met a stall, which says nothing about the capacity."""
+STANDSTILL_MS = 2_000
 RAMP_UP = 1.2
 """While each sample exceeds the earlier ones by this factor, a window is still opening, and the rate is unknown."""
-ESTIMATE_MARGIN = 1.5
+ESTIMATE_MARGIN = 1.8
 """A call that already waits is shed only if its expected wait is too long by this factor."""
 
 FlowId = tuple[str, str, int]
@@ -72,7 +73,7 @@ class FairQueue(Generic[T]):
         self._weight = 0.0
         self._sampled_ms = 0
         self._served = self._served_per_weight = 0.0
-        self._samples: deque[tuple[float, float]] = deque(maxlen=SAMPLES_MAX)
+        self._samples: deque[tuple[float, float, int]] = deque(maxlen=SAMPLES_MAX)
         self._rate = self._rate_per_weight = 0.0
         """Cost per millisecond; 0 while it is unknown."""
 
@@ -142,13 +143,17 @@ class FairQueue(Generic[T]):
     # --- waits -----------------------------------------------------------------------------------------------------
 
     def _sample(self, now_ms: int) -> None:
-        passed_ms, samples = now_ms - self._sampled_ms, self._samples
-        samples.append((self._served / passed_ms, self._served_per_weight / passed_ms))
+        samples = self._samples
+        samples.append((self._served, self._served_per_weight, min(now_ms - self._sampled_ms, SAMPLE_MS_MAX)))
         self._sampled_ms, self._served, self._served_per_weight = now_ms, 0.0, 0.0
-        rates, per_weight = zip(*samples, strict=True)
-        if self._rate or (len(rates) >= SAMPLES_MIN and rates[-1] <= RAMP_UP * max(rates[:-1])):
-            typical = max if now_ms - self.since_ms < ADMISSION_WAIT_MS else median_high
-            self._rate, self._rate_per_weight = typical(rates), typical(per_weight)
+        *earlier, latest = (served / passed_ms for served, _, passed_ms in samples)
+        if self._rate or (len(samples) >= SAMPLES_MIN and latest <= RAMP_UP * max(earlier)):
+            is_burst = now_ms - self.since_ms < ADMISSION_WAIT_MS
+            self._rate, self._rate_per_weight = max(self._mean(SAMPLES_MAX), self._mean(2 if is_burst else SAMPLES_MAX))
+
+    def _mean(self, newest: int) -> tuple[float, float]:
+        served, per_weight, passed_ms = map(sum, zip(*list(self._samples)[-newest:], strict=True))
+        return served / passed_ms, per_weight / passed_ms
 
     def forget_rate(self) -> None:
         """It is rising."""
@@ -187,7 +192,7 @@ class FairQueue(Generic[T]):
         return shed
 
     def is_moving(self, now_ms: int) -> bool:
-        return bool(self._samples) and now_ms - self._sampled_ms < 2 * SAMPLES_MAX * SAMPLE_MS
+        return bool(self._samples) and now_ms - self._sampled_ms < STANDSTILL_MS
 
     def oldest_ms(self) -> int:
         return min(next(iter(flow.waiters)).since_ms for flow in self.flows.values())

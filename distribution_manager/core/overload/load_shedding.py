@@ -45,6 +45,8 @@ class LoadShedding:
         self.waiting_bytes = WaitingBytes()
         self.waiting_calls = WaitingCalls()
         self.refused_early: dict[FlowId, tuple[int, Bottleneck]] = {}
+        self.round_ms = 0.0
+        """How long an iteration of the event loop takes while calls wait for it; otherwise 0."""
         self.cpu = Bottleneck(MANAGER_CPU, env.me.manager)
         self.memory = Bottleneck(MANAGER_MEMORY, env.me.manager)
         self._env = env

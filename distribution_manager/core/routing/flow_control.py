@@ -185,7 +185,7 @@ class FlowControl:
         self._uncount(path, request)
         if acknowledged:
             path.used_ms = now_ms = self._env.now.monotonic_ms
-            path.passed_ms = request.sent_ms
+            path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
             path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows))
             if path.window.ramped_ms == now_ms:
                 path.queue.forget_rate()

@@ -10,12 +10,14 @@ from random import Random
 
 import msgspec
 
-from distribution_manager.core.overload.cpu_scheduler import CALL_COST
+from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST, ROUND_COST_MAX
 from tests.cluster.loop import MS
+from tests.simulation.bounds import bounds
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.world import LoadedWorld, goodput, percentile
 from tests.simulation.world import Report
 
+REAL_MANAGER_COST_PER_S = 15_000 * CALL_COST
 CALM_S, WARM_S, PEAK_S, END_S = 5, 9, 17, 28
 """When the half load ends, measuring begins, the overload ends, and all calls have ended."""
 
@@ -40,8 +42,8 @@ def draw_peak(seed: int) -> Peak:
     size_bytes, per_s = random.choice(((4_000, 500), (20_000, 100), (50_000, 200), (250_000, 50), (1_000_000, 12)))
     regions = random.choice({"manager_cpu": "ab", "owner_cpu": ("b", "bc")}.get(resource, ("a", "b", "ab", "abc")))
     times = 2 if resource == "manager_cpu" else random.choice((2, 4, 10))
-    if resource == "manager_cpu":  # a round must take about as long as on a real processor
-        size_bytes, per_s = 4_000, 4_000
+    if resource == "manager_cpu":
+        size_bytes, per_s = 4_000, 1_000
     rest = random.choice("abc"), random.choice((1, 1, 3, 12)), random.choice((40, 40, 100)), random.choice((1, 1, 8))
     return Peak(resource, size_bytes, per_s, times, regions, *rest)
 
@@ -62,6 +64,12 @@ class PeakWorld(LoadedWorld):
         return quiet, loud
 
     def run(self) -> Report:
+        """A manager is far slower here than a real one, so that a run is short. Its rounds shrink alike."""
+        scale = min(1, self.capacities.manager_cpu / REAL_MANAGER_COST_PER_S)
+        with bounds({"round_cost": int(scale * ROUND_COST), "round_cost_max": int(scale * ROUND_COST_MAX)}):
+            return self._judged_run()
+
+    def _judged_run(self) -> Report:
         peak, epochs = self.peak, [record.epoch for record in self.records().values()]
         calm, half = self._phase(0.5, CALM_S)
         quiet, by_region = self._phase(peak.times, PEAK_S)
