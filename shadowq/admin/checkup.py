@@ -1,6 +1,9 @@
 """What one manager sees of itself and of the other processes: the facts that ``shadowq doctor`` judges."""
 
-from typing import NotRequired, TypedDict
+from typing import Final, NotRequired, TypedDict
+
+OVERLOADED: Final = "Overloaded"
+"""Stands for the error code of a refusal for overload, which clients get as that of a key's limit or of a failure."""
 
 
 class CheckupQuery(TypedDict, total=False):
@@ -51,7 +54,7 @@ class NodeCheckup(PeerCheckup, ProcessCheckup):
 
 
 class RefusedClient(TypedDict):
-    """Requests that got status 403 in the last minute."""
+    """Requests that got status 403 in the last minute. Refusals for overload have the ``code`` "Overloaded"."""
 
     client: str
     code: str

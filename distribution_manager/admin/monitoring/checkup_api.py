@@ -136,13 +136,11 @@ class CheckupApi(Handlers):
             return None
 
     def _refused(self) -> list[RefusedClient]:
-        """The clients that got the most answers 403 lately."""
+        """The clients that got the most answers 403, or refusals for overload, lately."""
         since_s = time.time() - REFUSALS_WITHIN_S
-        counts = Counter(
-            (record.client, record.code)
-            for record in self._requests.mistakes
-            if record.unix_s >= since_s and record.status == http.HTTPStatus.FORBIDDEN
-        )
+        forbidden = (record for record in self._requests.mistakes if record.status == http.HTTPStatus.FORBIDDEN)
+        refused = (*forbidden, *self._requests.overloads)
+        counts = Counter((record.client, record.counted_code) for record in refused if record.unix_s >= since_s)
         most = counts.most_common(REFUSED_CLIENTS_MAX)
         return [{"client": client, "code": code, "requests": count} for (client, code), count in most]
 

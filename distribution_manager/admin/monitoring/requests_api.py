@@ -48,7 +48,7 @@ class RequestsApi(Handlers):
         """One more than is listed, which shows that there are more."""
         log, me = self._requests, self._core.config.manager
         records: list[RequestRecord] = []
-        for kept in (log.failures, log.mistakes, *(() if query.get("errors") else (log.successes,))):
+        for kept in (log.failures, log.mistakes, log.overloads, *(() if query.get("errors") else (log.successes,))):
             matches = [record async for some in in_slices(list(kept)) for record in some if _matches(query, record)]
             records += matches[-LISTED_MAX - 1 :]
         records.sort(key=lambda record: record.unix_s)
