@@ -21,6 +21,7 @@ from distribution_manager.admin.monitoring.availability_counts import Tally, sho
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.regions import RegionsApi
+from distribution_manager.admin.monitoring.saturation_report import saturation_rows
 from distribution_manager.admin.operation_log.log_api import LogApi
 from distribution_manager.admin.operation_log.replay import ReplayApi
 from distribution_manager.admin.operator_auth import Operators
@@ -156,6 +157,7 @@ class AdminApi(Handlers):
             "cluster_version": self._core.env.version,
             "answered_by": self._core.config.manager,
             "verdicts": tally.rows(),
+            "saturations": saturation_rows(self._core.judge().views),
             "queues": shown,
             "queues_left_out": alike.total() - len(shown),
         }

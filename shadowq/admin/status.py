@@ -89,6 +89,40 @@ class WithVerdicts(TypedDict):
     verdicts: NotRequired[list[VerdictRow]]
 
 
+class UserShare(TypedDict):
+    """``key``: an access key id. It and ``queue`` may be empty. ``share``: of the waiting work, from 0 to 1, averaged
+    over the managers.
+    """
+
+    key: str
+    queue: str
+    share: float
+
+
+class SaturationRow(TypedDict):
+    """A resource for which calls have been waiting at ``managers`` for ``lasted_ms``; ``refused`` counts calls in that
+    time. ``wait_ms``: of the oldest call. ``overloaded``: false for a short burst without refusals. ``name`` and
+    ``advice`` are for people.
+    """
+
+    resource: str
+    where: str
+    name: str
+    managers: list[str]
+    overloaded: bool
+    lasted_ms: int
+    wait_ms: int
+    refused: int
+    users: list[UserShare]
+    advice: str
+
+
+class WithSaturations(TypedDict):
+    """Managers before release 0.4 give none."""
+
+    saturations: NotRequired[list[SaturationRow]]
+
+
 class OutboxStatus(TypedDict):
     """Messages on their way to other queues. ``first``: the number of the first one."""
 
@@ -159,7 +193,7 @@ class UnreadableKey(TypedDict):
     reason: str
 
 
-class Status(Processes, WithVerdicts):
+class Status(Processes, WithVerdicts, WithSaturations):
     """``set_back``: queues that wait because disks were rolled back. ``unlisted``: queues that nodes hold but etcd
     lacks.
     """
@@ -195,7 +229,7 @@ class ShardCounts(WithVerdicts, total=False):
     promotions: list[PromotionRow]
 
 
-class Regions(Processes, ShardCounts):
+class Regions(Processes, ShardCounts, WithSaturations):
     """``primaries`` and ``shadows`` count shards by node, and ``owned`` by manager."""
 
     answered_by: str

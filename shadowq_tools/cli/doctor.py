@@ -15,6 +15,7 @@ from shadowq.admin import routes
 from shadowq.admin.checkup import Checkup
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools import verdict_texts
+from shadowq_tools.cli import saturation_texts
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.doctor_checks import diagnose, diagnose_outage
@@ -42,7 +43,9 @@ def run_doctor(options: argparse.Namespace) -> int:
     well = f"nothing is wrong with {len(now.checkups)} managers, {len(now.nodes)} nodes and their queues"
     report = {"managers": sorted(now.checkups), "findings": [finding._asdict() for finding in findings]}
     text = "\n\n".join([*map(finding_text, findings), *notes, *[ONE_LOOK] * (before is None)]) if findings else well
-    print_result(options, report | {"thorough": before is not None}, text)
+    saturations = now.status.get("saturations", [])
+    text += "".join(f"\n\n{saturation_texts.problem(row)}" for row in saturations if not row["overloaded"])
+    print_result(options, report | {"thorough": before is not None, "saturations": saturations}, text)
     return ATTENTION if findings else 0
 
 

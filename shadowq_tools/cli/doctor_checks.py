@@ -5,7 +5,7 @@ as one of them knows it. Each function below looks for one kind of trouble. Two 
 only if both have it. So what passes by itself, such as a replica that is behind for a moment, is no finding.
 During an outage one look has to do. Whether a queue can be used is the verdict of the managers
 (core/health/queue_availability.py).
-Invariant: a healthy cluster has no findings, whatever its load. Each finding names a place, and a way out.
+Invariant: a healthy cluster has no findings under a load that it can carry. Each finding names a place, and a way out.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from collections.abc import Callable, Iterator
 from statistics import median_low
 from typing import Final
 
+from shadowq.admin.checkup import OVERLOADED
 from shadowq.now import utc_text
 from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
 from shadowq_tools import verdict_texts
-from shadowq_tools.cli import flow_diagnosis
+from shadowq_tools.cli import flow_diagnosis, saturation_texts
 from shadowq_tools.cli.findings import Finding, Look
 from shadowq_tools.local_cluster.status import first_names
 
@@ -40,6 +41,7 @@ REFUSALS: Final = {
     "InvalidClientTokenId": "Their access key is revoked or unknown: give them one that shadowq keys list shows.",
     "AccessDenied": "Give them a key that allows it, or change the queue's Policy.",
     THROTTLED: "Their access key is rate-limited: slow them down, or give them a key with a higher limit.",
+    OVERLOADED: "A peak exceeded the capacity of the resource that their errors name: see docs/overload.md.",
 }
 """What to do, by error code. Unsigned requests are left out: every port scanner sends them."""
 
@@ -49,7 +51,7 @@ def diagnose(before: Look, now: Look) -> list[Finding]:
     lasting = {(finding.kind, finding.where) for check in CHECKS for finding in check(before)}
     slow = list(_slow_disks(before, now))
     lasting -= {("behind", disk.where) for disk in slow}  # the cause says more than its effect
-    lasting |= {(finding.kind, finding.where) for finding in _verdicts(now)}
+    lasting |= {(finding.kind, finding.where) for finding in (*_verdicts(now), *_overloads(now))}
     found = [finding for check in CHECKS for finding in check(now) if (finding.kind, finding.where) in lasting]
     return [*found, *slow, *flow_diagnosis.troubles(before, now)]
 
@@ -61,10 +63,10 @@ def diagnose_outage(look: Look) -> list[Finding]:
 
 def limits(look: Look) -> list[Finding]:
     """The limits that are reached, or nearly. Clients wait for them, and no round trip shows that."""
-    throttled = (finding for finding in _refused_clients(look) if finding.where == THROTTLED)
+    throttled = (finding for finding in _refused_clients(look) if finding.where in {THROTTLED, OVERLOADED})
     names = {queue["name"] for queue in look.status["queues"]}
     full = (finding for finding in _full_queues(look) if finding.where in names)
-    return [*_room(look), *full, *_connections(look), *throttled]
+    return [*_overloads(look), *_room(look), *full, *_connections(look), *throttled]
 
 
 # --- processes and links -------------------------------------------------------------------------------------------
@@ -73,12 +75,15 @@ def limits(look: Look) -> list[Finding]:
 def _silent_managers(look: Look) -> Iterator[Finding]:
     reporting = {checkup["version"] for checkup in look.checkups.values()}
     others = {row["name"]: row["version"] for row in look.status["managers"] if row.get("version")}
+    heard = {row["name"] for row in look.status["managers"] if row.get("state") == "up"}
     for where, why in look.silent.items():
         if reporting and where in others and others[where] not in reporting:
             problem = f"this manager runs release {others[where]}, and gives no report"
             yield Finding("manager", where, problem, "It will, once it runs the same release as the others.")
             continue
         remedy = "Start it, or check its log. If it is permanently gone, remove its address from your context."
+        if where in heard:
+            remedy = "It still answers heartbeats, so it may only be busy: check its CPU and its links, and ask again."
         yield Finding("manager", where, f"this manager gives no report: {why}", remedy)
 
 
@@ -232,6 +237,12 @@ def _releases(look: Look) -> Iterator[Finding]:
 # --- machines ------------------------------------------------------------------------------------------------------
 
 
+def _overloads(look: Look) -> Iterator[Finding]:
+    for row in look.status.get("saturations", ()):
+        if row["overloaded"]:
+            yield Finding("saturated", row["where"], saturation_texts.problem(row), row["advice"])
+
+
 def _room(look: Look) -> Iterator[Finding]:
     for node in look.status["nodes"]:
         if node.get("short_of"):
@@ -254,6 +265,7 @@ def _shared_databases(look: Look) -> Iterator[Finding]:
 
 
 def _connections(look: Look) -> Iterator[Finding]:
+    waiting = {manager for row in look.status.get("saturations", ()) for manager in row["managers"]}
     for name, process in look.vitals.items():
         files = process.get("open_files", 0), process.get("open_files_max", 0), "its limit (LimitNOFILE, ulimit -n)"
         connections = process.get("connections", 0), process.get("connections_max", 0), "--connections-max"
@@ -261,6 +273,8 @@ def _connections(look: Look) -> Iterator[Finding]:
             if 0 < most * USED_MAX < used:
                 problem = f"has {used} of at most {most} {what.replace('_', ' ')}: beyond that, nobody can connect"
                 remedy = f"Look for a client that leaks connections (ss -tn on that machine), or raise {setting}."
+                if name in waiting:
+                    remedy = f"Each waiting call holds a connection: relieve what is saturated, or raise {setting}."
                 yield Finding(what.replace("_", "-"), name, problem, remedy)
 
 
@@ -423,6 +437,6 @@ def _queues(names: list[str]) -> str:
 CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
     *(_split_etcd, _verdicts, _cut_off_managers),
     *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
-    *(_room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
+    *(_overloads, _room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
     *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
 )

@@ -11,13 +11,14 @@ import argparse
 import contextlib
 import curses
 import sys
+import textwrap
 import threading
 import time
 from collections.abc import Callable
 from typing import Any, Final, cast
 
 from shadowq.admin import routes
-from shadowq.admin.status import EtcdState, ProcessRow, WithVerdicts
+from shadowq.admin.status import EtcdState, ProcessRow, SaturationRow, WithSaturations, WithVerdicts
 from shadowq.admin.traffic import Activity, ManagerActivity, QueueActivity
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.client.backoff import Backoff, pauses
@@ -25,6 +26,7 @@ from shadowq.protocol.limits import MIB
 from shadowq.telemetry.logs import printable
 from shadowq.text.terminal import fail
 from shadowq_tools import verdict_texts
+from shadowq_tools.cli import saturation_texts
 from shadowq_tools.cli.arguments import add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.local_cluster.status import table
@@ -36,7 +38,7 @@ ANSWER_S_MAX: Final = 12.0
 STALE_S: Final = 7.0
 NAME_CHARACTERS_MIN: Final = 16
 TROUBLES_MAX: Final = 3
-"""The worst verdicts, above the tables."""
+"""The worst verdicts, and as many saturations, above the tables."""
 ORDERS: Final[dict[str, Callable[[QueueActivity], float]]] = {
     "operations": lambda queue: queue["per_second"]["operations"],
     "depth": lambda queue: queue["depth"] or 0,
@@ -46,7 +48,7 @@ ORDERS: Final[dict[str, Callable[[QueueActivity], float]]] = {
 RATES: Final = {"operations": "OPS/s", "failed": "FAIL/s", "sent": "SENT/s", "received": "RECV/s"}
 
 
-class Report(Activity, WithVerdicts, total=False):
+class Report(Activity, WithVerdicts, WithSaturations, total=False):
     answered_by: str
     etcd: EtcdState
 
@@ -84,7 +86,7 @@ class _Feed:
     def _ask(self, admin: AdminClient) -> None:
         activity = admin.call(routes.ACTIVITY(), timeout_s=ANSWER_S_MAX)
         regions = admin.call(routes.REGIONS(), timeout_s=ANSWER_S_MAX)
-        more = {key: regions[key] for key in ("answered_by", "etcd", "verdicts") if key in regions}
+        more = {key: regions[key] for key in ("answered_by", "etcd", "verdicts", "saturations") if key in regions}
         self.report = cast("Report", {**activity, **more})
         self._answered_s, self._problem = time.monotonic(), ""
 
@@ -140,12 +142,19 @@ def render(report: Report, order: str, width: int = sys.maxsize) -> str:
         f"{report['queue_count']:,} queues; per second: {operations} operations, {failed} failed, "
         f"{sent} bytes in, {received} out",
         *map(verdict_texts.problem, verdict_texts.troubles(report)[:TROUBLES_MAX]),
+        *(_saturation(row, width) for row in report.get("saturations", [])[:TROUBLES_MAX]),
         *verdict_texts.age(report.get("answered_by", ""), report.get("etcd")),
         table(["MANAGER", "STATE", "CPU", "SHARDS", *RATES.values()], managers, numbers_from=2),
         table(["NODE", "STATE", "CPU", "MEMORY", "DISK FREE"], list(map(_node, report["nodes"])), numbers_from=2),
         _queues(sorted(report["queues"], key=ORDERS[order], reverse=True), width),
     ]
     return "\n\n".join(blocks)
+
+
+def _saturation(row: SaturationRow, width: int) -> str:
+    what, *details = saturation_texts.clauses(row)
+    lines = [what, "; ".join(details), *[row["advice"]] * row["overloaded"]]
+    return "\n".join(textwrap.fill(line, width, break_on_hyphens=False) for line in lines)
 
 
 def _node(row: ProcessRow) -> list[str]:

@@ -25,8 +25,10 @@ from prometheus_client.samples import Exemplar
 
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
 from distribution_manager.admin.monitoring.queue_metrics import Family, QueueMetrics
+from distribution_manager.admin.monitoring.saturation_report import saturation_rows
 from distribution_manager.deprecated.metrics import deprecated_families
 from distribution_manager.driver import ManagerDriver
+from shadowq.protocol.saturation import RESOURCES
 from shadowq.protocol.verdicts import STATES
 from shadowq.telemetry.histogram import Histogram
 from shadowq.version import VERSION
@@ -142,6 +144,27 @@ class Metrics(Collector):
         yield GaugeMetricFamily("shadowq_requests_open", "Requests in progress", core.router.open_requests)
         yield from self._links()
         yield from self._promotions()
+        yield from self._saturations()
+
+    def _saturations(self) -> Iterator[Metric]:
+        """Anyone may read metrics, so they name no access key. Only queues that exist become labels."""
+        core = self._core
+        refusals = CounterMetricFamily("shadowq_overload_refusals", "Calls refused for overload", labels=["resource"])
+        for resource in RESOURCES:
+            refusals.add_metric([resource], core.env.refusals[resource])
+        text = "Time since this manager's calls began to wait for a resource; absent while none wait"
+        lasted = GaugeMetricFamily("shadowq_saturation_seconds", text, labels=["resource", "where"])
+        text = "Age of the oldest call that waits for a saturated resource"
+        wait = GaugeMetricFamily("shadowq_saturation_wait_seconds", text, labels=["resource", "where"])
+        text = "Share of the work that waits for a saturated resource, for up to three queues"
+        shares = GaugeMetricFamily("shadowq_saturation_queue_ratio", text, labels=["resource", "where", "queue"])
+        for row in saturation_rows({core.env.me: core.views.own()}):
+            labels, users = [row["resource"], row["where"]], row["users"]
+            lasted.add_metric(labels, row["lasted_ms"] / 1000)
+            wait.add_metric(labels, row["wait_ms"] / 1000)
+            for queue in {user["queue"] for user in users if user["queue"] in core.directory.queue_ids}:
+                shares.add_metric([*labels, queue], sum(user["share"] for user in users if user["queue"] == queue))
+        yield from (refusals, lasted, wait, shares)
 
     def _links(self) -> Iterator[Metric]:
         core = self._core

@@ -1,4 +1,4 @@
-"""``GET /admin/regions``: the processes, how many shards each serves, drains, and the newest promotions.
+"""``GET /admin/regions``: the processes, how many shards each serves, drains, saturation, and the newest promotions.
 
 Model: the answer comes from this manager's copy of etcd and from its links. Nobody is asked, so no failure delays it.
 Invariant: its size does not grow with the number of queues. All who ask share one count of the shards.
@@ -15,6 +15,7 @@ from typing import Final
 
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
+from distribution_manager.admin.monitoring.saturation_report import saturation_rows
 from distribution_manager.admin.route_dispatch import Call, handles
 from distribution_manager.core.cluster.records import number_of
 from shadowq.admin import routes
@@ -54,6 +55,7 @@ class RegionsApi(Handlers):
             "answered_by": self._core.config.manager,
             "queue_count": len(directory.queues),
             "drains": drains,
+            "saturations": saturation_rows(self._core.judge().views),
             **self._processes(),
             **self._counts,
         }

@@ -16,6 +16,7 @@ from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.core.cluster.records import encode_record, meta_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from shadowq.net.cluster_secret import ClusterSecret
+from tests.saturations import KEY, OVERLOAD
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 SECRET = "secret"
@@ -104,3 +105,22 @@ async def test_a_long_status_leaves_out_only_queues_that_are_like_others(
         body = await response.json()
     assert ([queue["name"] for queue in body["queues"]], body["queues_left_out"]) == (["many", "troubled"], 1)
     assert len((await answer(client, "/admin/status?all=1"))[1]["queues"]) == 3
+
+
+@pytest.mark.parametrize("path", ["/admin/status", "/admin/regions"])
+async def test_operators_see_who_saturates_what(client: Any, manager: MemoryManager, path: str) -> None:
+    manager.core.env.saturations = (OVERLOAD,)
+    (row,) = (await answer(client, path))[1]["saturations"]
+    assert (row["name"], row["users"][0]["key"]) == ("the link from m-a to n-b", KEY)
+
+
+async def test_metrics_of_saturation_name_no_key_and_only_queues_that_exist(manager: MemoryManager) -> None:
+    manager.core.env.saturations, manager.core.env.refusals["link"] = (OVERLOAD,), 7
+    lines = (await Metrics(manager).text()).decode().splitlines()
+    assert [line for line in lines if line.startswith("shadowq_saturation")] == [
+        'shadowq_saturation_seconds{resource="link",where="m-a to n-b"} 9.0',
+        'shadowq_saturation_wait_seconds{resource="link",where="m-a to n-b"} 2.5',
+        'shadowq_saturation_queue_ratio{queue="orders",resource="link",where="m-a to n-b"} 0.75',
+    ]
+    assert 'shadowq_overload_refusals_total{resource="link"} 7.0' in lines
+    assert 'shadowq_overload_refusals_total{resource="disk"} 0.0' in lines

@@ -14,6 +14,7 @@ from shadowq_tools import cli
 from shadowq_tools.cli import doctor
 from shadowq_tools.cli.doctor_checks import diagnose, limits
 from shadowq_tools.cli.findings import Look
+from tests.saturations import BURST, KEY, OVERLOAD, rows
 
 REGIONS = ("a", "b", "c")
 NOW_S = 1_800_000_000.0
@@ -285,3 +286,39 @@ def test_a_split_that_no_manager_has_proven(look: Look) -> None:
     assert found(look) == []
     look.checkups["m-a"]["unregistered_managers"] = ["m-c"]
     assert found(look) == [("unregistered", "m-c")]
+
+
+def test_an_overload_counts_at_once_and_names_its_source(look: Look) -> None:
+    look.status["saturations"] = rows(OVERLOAD)
+    (finding,) = diagnose(healthy(), look)
+    assert finding.problem == (
+        "the link from m-a to n-b has been saturated for 9 s; calls wait up to 2,500 ms at m-a, 1,200 refused; "
+        rf"50% from key {KEY} on queue orders; 25% from queue orders; 12% from queue <img src=x>\n\x1b[2J"
+    )
+    assert "docs/overload.md" in finding.remedy
+    assert limits(look) == [finding]
+
+
+def test_a_burst_is_shown_but_is_no_problem(
+    look: Look, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    look.status["saturations"] = rows(BURST)
+    monkeypatch.setattr(doctor, "admin_client", lambda *_, **__: None)
+    monkeypatch.setattr(doctor, "look_twice", lambda *_, **__: (look, look))
+    assert cli.main(["doctor"]) == 0
+    assert "the disk of node n-a has been absorbing a burst for 3 s" in capsys.readouterr().out
+
+
+def test_a_peak_that_has_passed_is_not_blamed_on_a_key(look: Look) -> None:
+    look.checkups["m-a"]["refused"] = [{"client": "10.0.0.1", "code": "Overloaded", "requests": 500}]
+    assert found(look) == [("refused", "Overloaded")]
+
+
+def test_busy_managers_are_neither_down_nor_leaking(look: Look) -> None:
+    look.status["saturations"] = rows(OVERLOAD)
+    look.checkups["m-a"] |= {"connections": 99, "connections_max": 100}
+    del look.checkups["m-b"]
+    look.silent["m-b"], look.status["managers"][1]["state"] = "timed out", "up"
+    remedies = {finding.kind: finding.remedy for finding in diagnose(look, look)}
+    assert "may only be busy" in remedies["manager"]
+    assert "relieve what is saturated" in remedies["connections"]
