@@ -1,15 +1,17 @@
-"""The console says why a task has failed."""
+"""The console says why a task has failed, and why calls are refused."""
 
 from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 
 from shadowq import Client, Fail, Task, Worker, redrive_policy
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.console.visitor import Visitor
+from tests.saturations import BURST, KEY, OVERLOAD, rows
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -37,3 +39,17 @@ def test_a_dead_letter_shows_its_traceback(you: Visitor, cluster: LocalCluster) 
     for text in ("Attempt 1 failed", "Fail: <img src=x> is missing", "in render"):
         you.see(text)
     you.examine("failure")
+
+
+def test_an_overload_shows_its_source(you: Visitor) -> None:
+    def saturate(route: Any) -> None:
+        answer = route.fetch()
+        route.fulfill(response=answer, json=answer.json() | {"saturations": rows(OVERLOAD, BURST)})
+
+    you.page.route("**/admin/regions*", saturate)
+    you.sign_in("look", at="regions")
+    for text in ("the link from m-a to n-b is saturated", "1,200", f"50 % orders {KEY}", "<img src=x>", "Burst"):
+        you.see(text)
+    you.examine("overload")
+    you.page.unroute_all(behavior="ignoreErrors")
+    you.see("All regions are up")

@@ -56,13 +56,16 @@ function region(name, nodes, managers) {
   };
 }
 
-function health({ regions, nodes, etcd, without_quorum, verdicts = [] }) {
+function health({ regions, nodes, etcd, without_quorum, verdicts = [], saturations = [] }) {
   const troubled = regions.filter(({ state }) => state !== "up").map(({ name, state }) => `${name} is ${state}`);
   troubled.push(...nodes.filter((node) => node.short_of).map((node) => `${node.name} is short of ${node.short_of}`));
   for (const state of ["full", "unknown"]) {
     const count = sum(verdicts.filter((one) => one.state === state).map((one) => one.count));
     if (count) troubled.push(`${counted(count, "queue")} ${state}`);
   }
+  const overloads = saturations.filter((one) => one.overloaded);
+  const scarce = overloads.length > 1 ? `${overloads.length} resources are` : `${overloads[0]?.name} is`;
+  if (overloads.length) troubled.push(`${scarce} saturated (see Regions)`);
   const stale = etcd.healthy ? [] : [`etcd is unreachable: this view is ${duration(etcd.age_s)} old`];
   const stopped = `${counted(without_quorum, "queue")} unavailable`;
   if (without_quorum) return { tone: "bad", text: [stopped, ...stale].join(", ") };

@@ -4,6 +4,7 @@ import { clock, milliseconds, number, percent, sum } from "../format.js";
 import { useActivity, useLive, useSamples } from "../live.js";
 import { Chart } from "../parts/chart.js";
 import { Card, Facts, Heading, Timeline, stateBadge, toneOf } from "../parts/elements.js";
+import { Saturations } from "../parts/saturation.js";
 import { Table } from "../parts/table.js";
 import { html } from "../vendor/libraries.js";
 import { DrainButton } from "./moves.js";
@@ -17,6 +18,7 @@ export function Regions({ cluster }) {
     <div class="regions">
       ${cluster.regions.map((region) => html`<${Region} key=${region.name} region=${region} cluster=${cluster} />`)}
     </div>
+    <${Saturations} of=${cluster.saturations} />
     <div class="pair">
       <${Card} title="Primaries"><${Chart} samples=${clusters} lines=${lines(primariesIn)} /><//>
       <${Card} title="Requests per second"><${Chart} samples=${requests} lines=${lines(requestsIn)} /><//>
