@@ -45,6 +45,24 @@ groups:
         annotations:
           summary: 'Clients get {{ $labels.code }}, {{ $value | humanize }} times a second'
           runbook: docs/alerts.md#shadowqrequestsfail
+      - alert: ShadowQOverloaded
+        # for is longer than the window, so a single peak does not fire
+        expr: sum by (resource) (rate(shadowq_overload_refusals_total[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Calls are refused for overload ({{ $labels.resource }}), {{ $value | humanize }} times a second'
+          runbook: docs/alerts.md#shadowqoverloaded
+      - alert: ShadowQSaturated
+        # the queue is no label: the alert would begin anew whenever another one leads
+        expr: max by (resource, where) (shadowq_saturation_seconds) > 120
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ $labels.where }} ({{ $labels.resource }}) has been saturated for {{ $value | humanizeDuration }}
+            {{- range printf "topk(1, sum by (queue) (shadowq_saturation_queue_ratio{resource=%q, where=%q}))"
+            $labels.resource $labels.where | query }}, most of all by queue {{ .Labels.queue }}{{ end }}
+          runbook: docs/alerts.md#shadowqsaturated
       - alert: ShadowQNoQuorum
         # a manager that is cut off counts only if all are
         expr: >-

@@ -63,6 +63,56 @@ tests:
               runbook: docs/alerts.md#shadowqoutboxstuck
       - {alertname: ShadowQOutboxStuck, eval_time: 6m}
 
+  - name: an overload names its resource and its queue, and is no server error
+    interval: 15s
+    input_series:
+      - series: shadowq_overload_refusals_total{resource="link",instance="m1"}
+        values: 0+1500x40 60000x20
+      - series: shadowq_requests_total{code="Overloaded"}
+        values: 0+1500x40 60000x20
+      - series: shadowq_saturation_seconds{resource="link",where="a to b",instance="m1"}
+        values: 0+15x40 stale
+      - series: shadowq_saturation_queue_ratio{resource="link",where="a to b",queue="loud",instance="m1"}
+        values: 0.9x40 stale
+      - series: shadowq_saturation_queue_ratio{resource="link",where="a to b",queue="quiet",instance="m1"}
+        values: 0.1x40 stale
+      - series: shadowq_saturation_seconds{resource="manager_cpu",where="m2",instance="m2"}
+        values: 0+15x40 stale
+    alert_rule_test:
+      - alertname: ShadowQOverloaded
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical, resource: link}
+            exp_annotations:
+              summary: Calls are refused for overload (link), 100 times a second
+              runbook: docs/alerts.md#shadowqoverloaded
+      - alertname: ShadowQSaturated
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, resource: link, where: a to b}
+            exp_annotations:
+              summary: a to b (link) has been saturated for 4m 0s, most of all by queue loud
+              runbook: docs/alerts.md#shadowqsaturated
+          - exp_labels: {severity: warning, resource: manager_cpu, where: m2}
+            exp_annotations:
+              summary: m2 (manager_cpu) has been saturated for 4m 0s
+              runbook: docs/alerts.md#shadowqsaturated
+      - {alertname: ShadowQRequestsFail, eval_time: 9m}
+      - {alertname: ShadowQOverloaded, eval_time: 13m}
+      - {alertname: ShadowQSaturated, eval_time: 11m}
+
+  - name: neither a short burst at every scrape nor one peak with refusals raises an alert
+    interval: 15s
+    input_series:
+      - series: shadowq_saturation_seconds{resource="disk",where="n1"}
+        values: 3x40
+      - series: shadowq_overload_refusals_total{resource="disk"}
+        values: 0x4 900x36
+    alert_rule_test:
+      - {alertname: ShadowQSaturated, eval_time: 9m}
+      - {alertname: ShadowQOverloaded, eval_time: 2m45s}
+      - {alertname: ShadowQOverloaded, eval_time: 4m30s}
+
   - name: processes
     interval: 15s
     input_series:
