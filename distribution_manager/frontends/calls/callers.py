@@ -187,6 +187,6 @@ class Call:
         if gate.request_log is not None:
             gate.request_log.add(record)
         if gate.observe is not None:
-            gate.observe(record.operation, record.code, [record.seconds], self._opened)
+            gate.observe(record.operation, record.counted_code, [record.seconds], self._opened)
         if gate.meter is not None and principal is not INTERNAL:
             gate.meter.count(self._opened, principal, self.used, record.seconds)

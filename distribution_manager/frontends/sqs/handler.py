@@ -181,7 +181,7 @@ class SqsEndpoint:
         record.unix_s, record.seconds = time.time(), seconds
         if self._shared.request_log is not None:
             self._shared.request_log.add(record)
-        self._observe(record.operation, record.code, [seconds], "")
+        self._observe(record.operation, record.counted_code, [seconds], "")
 
     def run_alone(self, call: Call, trace: Sampled | None = None) -> Later[None]:
         operation = OPERATIONS[call.record.operation]

@@ -116,7 +116,7 @@ class Responses:
             else:
                 response, call.used.failed = error_response(call.request, error, call.record), 1
                 call.log()
-                self._count(call, call.used, call.record.code, [call.record.seconds])
+                self._count(call, call.used, call.record.counted_code, [call.record.seconds])
         except Exception as bug:
             _log.exception("request %s could not be answered", call.record.request_id)
             response = bug

@@ -22,13 +22,14 @@ from distribution_manager.frontends.sqs.call import Call
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.handler import SqsEndpoint
 from distribution_manager.later import Later
-from distribution_manager.queues.errors import QueueUnavailableError
+from distribution_manager.queues.errors import OverloadedError, QueueUnavailableError
 from distribution_manager.queues.message_calls import message_from
 from distribution_manager.request_log import HUNG_UP, RequestLog
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.protocol.commands import Content, Delete, Receive, Refusal, Send, Upgrade
 from shadowq.protocol.limits import MESSAGE_BYTES_MAX
+from tests.saturations import OVERLOAD
 from tests.unit.distribution_manager.memory_manager import MemoryManager, start_memory_manager
 
 CONFIG = SqsConfig()
@@ -325,3 +326,14 @@ async def test_a_size_that_this_manager_has_not_heard_of_refuses_only_what_does_
     assert await send("abcdefg") == [200] * 7
     assert await send("hijkl") == [200, 200, 200, 503, 503]
     assert (await sqs.queues.counts(new)).waiting == 10
+
+
+async def test_refusals_for_overload_are_counted_apart(sqs: Endpoint, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse() -> None:
+        raise OverloadedError(OVERLOAD.bottleneck)
+
+    await sqs.queues.create_queue("q", {}, {})
+    monkeypatch.setattr(sqs.manager, "submit", lambda *_: Later.of(refuse()))
+    assert await statuses(sqs.send(), sqs.send()) == [403, 403]
+    assert sqs.observed == [("Overloaded", 1)] * 2
+    assert (len(sqs.log.overloads), len(sqs.log.mistakes)) == (2, 0)
