@@ -59,7 +59,6 @@ def _row(reports: list[tuple[str, Saturation]]) -> SaturationRow:
 
 
 def _top_users(parts: list[Saturation]) -> list[UserShare]:
-    """A waiting call may name a queue that does not exist, so its name is a client's text."""
     shares = defaultdict[tuple[str, str], float](float)
     for one in parts:
         for user in one.users:

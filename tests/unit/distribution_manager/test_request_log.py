@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import pytest
 
+from distribution_manager.queues.errors import OverloadedError
+from distribution_manager.queues.results import RefusalReason
 from distribution_manager.request_log import ERRORS_KEPT, RequestLog, RequestRecord
+from tests.saturations import OVERLOAD
 
-TEXT = "Overloaded: the disk of node n is saturated."
+TEXT = str(OverloadedError(OVERLOAD.bottleneck))
 
 
 @pytest.mark.parametrize(
     ("code", "text", "counted"),
     [
         ("RequestThrottled", TEXT, "Overloaded"),
-        ("RequestThrottled", f"entry 1: {TEXT}", "Overloaded"),
+        ("RequestThrottled", f"entry 1: {RefusalReason.OVERLOADED.value}", "Overloaded"),
         ("ServiceUnavailable", TEXT, "Overloaded"),
         ("RESOURCE_EXHAUSTED", TEXT, "Overloaded"),
         ("RequestThrottled", "The request was denied due to request throttling.", "RequestThrottled"),
