@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from shadowq.protocol.value import Value
 
-LINK, MANAGER_CPU, MANAGER_MEMORY, CONNECTIONS, NODE_CPU, DISK = RESOURCES = (
+LINK, MANAGER_CPU, MANAGER_MEMORY, NODE_CPU, DISK = RESOURCES = (
     "link",
     "manager_cpu",
     "manager_memory",
-    "connections",
     "node_cpu",
     "disk",
 )
@@ -16,7 +15,6 @@ _TEXTS = {
     LINK: "the link from {}",
     MANAGER_CPU: "the CPU of manager {}",
     MANAGER_MEMORY: "the request memory of manager {}",
-    CONNECTIONS: "the connection limit of manager {}",
     NODE_CPU: "the CPU of node {}",
     DISK: "the disk of node {}",
 }

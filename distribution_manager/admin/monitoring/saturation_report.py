@@ -24,7 +24,6 @@ ADVICE: Final = {
     saturation.LINK: "Send fewer or smaller messages, add bandwidth, or promote the queues to their clients' region.",
     saturation.MANAGER_CPU: "Use batches, or add a manager in that region and spread the clients.",
     saturation.MANAGER_MEMORY: "Send fewer large requests at a time, or add a manager in that region.",
-    saturation.CONNECTIONS: "Use smaller connection pools, raise --connections-max, or add a manager in that region.",
     saturation.NODE_CPU: "Add a node in that region. If one queue causes the load, also give it more shards.",
     saturation.DISK: "Give that node a faster disk, or add a node in its region.",
 }

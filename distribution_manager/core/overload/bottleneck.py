@@ -9,7 +9,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.congestion_window import DELAY_MS
 from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU, Bottleneck
 
-BUSY_SHARE = 0.85
+BUSY_SHARE = 0.8
 
 
 def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:

@@ -62,6 +62,8 @@ class CongestionWindow:
         self._bytes = self._byte_ms = 0
         """Acknowledged since the last probe was due, and the sum of their latencies."""
         self._probe_bytes = self._probe_byte_ms = 0
+        self._unprobed_ms = 0.0
+        """The mean latency before the last probe."""
 
     def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool) -> None:
         latency_ms = self._latency_ms = now_ms - sent_ms or 1
@@ -75,8 +77,7 @@ class CongestionWindow:
                 self._probe_bytes += cost
                 self._probe_byte_ms += cost * latency_ms
         elif self._probe_bytes:
-            self.base_ms = min(self._probe_byte_ms / self._probe_bytes, BASE_RISE_MAX * self.base_ms + DELAY_MS)
-            self._probe_bytes, self._probe_byte_ms, self._is_probed = 0, 0, True
+            self._learn_base()
         if is_limiting or latency_ms > self.base_ms + DELAY_MS or self._late_since is not None:
             self._resize(cost, latency_ms, now_ms, is_limiting)
         if now_ms >= self._next_probe_ms:
@@ -107,13 +108,20 @@ class CongestionWindow:
         mean_ms = self._byte_ms / self._bytes
         if now_ms < self._refilled_ms + 3 * mean_ms:  # a distant path skips some probes
             return
-        self._bytes, self._byte_ms, self._size_before = 0, 0, self.size
+        self._bytes, self._byte_ms, self._size_before, self._unprobed_ms = 0, 0, self.size, mean_ms
         self.base_ms = min(self.base_ms, mean_ms)
         self._ramps_up = mean_ms < self.base_ms + DELAY_MS / 2
         if not self._ramps_up:
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
             self._refilled_ms = self._probe_end_ms + mean_ms / 2
             self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight, self.size) / 2)
+
+    def _learn_base(self) -> None:
+        """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""
+        probed_ms = self._probe_byte_ms / self._probe_bytes
+        may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, DELAY_SHARE * probed_ms) or not self._is_probed
+        self.base_ms = min(probed_ms, BASE_RISE_MAX * self.base_ms + DELAY_MS if may_rise else self.base_ms)
+        self._probe_bytes, self._probe_byte_ms, self._is_probed = 0, 0, True
 
     def pace(self, cost: int, now_ms: int) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
