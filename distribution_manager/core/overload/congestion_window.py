@@ -20,7 +20,7 @@ SIZE_BYTES_MAX = 24 * MIB
 DELAY_MS = 15
 DELAY_SHARE = 0.25
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
-SLACK_BYTES = 4 * KIB
+SLACK_BYTES = 2 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5

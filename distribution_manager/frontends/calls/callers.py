@@ -35,6 +35,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
+from shadowq.admin.checkup import OVERLOADED
 from shadowq.protocol.saturation import Bottleneck
 
 if TYPE_CHECKING:
@@ -188,5 +189,5 @@ class Call:
             gate.request_log.add(record)
         if gate.observe is not None:
             gate.observe(record.operation, record.counted_code, [record.seconds], self._opened)
-        if gate.meter is not None and principal is not INTERNAL:
+        if gate.meter is not None and principal is not INTERNAL and record.counted_code != OVERLOADED:
             gate.meter.count(self._opened, principal, self.used, record.seconds)

@@ -26,6 +26,7 @@ from distribution_manager.queues.errors import OverloadedError, drop_tracebacks
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
+from shadowq.admin.checkup import OVERLOADED
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.sqs.traced_calls import TracedCalls
@@ -126,7 +127,7 @@ class Responses:
     def _count(self, call: Call, used: Counts, code: str, seconds: list[float]) -> None:
         """In the metrics and the usage: requests like this one. ``code``: of the error; "" for success."""
         self.observe(call.record.operation, code, seconds, call.queue_name)
-        if self.meter is not None:
+        if self.meter is not None and code != OVERLOADED:
             self.meter.count(call.queue_name, call.principal, used, sum(seconds))
 
 

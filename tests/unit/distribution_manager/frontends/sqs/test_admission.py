@@ -73,6 +73,7 @@ async def test_a_flood_leaves_connections_for_others_and_its_refused_sends_are_n
     assert responses[-1].headers["x-amzn-query-error"] == "RequestThrottled;Sender"
     assert "the CPU of manager m is saturated" in json.loads(responses[-1].body)["message"]
     assert ROUND < await stored(sqs) == sum(response.status == 200 for response in responses) < ROUND + 100
+    assert not any(used.failed for used in sqs.meter.table.values()), "refusals are not billed"
 
 
 @pytest.mark.usefixtures("dispatched")
