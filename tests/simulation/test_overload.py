@@ -49,6 +49,14 @@ def test_keys_share_equally_however_many_queues_they_use():
     assert world.managers["mb"].core.env.saturations == ()
 
 
+def test_a_quiet_queue_does_not_wait_for_a_turn_of_every_flooded_one():
+    world = LoadedWorld(Capacities(link=6e6), 21)
+    world.produce("b", list(range(1, 21)), 250_000, 100, 5)
+    quiet = world.produce("b", [0], 20_000, 4, 5)
+    world.run_until(6)
+    assert percentile(quiet, 0.9) < 0.4
+
+
 @pytest.mark.parametrize("region", "ab")
 def test_consumers_keep_up_with_a_flood_of_sends(region):
     world = LoadedWorld(LINK)

@@ -61,7 +61,7 @@ class CpuScheduler:
         early = shedding.refused_early.get(flow)
         if early is not None and now_ms < early[0] and is_new():
             self._refuse(ticket, early[1])
-        elif shedding.must_refuse(self.queue, waiter) or not shedding.waiting_bytes.admit(flow[1], ticket.size_bytes):
+        elif shedding.must_refuse(self.queue, waiter) or not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
             self._refuse(ticket, shedding.cpu)
         else:
             ticket.waiter = waiter
@@ -89,7 +89,7 @@ class CpuScheduler:
     def _release(self, waiter: Waiter[Ticket]) -> Ticket:
         ticket = waiter.item
         ticket.waiter = None
-        self._shedding.waiting_bytes.release(waiter.flow[1], ticket.size_bytes)
+        self._shedding.waiting_bytes.release(waiter.flow[:2], ticket.size_bytes)
         return ticket
 
     def _refuse(self, ticket: Ticket, bottleneck: Bottleneck) -> None:

@@ -3,7 +3,7 @@
 Model: a *flow* is the calls of one access key, for one queue, with one priority. Its weight is that of its priority,
 divided by the number of its key's waiting flows. The queue measures how fast it is served while it is not empty.
 Invariants: a flow keeps its order. No flow starves. Without a measurement, no call is expected to wait too long.
-Source: Golestani 1994, self-clocked fair queueing.
+Source: Demers, Keshav & Shenker 1989, with an approximate virtual time.
 """
 
 from __future__ import annotations
@@ -54,6 +54,8 @@ class Flow(msgspec.Struct, Generic[T], eq=False):
     waiters: OrderedDict[Waiter[T], None]
     cost: int = 0
     calls: int = 0
+    start: float = 0.0
+    """The virtual time at which its first call begins."""
 
 
 class FairQueue(Generic[T]):
@@ -84,7 +86,7 @@ class FairQueue(Generic[T]):
         if flow is None:
             if not self.flows:
                 self.since_ms = self._sampled_ms = waiter.since_ms
-            flow = self.flows[waiter.flow] = Flow(waiter.flow, OrderedDict())
+            flow = self.flows[waiter.flow] = Flow(waiter.flow, OrderedDict(), start=self._virtual_time)
             self._count_flow(flow.id, 1)
             self._schedule(flow, waiter.cost)
         flow.waiters[waiter] = None
@@ -98,12 +100,13 @@ class FairQueue(Generic[T]):
         if now_ms - self._sampled_ms >= SAMPLE_MS:
             self._sample(now_ms)
         while True:
-            self._virtual_time, _, flow = heappop(self._turns)
+            end, _, flow = heappop(self._turns)
             if flow.waiters:
                 break
         waiter = next(iter(flow.waiters))
         self._served += waiter.cost
-        self._served_per_weight += waiter.cost / self._weight
+        self._served_per_weight += (step := waiter.cost / self._weight)
+        self._virtual_time, flow.start = max(min(self._virtual_time + step, end), flow.start), end
         self.remove(waiter)
         if flow.waiters:
             self._schedule(flow, next(iter(flow.waiters)).cost)
@@ -128,7 +131,7 @@ class FairQueue(Generic[T]):
     def _schedule(self, flow: Flow[T], cost: int) -> None:
         key, _, priority = flow.id
         self._number += 1
-        heappush(self._turns, (self._virtual_time + cost * self._keys[key][0] / WEIGHTS[priority], self._number, flow))
+        heappush(self._turns, (flow.start + cost * self._keys[key][0] / WEIGHTS[priority], self._number, flow))
 
     def _count_flow(self, flow: FlowId, change: int) -> None:
         key, _, priority = flow
@@ -161,7 +164,7 @@ class FairQueue(Generic[T]):
 
     def has_room(self, flow_id: FlowId) -> bool:
         flow = self.flows.get(flow_id)
-        return self._room.has_room(0 if flow is None else flow.calls)
+        return flow is None or self._room.has_room(flow.calls)
 
     def is_too_long(self, flow_id: FlowId, cost: int, now_ms: int, margin: float = 1) -> bool:
         """Whether a further call would wait too long. In a burst, its share will grow as other flows end."""

@@ -2,7 +2,7 @@
 
 Model: a receive costs what it will bring back. While a shard has no backlog, that is no more than was sent, and its
 receives wait at the owner for free. With a backlog, the owner returns them (Verdict.BACKLOG). They are then *metered*,
-and do not wait for messages, until one comes back empty.
+and do not wait for messages, until one comes back empty. Large results over a congested link have the same effect.
 """
 
 from __future__ import annotations
@@ -74,10 +74,9 @@ class ReceiveSizes(dict[ShardKey, float]):
     def hear_backlog(self, shard: ShardKey, summary: Summary) -> None:
         self.setdefault(shard, summary.held_bytes / summary.held)
 
-    def hear_result(self, shard: ShardKey, command: Receive, size_bytes: int) -> None:
-        if shard not in self or not command.max_messages:
-            return
+    def hear_result(self, shard: ShardKey, size_bytes: float) -> None:
         if size_bytes:
-            self[shard] += SIZE_SMOOTHING * (size_bytes / command.max_messages - self[shard])
+            before = self.get(shard, size_bytes)
+            self[shard] = before + SIZE_SMOOTHING * (size_bytes - before)
         else:
-            del self[shard]
+            self.pop(shard, None)

@@ -5,6 +5,7 @@ Invariant: a queue's limit shrinks with what is free, so a few queues cannot tak
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from math import inf
 
 from distribution_manager.core.limits import WAITING_BYTES_MAX, WAITING_PER_SHARD_BYTES_MAX
@@ -22,10 +23,10 @@ class WaitingBytes:
 
     def __init__(self) -> None:
         self._total = 0
-        self._by_holder: dict[str, int] = {}
+        self._by_holder: dict[Hashable, int] = {}
 
-    def admit(self, holder: str, size_bytes: int) -> bool:
-        """Whether there is room. If so, call ``release`` later. ``holder``: a shard or a queue."""
+    def admit(self, holder: Hashable, size_bytes: int) -> bool:
+        """Whether there is room. If so, call ``release`` later. ``holder``: a key, and a shard or a queue."""
         if size_bytes < COUNTED_BYTES_MIN:
             return True
         held_bytes, free_bytes = self._by_holder.get(holder, 0), WAITING_BYTES_MAX - self._total
@@ -35,7 +36,7 @@ class WaitingBytes:
         self._total += size_bytes
         return True
 
-    def release(self, holder: str, size_bytes: int) -> None:
+    def release(self, holder: Hashable, size_bytes: int) -> None:
         if size_bytes >= COUNTED_BYTES_MIN:
             self._total -= size_bytes
             if left := self._by_holder.pop(holder) - size_bytes:

@@ -19,12 +19,14 @@ from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS, L
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.routing.request import Request
-from shadowq.protocol.commands import Receive, Refusal, Refused, ShardKey
+from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB
 from shadowq.protocol.saturation import Bottleneck
 
 RESERVE_BYTES = 16 * KIB
 """Beyond a full window, for the flows that have nothing waiting."""
+LARGE_RESULT_BYTES = 2 * KIB
+CONGESTED_MS = 50
 STUCK_MS = 500
 STUCK_LATENCIES = 4
 """An operation leaves the window if its path is silent, or others overtake it, for so long plus so many latencies."""
@@ -35,7 +37,7 @@ PATH_KEPT_MS = 600_000
 OVERLOADED = Refused(Refusal.WAITING_FULL)
 
 _PathId = tuple[str, frozenset[str], bool]
-"""(owner, nodes, whether the queues are asynchronous)"""
+"""(owner, nodes, whether it has the sends of asynchronous queues, which do not wait for a quorum)"""
 
 
 class Path:
@@ -105,7 +107,7 @@ class FlowControl:
         if shard in self._stuck:
             self._postpone(request)
             return
-        path = request.path = self._known.get(shard) or self._path_of(shard)
+        path = request.path = self._known.get(shard) or self._path_of(request)
         request.cost, window = cost, path.window
         if window.flight < window.limit and not path.queue.flows:
             window.flight += cost
@@ -114,21 +116,20 @@ class FlowControl:
         else:
             self._enqueue(path, request)
 
-    def _path_of(self, shard: ShardKey) -> Path:
-        directory = self._env.directory
-        known, owner, queue = (
-            directory.shards.get(shard),
-            directory.epoch_and_owner(shard)[1],
-            directory.metadata(shard),
-        )
+    def _path_of(self, request: Request) -> Path:
+        directory, shard = self._env.directory, request.shard
+        known, queue = directory.shards.get(shard), directory.metadata(shard)
+        _, owner = directory.epoch_and_owner(shard)
         manager, nodes = "" if owner is None else owner.manager, frozenset(known[0].nodes if known else ())
-        key = manager, nodes, queue is not None and is_asynchronous(queue)
+        has_two = queue is not None and is_asynchronous(queue)
+        key = manager, nodes, has_two and isinstance(request.command, Send)
         if key not in self._paths:
             # after a takeover, the load is there at once
             size = max((path.window.size for path in self._paths.values() if path.nodes == nodes), default=0)
             self._paths[key] = Path(self._env, self._shedding, manager, nodes, size / 2)
-        path = self._known[shard] = self._paths[key]
-        return path
+        if not has_two:
+            self._known[shard] = self._paths[key]
+        return self._paths[key]
 
     def reroute(self, shard: ShardKey) -> None:
         """The shard's owner, replicas or settings may have changed."""
@@ -160,7 +161,7 @@ class FlowControl:
         """Without a ``bottleneck``, the request has found no memory to wait in."""
         now_ms, queue = self._env.now.monotonic_ms, self._env.directory.metadata(request.shard)
         if bottleneck is None:
-            path = self._path_of(request.shard)
+            path = self._path_of(request)
             bottleneck = path.bottleneck if path.queue.is_moving(now_ms) else self._shedding.memory
         if queue is not None and queue.shards == 1:
             self._shedding.refused_early[self._flow_of(request)] = now_ms + REFUSED_EARLY_MS, bottleneck
@@ -174,6 +175,13 @@ class FlowControl:
             request.finish(Verdict.EXPIRED)
 
     # --- the way out -----------------------------------------------------------------------------------------------
+
+    def received(self, request: PacedRequest, asked: int, size_bytes: int) -> None:
+        """Before ``leave``."""
+        request.cost = OPERATION_BYTES + size_bytes
+        link = self._env.links.managers.get(request.forwarded_to) if size_bytes >= LARGE_RESULT_BYTES else None
+        if asked and (request.shard in self.receive_sizes or (link and link.round_trip.queued_ms >= CONGESTED_MS)):
+            self.receive_sizes.hear_result(request.shard, size_bytes / asked)
 
     def leave(self, path: Path, request: PacedRequest, acknowledged: bool) -> None:
         """The request has ended, or has to find another way."""
@@ -217,7 +225,11 @@ class FlowControl:
                 request.queued_ms += now_ms - waiter.since_ms
                 shard = request.shard
                 has_drained = type(request.command) is Receive and shard not in self.receive_sizes
-                if has_drained or shard in self._stuck or (self._known.get(shard) or self._path_of(shard)) is not path:
+                if (
+                    has_drained
+                    or shard in self._stuck
+                    or (self._known.get(shard) or self._path_of(request)) is not path
+                ):
                     request.path = None
                     self.offer(request)
                 else:

@@ -23,8 +23,8 @@ from distribution_manager.core.limits import (
     UNREACHED_MS,
 )
 from distribution_manager.core.overload.load_shedding import LoadShedding
-from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, held_bytes, size_of
-from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN
+from distribution_manager.core.overload.operation_costs import held_bytes, size_of
+from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
 from distribution_manager.core.routing.request import Request
@@ -65,8 +65,7 @@ class _ClientRequest(PacedRequest, kw_only=True):
         self.router.ended(self)
         if type(result) is Batch and type(self.command) is Receive:
             size_bytes = weight_bytes([one.content for one in result.messages])
-            self.router.flow.receive_sizes.hear_result(self.shard, self.command, size_bytes)
-            self.cost = OPERATION_BYTES + size_bytes
+            self.router.flow.received(self, self.command.max_messages, size_bytes)
             if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
                 self.router.confirm_soon(self)
         if self.path is not None:
@@ -127,6 +126,8 @@ class Router:
         self.turned_down: set[ShardKey] = set()
         """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
         self._waiting_bytes = shedding.waiting_bytes
+        self._passing_bytes = WaitingBytes()
+        """Apart from those: other managers have admitted these requests, and our clients must not crowd them out."""
         self._unconfirmed: dict[ShardKey, int] = {}
         """The greatest counter of a large result that replicas may still keep."""
         self._looking = False
@@ -170,17 +171,17 @@ class Router:
             router=self,
         )
         mine[counter] = request
-        if self._find_room(request):
+        if self._find_room(request, self._waiting_bytes):
             self.flow.offer(request)
         else:
             self.flow.refuse(request)
         return request
 
-    def _find_room(self, request: Request) -> bool:
+    def _find_room(self, request: Request, room: WaitingBytes) -> bool:
         request.size_bytes = size_of(request.command)
         if request.size_bytes >= COUNTED_BYTES_MIN:
             size_bytes = held_bytes(request.command)
-            if not self._waiting_bytes.admit(request.shard, size_bytes):
+            if not room.admit((request.key, request.shard), size_bytes):
                 return False
             request.admitted_bytes = size_bytes
         return True
@@ -188,7 +189,7 @@ class Router:
     def ended(self, request: _ClientRequest) -> None:
         """A request of this manager's own clients needs no answer any more."""
         if request.admitted_bytes:
-            self._waiting_bytes.release(request.shard, request.admitted_bytes)
+            self._waiting_bytes.release((request.key, request.shard), request.admitted_bytes)
         mine = self._mine[request.shard]
         del mine[request.counter]
         if not mine:
@@ -250,7 +251,7 @@ class Router:
         self._passing[connection, message.request] = request
         if self._env.directory.is_deleted(request.shard):
             request.finish(Verdict.GONE)
-        elif not self._find_room(request):
+        elif not self._find_room(request, self._passing_bytes):
             request.finish(Verdict.EXPIRED)
         elif not self._own(request) and not self._pass_on(request):
             self.turned_down.add(request.shard)
@@ -274,7 +275,7 @@ class Router:
         if request.finished:
             return
         request.finished = True
-        self._waiting_bytes.release(request.shard, request.admitted_bytes)
+        self._passing_bytes.release((request.key, request.shard), request.admitted_bytes)
         self._passing.pop((request.connection, request.number), None)
         if verdict is Verdict.NOT_OWNER:  # the asker would go on believing a hint that has come back to us
             self._env.directory.refute_hint(request.shard, self._env.me)

@@ -171,6 +171,7 @@ class Call:
         driver.enqueue(ticket, (self._caller.principal.access_key_id, self._opened, priority), cost, lambda: is_new)
         if (refusal := await turn) is not None:
             raise OverloadedError(refusal, is_new)
+        await self.queue(self._opened)
 
     def fail(self, error: Exception) -> CallError:
         refusal, record = call_error(error), self.record

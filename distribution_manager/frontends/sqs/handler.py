@@ -38,6 +38,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
+from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import Bottleneck
 from shadowq.telemetry.logs import printable
@@ -160,7 +161,13 @@ class SqsEndpoint:
         call.ticket = None
         if refusal is not None:
             self._responses.fail(call, OverloadedError(refusal))
-        elif bundling is None:
+            return
+        try:
+            call.principal = call.principal.latest()
+        except RejectedError as error:
+            self._responses.fail(call, error)
+            return
+        if bundling is None:
             call.work_alone = self.run_alone(call, trace)
         else:
             self._bundles.add(bundling, call)

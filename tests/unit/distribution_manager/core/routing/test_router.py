@@ -230,13 +230,11 @@ def test_sends_that_wait_for_a_quorum_are_bounded_in_bytes(
     monkeypatch.setattr(waiting_limits, bound, 25_000)
     world, large = owned_by_m1(), Send([Content("x" * 10_000)])
     for _ in range(2):
-        waiting = [world.submit(large, manager=name) for name in ("m1", "m1", second)]
-        small = world.submit(SEND)
+        waiting = [world.submit(large, manager=name) for name in (second,) * 3]
+        small, other = world.submit(SEND), world.submit(large, manager="m2" if second == "m1" else "m1")
         world.run(100)
-        refused = (
-            (Verdict.DONE, Refused(Refusal.WAITING_FULL), None) if second == "m1" else (Verdict.EXPIRED, None, None)
-        )
-        assert waiting == [[DONE], [DONE], [refused]]
+        assert waiting == [[DONE], [DONE], [(Verdict.DONE, Refused(Refusal.WAITING_FULL), None)]]
+        assert other == [DONE], "one manager's clients do not take the room of another's"
         assert small == [DONE]
 
 

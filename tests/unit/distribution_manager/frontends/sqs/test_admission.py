@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+from unittest.mock import Mock
 
 import pytest
 
 from distribution_manager.access.access_control import AccessControl
+from distribution_manager.access.bearer_tokens import UnauthenticatedError
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload import waiting_limits
 from distribution_manager.core.overload.congestion_window import SIZE_BYTES_INITIAL
@@ -110,3 +112,10 @@ async def test_a_send_whose_client_has_gone_does_not_leave_the_manager(sqs, disp
     assert await statuses(first) == [200]
     await settle()
     assert len(dispatched) == 1
+
+
+async def test_a_key_that_is_revoked_while_its_call_waits_gets_nothing(sqs):
+    flood, call = [sqs.send() for _ in range(2 * ROUND)], sqs.call("DeleteQueue", {"QueueUrl": "quiet"}, key="b")
+    sqs._principals["b"].look_up = Mock(side_effect=UnauthenticatedError("revoked"))
+    assert (await statuses(call, *flood))[0] == 403
+    assert sqs.manager.find("quiet")
