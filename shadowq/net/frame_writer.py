@@ -1,13 +1,14 @@
 """The sending half of every link: messages go out in frames, without ever waiting.
 
 Model: a frame carries a list of messages. It is handed to the transport at once.
-Invariant: the bytes that wait for one peer are bounded. If more than ``waiting_bytes_max`` wait when a frame is to be
-sent, the link is aborted, and its reader sees it closed.
+Invariant: a slow peer keeps its link. The link is aborted, and its reader sees it closed, only if the peer takes
+nothing for STALL_SECONDS_MAX, or if more than ``waiting_bytes_max`` wait. Both are checked when a frame is to be sent.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from time import monotonic
 from typing import Generic, TypeVar
 
 from shadowq.net.link_socket import LinkSocket
@@ -15,8 +16,9 @@ from shadowq.protocol.limits import FRAME_BYTES_MAX, MIB
 
 M = TypeVar("M")
 
-WAITING_BYTES_MAX_DEFAULT = 32 * MIB
-"""Bytes that may wait for a slow peer. With more, the link is dropped together with its backlog."""
+WAITING_BYTES_MAX_DEFAULT = 128 * MIB
+"""The last resort against running out of memory. Flow control keeps a link's backlog far below it."""
+STALL_SECONDS_MAX = 10.0
 
 
 class FrameWriter(Generic[M]):
@@ -33,6 +35,9 @@ class FrameWriter(Generic[M]):
         self._transport = socket.transport
         self._encode = encode
         self._waiting_bytes_max = waiting_bytes_max
+        self._left_bytes = 0
+        """What waited after the last frame, if that one had found a backlog."""
+        self._progress_s = 0.0
 
     @property
     def waiting_bytes(self) -> int:
@@ -62,10 +67,19 @@ class FrameWriter(Generic[M]):
             self.broken = "the connection was closed"
             return
         waiting = self._transport.get_write_buffer_size()
+        if not waiting:
+            self._left_bytes = 0
+            self._socket.send(frame)
+            return
+        if waiting != self._left_bytes:
+            self._progress_s = monotonic()
         if waiting > self._waiting_bytes_max:
             self.abort(f"{waiting} bytes wait for the peer, more than {self._waiting_bytes_max}")
-            return
-        self._socket.send(frame)
+        elif monotonic() - self._progress_s > STALL_SECONDS_MAX:
+            self.abort(f"{waiting} bytes wait for the peer, which has taken none for {STALL_SECONDS_MAX:.0f} s")
+        else:
+            self._socket.send(frame)
+            self._left_bytes = self._transport.get_write_buffer_size()
 
     def abort(self, reason: str) -> None:
         """Drops the link and its backlog. The link's reader sees a closed connection."""

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from shadowq.net.frame_writer import FrameWriter
+import pytest
+
+from shadowq.net import frame_writer
+from shadowq.net.frame_writer import STALL_SECONDS_MAX, FrameWriter
+from shadowq.protocol.limits import MIB
 
 
 class Socket:
@@ -34,3 +38,24 @@ def test_messages_that_cannot_be_encoded() -> None:
     link.send(["\ud800"])
     assert socket.aborted
     assert "UnicodeEncodeError" in link.broken
+
+
+class BackloggedSocket(Socket):
+    waiting_bytes = 64 * MIB
+
+    def get_write_buffer_size(self) -> int:
+        return self.waiting_bytes
+
+    def send(self, frame: bytes) -> None:
+        self.waiting_bytes += len(frame)
+
+
+@pytest.mark.parametrize("taken_bytes", [0, 1])
+def test_only_a_link_without_progress_ends(taken_bytes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    socket = BackloggedSocket()
+    link = FrameWriter(socket, b"".join)
+    for now_s in range(int(2 * STALL_SECONDS_MAX)):
+        monkeypatch.setattr(frame_writer, "monotonic", lambda now_s=now_s: now_s)
+        link.send([b"frame"])
+        socket.waiting_bytes -= taken_bytes
+    assert socket.aborted == (not taken_bytes)
