@@ -69,6 +69,9 @@ from shadowq.protocol.node_messages import (
 COPY_BYTES_MAX = 256 * KIB
 """Entries copied between nodes in one step. 4 MiB would block a node's event loop for 100 ms."""
 
+BACKLOG_CHECKPOINT_BYTES = CHECKPOINT_LOG_BYTES_MAX // 4
+"""A checkpoint encodes all new contents while other shards wait. Behind a backlog, none of them would be deleted before
+a later checkpoint, so small ones cost no more."""
 SHORT_LOG_BYTES_MAX = 64 * KIB
 """Log bytes that a shard may keep after a checkpoint while the disk is nearly full. A node may have many shards."""
 
@@ -608,6 +611,7 @@ class Replica:
         is_due = (
             machine.upgraded
             or self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
+            or (self._log_bytes >= BACKLOG_CHECKPOINT_BYTES and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
             or self._outcomes.size_bytes >= OUTCOME_BYTES_MAX
             or from_memory >= CHECKPOINT_COPIED_BYTES_MAX
         )
