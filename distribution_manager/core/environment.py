@@ -28,7 +28,8 @@ from distribution_manager.core.timers import Timers
 from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import Token, ToNode
+from shadowq.protocol.etcd_reports import EtcdReport
+from shadowq.protocol.node_messages import Ping, Token, ToNode
 from shadowq.protocol.saturation import Saturation
 
 ConnectionId = int
@@ -72,6 +73,8 @@ class Environment:
         self.version = versions.OLDEST
         """The version at which the cluster works, as far as this manager knows: see upgrade.py."""
         self.links = FailureDetector()
+        self.etcd_report: EtcdReport | None = None
+        """That of the last heartbeat. Every Ping has to repeat it."""
         self.link_events = LinkEventLog()
         self.idleness = Idleness(directory, self.links)
         self.sequenced_calls = ResendDetector()
@@ -79,8 +82,8 @@ class Environment:
         """The owned shards whose queues are being deleted."""
         self.default_shard_bytes_max = 0
         """For the owned shards of queues without MaxBytesPerShard; 0: no limit."""
-        self.away_windows_bytes = 0
-        """What all owners keep of their logs for unreachable replicas: see shard/replication_and_commit.py."""
+        self.kept_windows_bytes = 0
+        """What all owners keep of their logs for replicas that lag: see shard/replication_and_commit.py."""
         self.cpu = 0.0
         """The share of about the last second in which the event loop has run, or has waited for a processor."""
         self.saturations: tuple[Saturation, ...] = ()
@@ -130,6 +133,10 @@ class Environment:
         """Does nothing if the node is not linked."""
         if node in self.links.nodes:
             self.work.to_nodes[node].append(message)
+
+    def ping(self, node: str, *, is_heartbeat: bool = False, congested: bool = False) -> None:
+        self.links.credits[node].pinged(self.now.monotonic_ms, is_heartbeat=is_heartbeat)
+        self.send(node, Ping(self.now.monotonic_ms, self.etcd_report, congested))
 
     def linked(self, node: str) -> bool:
         return node in self.links.nodes

@@ -14,6 +14,7 @@ from typing import get_args
 import msgspec
 
 from distribution_manager.core.cluster.failure_detector import NodeLink
+from distribution_manager.core.cluster.link_credit import DISK_POLL_MS
 from distribution_manager.core.cluster.manager_messages import (
     NO_ORIGIN,
     Forward,
@@ -95,7 +96,6 @@ from shadowq.protocol.node_messages import (
     FromReplica,
     Inspected,
     LinkState,
-    Ping,
     Pong,
     Shards,
     Sightings,
@@ -255,6 +255,7 @@ class ManagerCore:
         self._ticked_ms = now_ms
         self.etcd_split.tick()
         self._follow_recovery()
+        self.env.etcd_report, congested = self.etcd_split.report, links.congested_regions(self.env.region, now_ms)
         for node, link in list(links.nodes.items()):
             if late:
                 link.heard_ms = max(link.heard_ms, now_ms - SILENCE_BOUND_MS // 2)
@@ -263,7 +264,7 @@ class ManagerCore:
                 self.env.work.silent_nodes.append(node)
                 continue
             link.round_trip.under_way += 1
-            self.env.send(node, Ping(now_ms, self.etcd_split.report))
+            self.env.ping(node, is_heartbeat=True, congested=link.region in congested)
         for manager, other in links.managers.items():
             other.round_trip.under_way += 1
             self.env.send_to_manager(manager, ManagerPing(now_ms))
@@ -365,13 +366,15 @@ class ManagerCore:
                 if owner is not None:
                     owner.receive(node, message)
             elif isinstance(message, Pong):
-                link.round_trip.add(env.now.monotonic_ms - message.sent_at)
-                env.hear_clock(node, message.clock_ms, message.sent_at)
+                if env.links.credits[node].answered(message, env.now.monotonic_ms):
+                    link.round_trip.add(env.now.monotonic_ms - message.sent_at)
+                    env.hear_clock(node, message.clock_ms, message.sent_at)
                 env.links.hear_load(node, message.load)
                 link.faults, link.etcd_reports = message.faults, message.etcd_reports
                 if not self.rollback_detector.hear(node, link.welcome.incarnation, message):
                     self.node_down(node)
                     return
+                self._share_credit(node)
             elif isinstance(message, Confirmed):
                 self._read_index.confirmed(node, message)
             elif isinstance(message, Sightings):
@@ -381,6 +384,16 @@ class ManagerCore:
                 return
             else:
                 self._reported(node, message)
+
+    def _share_credit(self, node: str) -> None:
+        env, credit = self.env, self.env.links.credits[node]
+        if credit.ping_is_due:
+            env.ping(node)
+        for shard in credit.turns():
+            if (owner := self.ownership.owners.get(shard)) is not None:
+                owner.use_credit(node)
+        if credit.is_stuck:
+            env.later(DISK_POLL_MS, lambda: env.ping(node) if credit.is_stuck else None)
 
     def _reported(self, node: str, message: ToManager) -> None:
         """The node says what it holds."""

@@ -2,12 +2,35 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import msgspec
 
 from distribution_manager.links.dialling import Dialler
 from shadowq.protocol.errors import ProtocolError
-from shadowq.protocol.node_messages import Hello, ToManager, ToNode, Welcome, decode_to_manager, encode_frame
+from shadowq.protocol.node_messages import (
+    Append,
+    Hello,
+    Ping,
+    ToManager,
+    ToNode,
+    Welcome,
+    decode_to_manager,
+    encode_frame,
+)
 from shadowq.protocol.versions import check_peer
+
+
+def in_frames(messages: list[ToNode]) -> list[list[ToNode]]:
+    """Entries after a Ping begin a new frame. A node reads whole frames, so credit would otherwise return in lumps."""
+    if len(messages) == 1 or Ping not in map(type, messages):
+        return [messages]
+    frames: list[list[ToNode]] = [[messages[0]]]
+    for before, message in pairwise(messages):
+        if type(before) is Ping and type(message) is Append:
+            frames.append([])
+        frames[-1].append(message)
+    return frames
 
 
 class NodeLinks(Dialler[ToNode, ToManager, Hello, Welcome]):
@@ -15,6 +38,12 @@ class NodeLinks(Dialler[ToNode, ToManager, Hello, Welcome]):
 
     _encode = staticmethod(encode_frame)
     _decode = staticmethod(decode_to_manager)
+
+    def send(self, peer: str, messages: list[ToNode]) -> bool:
+        is_up = False
+        for frame in in_frames(messages):
+            is_up = Dialler.send(self, peer, frame)
+        return is_up
 
     def _first_message(self) -> Hello:
         return msgspec.structs.replace(self.own, cluster_version=self.cluster_version())

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
+from shadow_nodes.core.live_traffic import LiveTraffic
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
 from shadow_nodes.core.memory_budget import PLENTY, MemoryBudget
@@ -125,6 +126,7 @@ class NodeCore:
         self._links = ManagerLinks(self._pending)
         self.copies = Copies(self.replicas, self._pending, self._links)
         self.census = ReplicaStats(self._pending)
+        self.traffic = LiveTraffic()
         self.losses = Losses(config.node)
         self.room = SpaceReclaimer(self.replicas, self._pending, self.census)
         self._to_list: dict[LinkId, list[ShardKey]] = {}
@@ -180,6 +182,7 @@ class NodeCore:
         if self._writing_ms is not None:
             self._writing_ms += HEARTBEAT_INTERVAL_MS
         self._links.tick(now)
+        self.traffic.tick()
         self.copies.tick(now.monotonic_ms)
         for link in list(self._to_list):
             self._list_page(link, first=False)
@@ -225,6 +228,9 @@ class NodeCore:
         if isinstance(answer, int):
             if message.entries:
                 self._pending.appended[link, message.shard] = Appended(message.shard, message.token, answer)
+                self.traffic.gathered[link] += size_bytes
+                if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
+                    self.copies.forget(message.shard)
             if results is not None and replica.committed.seq > before:
                 # if no client waits for it, it shares a frame with Appended
                 at_once = results.awaited or not message.entries
@@ -247,7 +253,10 @@ class NodeCore:
         write_stalled = self.out_of_room or (self._writing_ms or 0) >= NO_PROGRESS_MS
         faults = Faults(write_stalled, tuple(self.census.quarantined[:TROUBLED_SHARDS_MAX]))
         reports = self._links.exchange_reports(link, message.etcd_report)
-        pong = Pong(message.sent_at, now.clock_ms, self.room.load, identity.age, identity.written_ms, faults, reports)
+        if message.congested:
+            self.traffic.hear_of_congestion()
+        load, unwritten = self.room.load, self.traffic.unwritten_bytes(link)
+        pong = Pong(message.sent_at, now.clock_ms, load, identity.age, identity.written_ms, faults, reports, unwritten)
         self._pending.sends.append((link, pong))
 
     def _pulse(self, link: LinkId, message: Pulse, now: Now) -> None:
@@ -499,11 +508,13 @@ class NodeCore:
         needs_write, pending.needs_write = pending.needs_write, False
         batch = NodeBatch(writes, sends, self._aging.take(writes=bool(writes)), needs_write)
         self._writing_ms = 0 if batch.must_be_written else None
+        self.traffic.batch_taken(bool(writes))
         return batch
 
     def written(self, batch: NodeBatch) -> FormerStore | None:
         """The batch is durable. If the store was found to be set back, returns what it was before."""
         former = self._writing_ms = None
+        self.traffic.batch_written()
         if batch.identity is not None:
             has_new_standing = batch.identity.standing != self._aging.identity.standing
             former = self._aging.written(batch.identity)

@@ -63,7 +63,7 @@ class Copies:
         self._pending = pending
         self._links = links
         self._pulls: list[Pull] = []
-        self._requests: dict[ShardKey, _LearnRequest] = {}
+        self.requests: dict[ShardKey, _LearnRequest] = {}
         self._started = 0
         self._loads: list[SnapshotLoad] = []
         self._now_ms = 0
@@ -76,23 +76,26 @@ class Copies:
 
     def learn(self, link: LinkId, message: Learn, replica: Replica) -> None:
         """The owner wants the replica to copy what it lacks."""
-        running = self._requests.get(message.shard)
+        running = self.requests.get(message.shard)
         if running is None:
             self._started += 1
             # the last committed entry is copied again: a difference shows that the source has another history
             after_seq = max(replica.committed.seq - 1, 0)
             self._pulls.append(Pull(message.shard, message.source, after_seq, self._started))
-            self._requests[message.shard] = _LearnRequest(link, message.token, message.source, self._started)
+            self.requests[message.shard] = _LearnRequest(link, message.token, message.source, self._started)
         else:
             running.link, running.token = link, message.token  # the source stays: it keeps its log for this copy
 
     def forget(self, shard: ShardKey) -> None:
-        """The shard's replica is gone, or begins anew."""
-        self._requests.pop(shard, None)
+        """The shard's replica is gone, begins anew, or needs no copy any more."""
+        self.requests.pop(shard, None)
 
     def _current_request(self, pull: Pull) -> _LearnRequest | None:
-        request = self._requests.get(pull.shard)
+        request = self.requests.get(pull.shard)
         return request if request is not None and request.copy_number == pull.copy_number else None
+
+    def is_wanted(self, pull: Pull) -> bool:
+        return self._current_request(pull) is not None
 
     def pulled(self, pull: Pull, entries: list[LogEntry]) -> None:
         """Takes over copied entries; without entries, the copy is complete.
@@ -109,7 +112,7 @@ class Copies:
         if entries and replica.committed.seq >= entries[-1].seq:
             self._pulls.append(Pull(pull.shard, pull.source, replica.committed.seq, pull.copy_number))
         else:
-            del self._requests[pull.shard]
+            del self.requests[pull.shard]
         if request.token != replica.promised or request.link not in self._links:
             return
         if replica.quarantined:
@@ -122,7 +125,7 @@ class Copies:
     def pull_failed(self, pull: Pull) -> None:
         """The copy failed. The owner will send another Learn when the replica makes no progress."""
         if self._current_request(pull) is not None:
-            del self._requests[pull.shard]
+            del self.requests[pull.shard]
 
     # --- snapshots -------------------------------------------------------------------------------------------------
 
@@ -138,7 +141,7 @@ class Copies:
         if not replica.commit_held(position):
             wanted = not replica.would_lose(position)
             if not wanted:
-                del self._requests[pull.shard]
+                del self.requests[pull.shard]
             return wanted
         self._pending.changed(replica)
         self._pulls.append(Pull(pull.shard, pull.source, replica.committed.seq, pull.copy_number))
@@ -176,7 +179,7 @@ class Copies:
         replica = load.replica
         replica.finish_install(machine)
         self._pending.touch(replica)
-        request = self._requests.get(replica.shard)
+        request = self.requests.get(replica.shard)
         if request is not None:
             self._pulls.append(Pull(replica.shard, request.source, replica.committed.seq, request.copy_number))
 

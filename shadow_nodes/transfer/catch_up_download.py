@@ -44,6 +44,8 @@ from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 
 PULLS_MAX = 4
+LOG_REQUEST_BYTES = 32 * MIB
+"""The link idles for a round trip between two requests, and a copy has to outrun the live traffic."""
 CONNECT_SECONDS_MAX = 5.0
 STALL_SECONDS_MAX = 15.0
 """A copy fails if its source sends nothing for this long."""
@@ -153,7 +155,8 @@ class CatchUp:
         security: dict[str, Any] = {"headers": self._secret.headers}
         if self._tls is not None:
             security |= {"ssl": self._tls, "server_hostname": endpoint.name}
-        async with self._session.get(f"{url}/log", params={"after": pull.after_seq}, **security) as response:
+        query = {"after": pull.after_seq, "bytes": LOG_REQUEST_BYTES}
+        async with self._session.get(f"{url}/log", params=query, **security) as response:
             if response.status == 204:
                 self._driver.guard_input(self._driver.core.copies.pulled, pull, [])
                 return "complete"
@@ -186,6 +189,8 @@ class CatchUp:
         while entries := unpack_log(await self._next_part(stream), after_seq):
             self._driver.guard_input(self._driver.core.copies.pulled, pull, entries)
             self._driver.wake()
+            if not self._driver.core.copies.is_wanted(pull):
+                return
             after_seq = entries[-1].seq
             await asyncio.sleep(0)
             await self._driver.write_finished()

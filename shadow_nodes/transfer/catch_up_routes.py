@@ -11,10 +11,13 @@ import asyncio
 import itertools
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from math import inf
 
 import msgspec
 from aiohttp import web
 
+from shadow_nodes.capacity.copy_priority import CopyPriority
 from shadow_nodes.core.machine.checkpoints.rows import rows_version
 from shadow_nodes.core.store_interface import LogEntry, Store
 from shadow_nodes.group_commit_driver import NodeDriver
@@ -38,6 +41,7 @@ DIGITS_MAX = 18
 class ReplicaRoutes:
     def __init__(self, driver: NodeDriver) -> None:
         self._driver = driver
+        self._priority = CopyPriority(driver.core)
         self.snapshots = 0
 
     def add_to(self, app: web.Application) -> None:
@@ -53,9 +57,9 @@ class ReplicaRoutes:
         return shard
 
     async def _log(self, request: web.Request) -> web.StreamResponse:
-        """200: entries. 204: there are no more. 410: the log begins later."""
+        """200: entries, about ``bytes`` at most. 204: there are no more. 410: the log begins later."""
         shard = self._shard(request)
-        after_seq = _number(request, "after", "")
+        after_seq, bytes_max = _number(request, "after", ""), _number(request, "bytes", str(APPEND_BYTES_MAX))
         entries = self._read(shard, after_seq)
         if entries is None:
             raise web.HTTPGone(text=f"shard {shard}: the log begins later\n")
@@ -64,15 +68,28 @@ class ReplicaRoutes:
         response = web.StreamResponse()
         response.content_type = "application/octet-stream"
         await response.prepare(request)
-        left_bytes = APPEND_BYTES_MAX
+        with _until_peer_leaves(request):
+            await self._stream_log(response, shard, entries, bytes_max)
+        return response
+
+    async def _stream_log(
+        self, response: web.StreamResponse, shard: ShardKey, entries: list[LogEntry] | None, left_bytes: int
+    ) -> None:
+        """A copy yields only with what it gains on the log's end. Otherwise a busy shard would outrun it."""
+        least_lag = inf
         while entries:
             part = pack_log(entries)
             await _write(response, part)
+            replica = self._driver.core.replicas.get(shard)
+            lag = 0 if replica is None else replica.committed.seq - entries[-1].seq
+            if 0 < lag < least_lag:
+                least_lag = lag
+                await self._priority.give_way(len(part))
+            await asyncio.sleep(0)  # a write to a fast peer never waits
             left_bytes -= len(part)
             entries = self._read(shard, entries[-1].seq) if left_bytes > 0 else None
         await _write(response, pack_log([]))
         await response.write_eof()
-        return response
 
     def _read(self, shard: ShardKey, after_seq: int) -> list[LogEntry] | None:
         entries = self._driver.guard(self._driver.core.log_for, shard, after_seq)
@@ -130,14 +147,12 @@ class ReplicaRoutes:
         finally:
             self._driver.snapshots_copying -= 1
         await response.prepare(request)
-        try:
+        with _until_peer_leaves(request):
             while part is not None:
                 await _write(response, part)
+                await self._priority.give_way(len(part))
                 part = await self._next_part(thread, reader)
             await response.write_eof()
-        except ConnectionResetError:  # the other node has all it needs, or asks again: no error of this one
-            if request.transport is not None:
-                request.transport.abort()
         return response
 
     async def _next_part(self, thread: ThreadPoolExecutor, reader: _SnapshotReader) -> bytes | None:
@@ -163,6 +178,15 @@ def _number(request: web.Request, name: str, default: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= DIGITS_MAX):
         raise web.HTTPBadRequest(text=f"{name}: must be a whole number of at most {DIGITS_MAX} digits\n")
     return int(text)
+
+
+@contextmanager
+def _until_peer_leaves(request: web.Request) -> Generator[None]:
+    try:
+        yield
+    except ConnectionError:  # the other node has all it needs, or asks again: no error of this one
+        if request.transport is not None:
+            request.transport.abort()
 
 
 async def _write(response: web.StreamResponse, part: bytes) -> None:

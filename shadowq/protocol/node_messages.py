@@ -74,11 +74,13 @@ class Hello(Value, frozen=True, tag=1):
 
 
 class Ping(Value, frozen=True, tag=2):
-    """A heartbeat. ``sent_at`` is the sender's clock; the Pong returns it."""
+    """A heartbeat, or a request for credit. ``sent_at`` is the sender's clock; the Pong returns it."""
 
     sent_at: int
     etcd_report: EtcdReport | None = None
     """Until my next Ping, put this into your Pongs to other managers."""
+    congested: bool = False
+    """Entries queue in a link to or from your region: the copies that you serve should yield."""
 
 
 class Fence(Value, frozen=True, tag=3):
@@ -356,6 +358,8 @@ class Pong(Value, frozen=True, tag=41):
     written_ms: int = 0
     faults: Faults = NO_FAULTS
     etcd_reports: tuple[EtcdReport, ...] = ()
+    unwritten_bytes: int = 0
+    """The entries that have come over this link and wait for the disk."""
 
 
 class Fenced(Value, frozen=True, tag=42):

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from distribution_manager.core import commit_notices, ownership, timers
-from distribution_manager.core.cluster import failure_detector
+from distribution_manager.core.cluster import failure_detector, link_credit
 from distribution_manager.core.overload import congestion_window, cpu_scheduler, fair_queue
 from distribution_manager.core.placement import node_balance, node_imbalance, node_rates, repair
 from distribution_manager.core.routing import flow_control
@@ -35,7 +35,6 @@ from shadow_nodes.storage.log import segments
 PLACES: dict[str, list[tuple[Any, str]]] = {
     "checkpoint_rows": [(replica, "CHECKPOINT_ROWS_MAX")],
     "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
-    "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication_and_commit, "APPEND_BYTES_MAX")],
     "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "INITIAL", "MAX")],
     "round_cost": [(cpu_scheduler, "ROUND_COST")],
     "round_cost_max": [(cpu_scheduler, "ROUND_COST_MAX")],
@@ -43,6 +42,10 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "stuck_bytes": [(flow_control, "STUCK_BYTES_MAX")],
     "admission_wait_ms": [(fair_queue, "ADMISSION_WAIT_MS"), (fair_queue, "SAMPLE_MS")],
     "metered_bytes": [(waiting_receives, "METERED_BACKLOG_BYTES")],
+    "append_bytes": [(replica, "APPEND_BYTES_MAX"), (replication_and_commit, "PIECE_BYTES")],
+    "ping_bytes": [(link_credit, "PIECE_BYTES"), (replication_and_commit, "QUIET_BYTES_MAX")],
+    "credit_bytes": [(link_credit, f"CREDIT_BYTES_{end}") for end in ("MIN", "FIRST", "MAX")],
+    "unwritten_bytes": [(link_credit, "UNWRITTEN_BYTES_MAX")],
     "ahead_ms": [(async_acks, "AHEAD_MS_MAX")],
     "ahead_messages": [(async_acks, "AHEAD_MESSAGES_MAX")],
     "fetch_entries": [(log_fetch, "FETCH_ENTRIES_MAX")],

@@ -8,9 +8,11 @@ Invariant: our own link to the owner has no vote. If it breaks, other managers a
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable
 from math import inf
 
+from distribution_manager.core.cluster.link_credit import LinkCredit
 from distribution_manager.core.cluster.manager_messages import Greeting, ManagerLoad, View
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
@@ -141,6 +143,8 @@ class FailureDetector:
     def __init__(self) -> None:
         self.nodes: dict[str, NodeLink] = {}
         self.managers: dict[str, ManagerLink] = {}
+        self.credits: dict[str, LinkCredit] = defaultdict(LinkCredit)
+        """By node. Each outlives its links, since followers refer to it."""
         self._short_of_room: set[str] = set()
         """The nodes whose last report has said so. Mostly there is none."""
         self._round_trips: dict[str, RoundTrip] = {}
@@ -154,6 +158,7 @@ class FailureDetector:
     def node_up(self, node: str, welcome: Welcome, now_ms: int) -> None:
         if self._first_up_ms is None:
             self._first_up_ms = now_ms
+        self.credits[node].reset()
         self.nodes[node] = NodeLink(welcome, self._round_trip(f"nodes/{node}"), now_ms)
 
     def node_down(self, node: str) -> bool:
@@ -161,6 +166,7 @@ class FailureDetector:
         self._short_of_room.discard(node)
         link = self.nodes.pop(node, None)
         if link is not None:
+            self.credits[node].reset()
             link.round_trip.broken()
         return link is not None
 
@@ -170,6 +176,11 @@ class FailureDetector:
             self._short_of_room.discard(node)
         else:
             self._short_of_room.add(node)
+
+    def congested_regions(self, own_region: str, now_ms: int) -> set[str]:
+        """The regions at both ends of the links in which entries queue."""
+        regions = {link.region for node, link in self.nodes.items() if now_ms < self.credits[node].congested_until_ms}
+        return regions and regions | {own_region}
 
     def expects(self, node: str, now_ms: int) -> bool:
         """Whether this process has just started, and may still get its first link to the node."""

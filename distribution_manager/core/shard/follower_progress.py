@@ -2,13 +2,15 @@
 
 Model: a follower is AWAY until it has promised the owner's token. Then it is STREAMING if its log ends as the owner's
 does, or PROBING until it has answered one append. It is LEARNING while it copies entries from another node, because the
-owner no longer has them. If the link breaks, the follower is AWAY again.
+owner no longer has them. If the link breaks, the follower is AWAY again. Entries need the credit of its node's link.
 Source: etcd-io/raft, tracker/progress.go.
 """
 
 from __future__ import annotations
 
 import enum
+
+from distribution_manager.core.cluster.link_credit import LinkCredit
 
 
 class FollowerState(enum.Enum):
@@ -22,10 +24,11 @@ class FollowerState(enum.Enum):
 
 
 class Follower:
-    __slots__ = ("asked_ms", "commit_sent", "incarnation", "matched", "next_seq", "node", "source", "state")
+    __slots__ = ("asked_ms", "commit_sent", "credit", "incarnation", "matched", "next_seq", "node", "source", "state")
 
-    def __init__(self, node: str) -> None:
+    def __init__(self, node: str, credit: LinkCredit) -> None:
         self.node = node
+        self.credit = credit
         self.incarnation = ""
         self.state = FollowerState.AWAY
         self.matched = 0

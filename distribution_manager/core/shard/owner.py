@@ -175,6 +175,12 @@ class ShardOwner:
         if isinstance(self.state, Leader) and not self.state.deposed:
             self.state.send_commit_notice()
 
+    def use_credit(self, node: str) -> None:
+        """It is this shard's turn on the link to the node."""
+        self.read_link_events()
+        if isinstance(self.state, Leader) and not self.state.deposed:
+            self.state.replication.use_credit(node)
+
     def due(self) -> None:
         """Called at the time asked for with ``wake``."""
         self.read_link_events()

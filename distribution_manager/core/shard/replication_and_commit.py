@@ -1,7 +1,8 @@
 """Sends the owner's log to the replicas, and decides what is committed.
 
 Model: ``window`` holds the newest entries, those after ``base``. Every node that gets the log is a follower
-(follower_progress.py). ``voters`` says whose copies count.
+(follower_progress.py). ``voters`` says whose copies count. A follower is *held* if committed entries still wait for
+its link's credit (link_credit.py). The quorum goes on without it. If it falls out of the window, it copies from a node.
 Invariant: ``commit_seq`` moves only to an entry of this epoch that a quorum of every voter set has on disk. What is
 committed stays committed.
 Sources: Ongaro & Ousterhout 2014, sections 5.3, 5.4.2 and 6 (joint consensus).
@@ -15,13 +16,14 @@ from operator import attrgetter
 import msgspec
 from msgspec.structs import replace
 
+from distribution_manager.core.cluster.link_credit import PIECE_BYTES
 from distribution_manager.core.cluster.quorum import JointQuorum, quorum
 from distribution_manager.core.cluster.records import ReplicaId
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.limits import LEARN_RETRY_MS, TAKEOVER_RETRY_MS, WINDOW_BYTES_MAX
 from distribution_manager.core.shard.follower_progress import Follower, FollowerState
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import APPEND_BYTES_MAX, MIB
+from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import Append, Appended, Fence, Fenced, Gap, Learn, Position, Token
 
 AWAY_WINDOW_BYTES_MAX = 2 * MIB
@@ -30,10 +32,19 @@ AWAY_WINDOWS_BYTES_MAX = 128 * MIB
 """The same for all shards of a manager together. A node that fails is a replica of thousands."""
 LEARNING_WINDOW_BYTES_MAX = 8 * MIB
 """The window for a replica that copies from another node. The copy ends a little before our newest entries."""
+KEPT_WINDOWS_BYTES_MAX = 192 * MIB
+"""The windows of all shards with a follower that lags, for whatever reason. Each takes half of what the others leave,
+at most, so busy shards end with equal shares, and there is room for another."""
+QUIET_ENTRIES_MAX = 32
+QUIET_BYTES_MAX = 32 * KIB
+"""A shard whose follower lacks no more than this may overdraw the link's credit."""
+
+assert AWAY_WINDOWS_BYTES_MAX + 2 * WINDOW_BYTES_MAX <= KEPT_WINDOWS_BYTES_MAX
 
 _KEPT_BYTES_MAX = {FollowerState.AWAY: AWAY_WINDOW_BYTES_MAX, FollowerState.LEARNING: LEARNING_WINDOW_BYTES_MAX}
 _AWAY, _STREAMING = FollowerState.AWAY, FollowerState.STREAMING
 """Python 3.11 is slow to find a member of an enum, and each entry needs these a dozen times."""
+_SENT_TO = (_STREAMING, FollowerState.PROBING)
 _MATCHED = attrgetter("matched")
 
 
@@ -78,8 +89,8 @@ class Replication:
         self._env = env
         self._ballots: list[_Ballot] = []
         """One for each set of ``voters``. Renewed whenever those, the followers or their stores change."""
-        self._away_bytes = 0
-        """This window's part of ``env.away_windows_bytes``."""
+        self._kept_bytes = 0
+        """This window's part of ``env.kept_windows_bytes``."""
 
     # --- the log ---------------------------------------------------------------------------------------------------
 
@@ -106,15 +117,14 @@ class Replication:
         return self.window[index].position if 0 <= index < len(self.window) else None
 
     def _trim(self) -> None:
-        needed, bytes_max, one_is_away = self.commit_seq, WINDOW_BYTES_MAX, False
+        needed = commit_seq = self.commit_seq
+        one_lags = False
         for follower in self.followers.values():
             if follower.matched < needed:
                 needed = follower.matched
-            if follower.state is not _STREAMING:
-                bytes_max = min(bytes_max, _KEPT_BYTES_MAX.get(follower.state, WINDOW_BYTES_MAX))
-                one_is_away |= follower.state is _AWAY
-        if one_is_away:
-            bytes_max = min(bytes_max, AWAY_WINDOWS_BYTES_MAX - self._env.away_windows_bytes + self._away_bytes)
+            if follower.state is not _STREAMING or follower.next_seq <= commit_seq:
+                one_lags = True
+        bytes_max = max(map(self._bytes_kept_for, self.followers.values())) if one_lags else WINDOW_BYTES_MAX
         window = self.window
         while window and window[0].position.seq <= self.commit_seq:
             if window[0].position.seq > needed and self.window_bytes <= bytes_max:
@@ -122,16 +132,26 @@ class Replication:
             entry = window.popleft()
             self.window_bytes -= len(entry.data)
             self.base = entry.position
-        if one_is_away or self._away_bytes:
-            self._count_away(self.window_bytes if one_is_away else 0)
+        if one_lags or self._kept_bytes:
+            self._count_kept(self.window_bytes if one_lags else 0)
 
-    def _count_away(self, size_bytes: int) -> None:
-        self._env.away_windows_bytes += size_bytes - self._away_bytes
-        self._away_bytes = size_bytes
+    def _bytes_kept_for(self, follower: Follower) -> int:
+        if self._is_current(follower):
+            return 0
+        others_bytes = self._env.kept_windows_bytes - self._kept_bytes
+        if follower.state is _AWAY:
+            room_bytes = AWAY_WINDOWS_BYTES_MAX - others_bytes
+        else:
+            room_bytes = (KEPT_WINDOWS_BYTES_MAX - others_bytes) // 2
+        return min(room_bytes, WINDOW_BYTES_MAX, _KEPT_BYTES_MAX.get(follower.state, WINDOW_BYTES_MAX))
+
+    def _count_kept(self, size_bytes: int) -> None:
+        self._env.kept_windows_bytes += size_bytes - self._kept_bytes
+        self._kept_bytes = size_bytes
 
     def close(self) -> None:
         """The owner has ended."""
-        self._count_away(0)
+        self._count_kept(0)
 
     # --- followers -------------------------------------------------------------------------------------------------
 
@@ -139,7 +159,7 @@ class Replication:
         """Sends the log to a node from now on, beginning with a Fence, unless its answer to one is at hand."""
         follower = self.followers.get(node)
         if follower is None:
-            follower = self.followers[node] = Follower(node)
+            follower = self.followers[node] = Follower(node, self._env.links.credits[node])
             if not fenced:
                 self.link_up(node)
         return follower
@@ -231,7 +251,7 @@ class Replication:
             self._env.send(follower.node, Learn(self.shard, self.token, address))
 
     def _can_be_source(self, follower: Follower) -> bool:
-        return follower.state in {_STREAMING, FollowerState.PROBING} and follower.matched >= self.base.seq
+        return follower.state in _SENT_TO and follower.matched >= self.base.seq
 
     def appended(self, node: str, message: Appended) -> bool:
         """A follower holds our log up to ``message.seq``. Returns whether more is committed now."""
@@ -240,13 +260,15 @@ class Replication:
             return False
         if message.seq > follower.matched:
             follower.matched = message.seq
+            if message.seq >= follower.next_seq:  # its copy from another node has overtaken us
+                follower.next_seq, follower.commit_sent = message.seq + 1, 0
         if follower.state is not _STREAMING:
             follower.next_seq = follower.matched + 1
             if self.position_at(follower.matched) is None:
                 self._copy_from_another(follower)
                 return False
             follower.stream()
-        if self._away_bytes:  # an idle shard commits nothing that would trim it
+        if self._kept_bytes:  # an idle shard commits nothing that would trim it
             self._trim()
         return follower.matched > self.commit_seq and self.advance()
 
@@ -289,12 +311,16 @@ class Replication:
     def stream(self, *, wants_results: bool = True) -> None:
         """Sends new entries to every follower that keeps up. ``wants_results``: of the commits that go with them."""
         last_seq, window, newest = self.last.seq, self.window, None
+        size_bytes = len(window[-1].data) if window else 0
         # if this entry is committed already, no notice will follow it
         reporting = self.acting if wants_results or self.commit_seq == last_seq else ""
         for node, follower in self.followers.items():
             if follower.state is not _STREAMING:
                 continue
-            if follower.next_seq == last_seq and window:  # mostly, all followers lack just this entry
+            credit = follower.credit
+            # mostly, all followers lack just this entry
+            if follower.next_seq == last_seq and window and credit.sent_bytes + size_bytes < credit.unchecked_bytes:
+                credit.sent_bytes += size_bytes
                 if newest is None:
                     newest = self._append_after(
                         window[-2].position if len(window) > 1 else self.base, [window[-1].data]
@@ -305,16 +331,41 @@ class Replication:
                 self._send_entries(follower)
 
     def _send_entries(self, follower: Follower) -> None:
-        while follower.next_seq <= self.last.seq:
-            previous = self.position_at(follower.next_seq - 1)
-            if previous is None:
-                self._copy_from_another(follower)
-                return
-            entries = self._entries_from(follower.next_seq)
-            self._send(follower, self._append_after(previous, entries))
-            follower.next_seq += len(entries)
-            if follower.state is FollowerState.PROBING:
-                return
+        while self._send_piece(follower):
+            pass
+
+    def use_credit(self, node: str) -> None:
+        """Sends one piece. The next waits for the other shards' turns."""
+        follower = self.followers.get(node)
+        if follower is not None and follower.state in _SENT_TO and self._send_piece(follower):
+            follower.credit.waiting[self.shard] = None
+
+    def _send_piece(self, follower: Follower) -> bool:
+        """Returns whether another may follow."""
+        if follower.next_seq > self.last.seq:
+            return False
+        credit, previous = follower.credit, self.position_at(follower.next_seq - 1)
+        if previous is None:
+            self._copy_from_another(follower)
+            self._env.flush_soon(self.shard)  # it sets the alarm at which that is repeated
+            return False
+        if not (credit.is_left or (credit.may_be_overdrawn and self._lacks_little(follower))):
+            credit.waiting[self.shard] = None
+            return False
+        entries = self._entries_from(follower.next_seq)
+        self._send(follower, self._append_after(previous, entries))
+        follower.next_seq += len(entries)
+        follower.asked_ms = self._env.now.monotonic_ms
+        credit.sent_bytes += sum(map(len, entries))
+        if credit.ping_is_due:
+            self._env.ping(follower.node)
+        return follower.state is _STREAMING and follower.next_seq <= self.last.seq
+
+    def _lacks_little(self, follower: Follower) -> bool:
+        count = self.last.seq - follower.matched
+        if count > min(QUIET_ENTRIES_MAX, len(self.window)):
+            return False
+        return sum(len(self.window[place].data) for place in range(-count, 0)) <= QUIET_BYTES_MAX
 
     def _entries_from(self, seq: int) -> list[bytes]:
         count = self.last.seq - seq + 1
@@ -323,7 +374,7 @@ class Replication:
         for place in range(-count, 0):  # indexing near the end of a deque is fast; an iterator would start at the front
             item = self.window[place]
             size_bytes += len(item.data)
-            if entries and size_bytes > APPEND_BYTES_MAX:
+            if entries and size_bytes > PIECE_BYTES:
                 break
             entries.append(item.data)
         return entries
@@ -361,6 +412,8 @@ class Replication:
             state = follower.state
             if state is _STREAMING or not self._env.linked(follower.node):
                 continue
+            if state is FollowerState.PROBING and self.shard in follower.credit.waiting:
+                continue
             bound_ms = LEARN_RETRY_MS if state is FollowerState.LEARNING else TAKEOVER_RETRY_MS
             if now_ms - follower.asked_ms >= self._env.timeout_ms(follower.node, bound_ms):
                 self.link_up(follower.node)
@@ -371,10 +424,17 @@ class Replication:
         follower = self.followers.get(node)
         return follower is not None and follower.state is _STREAMING
 
+    def is_held(self, node: str) -> bool:
+        return self.keeps_up(node) and not self._is_current(self.followers[node])
+
+    def _is_current(self, follower: Follower) -> bool:
+        """Whether all that is committed is at least on its way to the follower."""
+        return follower.state is _STREAMING and follower.next_seq > self.commit_seq
+
     @property
     def all_keep_up(self) -> bool:
-        for follower in self.followers.values():  # noqa: SIM110 - a plain loop is fastest, and a scrape asks all shards
-            if follower.state is not _STREAMING:
+        for follower in self.followers.values():
+            if follower.state is not _STREAMING or follower.next_seq <= self.commit_seq:
                 return False
         return True
 
@@ -387,8 +447,9 @@ class Replication:
         return False
 
     def lags(self) -> dict[str, int]:
-        """How many committed entries each replica lacks."""
-        return {node: max(0, self.commit_seq - follower.matched) for node, follower in self.followers.items()}
+        """How many committed entries each replica lacks that is held, copies, or is out of reach."""
+        lagging = (follower for follower in self.followers.values() if not self._is_current(follower))
+        return {follower.node: max(0, self.commit_seq - follower.matched) for follower in lagging}
 
     def current_voters(self, through_seq: int | None = None) -> list[Follower]:
         """Members of the newest set that keep up and hold everything that is committed, the nearest first.

@@ -114,7 +114,7 @@ def test_what_all_owners_keep_for_a_dead_node_has_one_bound(monkeypatch: pytest.
     world.start("c")
     world.run(20_000)
     assert all(leader.is_current_voter("c") for leader in manager.core.ownership.leaders())
-    assert manager.core.env.away_windows_bytes == 0
+    assert manager.core.env.kept_windows_bytes == 0
 
 
 def test_a_link_that_breaks_for_a_moment_moves_no_primary() -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from distribution_manager.links.node_links import NodeLinks
+from distribution_manager.links.node_links import NodeLinks, in_frames
 from distribution_manager.links.settings import BACKOFF_MAX_S
 from shadowq.protocol.node_messages import (
     LOG_START,
@@ -199,3 +199,8 @@ async def test_a_node_of_an_old_release_is_named_until_the_new_one_runs_there(
     node.welcome = msgspec.structs.replace(node.welcome, newest=2)
     await until(lambda: journal.count("up"))
     assert not links.wrong_releases
+
+
+def test_a_ping_does_not_wait_for_later_entries() -> None:
+    append = Append("shard", Token(1, 1), LOG_START, [b"entry"], 0, False)
+    assert in_frames([append, append, Ping(1), append]) == [[append, append, Ping(1)], [append]]

@@ -91,7 +91,10 @@ def test_a_late_snapshot_does_not_delete_acknowledged_entries() -> None:
     node.append(NEW, LOG_START, range(1, 6), 0, epoch=OLD.epoch)
     node.append(NEW, Position(1, 5, 0), range(6, 9), 0)
     assert Appended(SHARD, NEW, 8) in node.write()
+    assert not node.core.copies.install(pull, 1, record.checkpoint), "the Appends have ended that copy"
 
+    node.receive(Learn(SHARD, NEW, "source:1"))
+    (pull,) = node.core.copies.take_pulls()
     node.core.copies.install(pull, 1, record.checkpoint)
     node.write()
     node.write()

@@ -107,7 +107,8 @@ async def test_catching_up_copies_committed_entries_only(start_node, connect, st
     await until(lambda: target.metrics.pulls == {"entries": 1, "complete": 1})
 
 
-async def test_a_long_log_is_copied_in_small_parts(start_node, connect) -> None:
+async def test_a_long_log_is_copied_in_small_parts(start_node, connect, monkeypatch) -> None:
+    monkeypatch.setattr(catch_up_download, "LOG_REQUEST_BYTES", 4 * MIB)
     source, target = await start_node(MemoryStore("a")), await start_node(MemoryStore("b"), node="b")
     to_source, to_target = await connect(source), await connect(target)
     await to_source.fence()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 from typing import cast
 
+from distribution_manager.core.cluster.failure_detector import FailureDetector
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.shard.replication_and_commit import FollowerState, Replication
@@ -34,6 +35,7 @@ class FakeEnvironment:
 
     def __init__(self) -> None:
         self.sources: list[str] = []
+        self.links = FailureDetector()
 
     def linked(self, node: str) -> bool:
         return True

@@ -1,0 +1,133 @@
+"""Flow control for the log entries that all owners of a manager send to one node.
+
+Model: a Ping follows each piece of entries, and its Pong shows that all before it has arrived. The bytes in flight are
+bounded by a window: what the link delivers in its base round trip and a short queueing delay. There is no credit either
+while the node's disk lags. Shards without credit wait here, and get one piece at a time, in turn.
+Invariant: credit cannot leak. Whatever becomes of the entries, the answer to the next heartbeat returns it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Iterator
+from math import inf
+from typing import NamedTuple
+
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB, MIB
+from shadowq.protocol.node_messages import Pong
+
+PIECE_BYTES = 128 * KIB
+"""Entries between two pings, and in one shard's turn. An entry is never split."""
+CREDIT_BYTES_MIN = 512 * KIB
+CREDIT_BYTES_FIRST = 2 * MIB
+CREDIT_BYTES_MAX = 16 * MIB
+UNWRITTEN_BYTES_MAX = 8 * MIB
+DISK_POLL_MS = 10
+"""How soon a node with more unwritten entries than that is asked again."""
+QUEUEING_MS = 30
+"""The delay that a full window adds; half the base round trip, if that is more."""
+BASE_KEPT_MS = 5_000
+"""A full link is drained this often to measure its base round trip. A longer route would look like a queue for ever."""
+CONGESTION_KEPT_MS = 2 * HEARTBEAT_INTERVAL_MS
+
+assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MAX
+
+
+class _OpenPing(NamedTuple):
+    sent_ms: int
+    sent_bytes: int
+    in_flight_bytes: int
+    is_heartbeat: bool
+    measures_base: bool
+
+
+class LinkCredit:
+    """Senders add to ``sent_bytes``. While it stays below ``unchecked_bytes``, they have credit and owe no ping."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """The link has begun or ended."""
+        self.sent_bytes = self._pinged_bytes = self._arrived_bytes = 0
+        self.unchecked_bytes = PIECE_BYTES
+        self.waiting: OrderedDict[ShardKey, None] = OrderedDict()
+        self.congested_until_ms = 0
+        self._window_bytes = self._limit_bytes = CREDIT_BYTES_FIRST
+        self._piece_bytes = 0
+        self._pings: deque[_OpenPing] = deque()
+        self._base_ms = inf
+        self._drained_ms = 0
+        self._drain_to_bytes: int | None = None
+
+    @property
+    def is_left(self) -> bool:
+        return self.sent_bytes < self._limit_bytes
+
+    @property
+    def may_be_overdrawn(self) -> bool:
+        """Quiet shards share a second window, so that they do not wait for the turns of busy ones."""
+        return self.sent_bytes - self._arrived_bytes < 2 * (self._window_bytes + self._piece_bytes)
+
+    @property
+    def ping_is_due(self) -> bool:
+        return self.sent_bytes - self._pinged_bytes >= PIECE_BYTES or self._is_drained
+
+    @property
+    def is_stuck(self) -> bool:
+        """Shards wait, and no Pong is to come."""
+        return bool(self.waiting) and not self._pings
+
+    @property
+    def _is_drained(self) -> bool:
+        return self._drain_to_bytes is not None and self._arrived_bytes >= self._drain_to_bytes
+
+    def pinged(self, now_ms: int, *, is_heartbeat: bool) -> None:
+        in_flight_bytes = self.sent_bytes - self._arrived_bytes
+        self._pings.append(_OpenPing(now_ms, self.sent_bytes, in_flight_bytes, is_heartbeat, self._is_drained))
+        if self._is_drained:
+            self._drain_to_bytes, self._drained_ms = None, now_ms
+        self._pinged_bytes = self.sent_bytes
+        self._limit_to(self._limit_bytes)
+
+    def answered(self, pong: Pong, now_ms: int) -> bool:
+        """Returns whether it answers a heartbeat."""
+        pings = self._pings
+        while pings and pings[0].sent_ms < pong.sent_at:
+            pings.popleft()
+        if not pings or pings[0].sent_ms != pong.sent_at:
+            return True  # it was sent before the link counted as up
+        ping = pings.popleft()
+        self._measure(ping, now_ms)
+        self._arrived_bytes = ping.sent_bytes
+        is_draining = self._drain_to_bytes is not None and not self._is_drained
+        if is_draining or pong.unwritten_bytes > UNWRITTEN_BYTES_MAX:
+            self._limit_to(0)
+        else:  # a piece returns its credit only when all of it has arrived: the link must not idle meanwhile
+            self._limit_to(self._arrived_bytes + self._window_bytes + self._piece_bytes)
+        return ping.is_heartbeat
+
+    def _measure(self, ping: _OpenPing, now_ms: int) -> None:
+        """The window grows at once. It shrinks by at most half per round trip, and only if entries have queued."""
+        took_ms, new_bytes = max(1, now_ms - ping.sent_ms), ping.sent_bytes - self._arrived_bytes
+        if new_bytes >= PIECE_BYTES:
+            self._piece_bytes = new_bytes
+        self._base_ms = took_ms if ping.measures_base else min(self._base_ms, took_ms)
+        target_ms = self._base_ms + max(QUEUEING_MS, self._base_ms / 2)
+        fitting_bytes = min(max(int(ping.in_flight_bytes * target_ms / took_ms), CREDIT_BYTES_MIN), CREDIT_BYTES_MAX)
+        self._window_bytes = max(self._window_bytes, fitting_bytes)
+        if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
+            self._window_bytes -= (self._window_bytes - fitting_bytes) * new_bytes // (2 * ping.in_flight_bytes)
+            self.congested_until_ms = now_ms + CONGESTION_KEPT_MS
+            if self.waiting and self._drain_to_bytes is None and now_ms - self._drained_ms >= BASE_KEPT_MS:
+                self._drain_to_bytes = self._pinged_bytes
+
+    def _limit_to(self, limit_bytes: int) -> None:
+        self._limit_bytes = limit_bytes
+        self.unchecked_bytes = min(limit_bytes, self._pinged_bytes + PIECE_BYTES)
+
+    def turns(self) -> Iterator[ShardKey]:
+        """The shards that may send a piece now. One that has more joins ``waiting`` again."""
+        while self.waiting and self.is_left:
+            yield self.waiting.popitem(last=False)[0]
