@@ -119,6 +119,8 @@ TIMEOUT_ROUND_TRIPS = 4
 """A timeout for a node's answer is a constant plus this many round trips to the node."""
 RESULT_BOUND_MS = 150
 """If the primary has not answered for this long, the next nearest replica is asked for the result."""
+RESULTS_REPEATED_MS = 2_000
+"""A replica that was asked for results, and has not answered, is asked for them again only after this long."""
 PRIMARY_SILENT_MS = 1_000
 """A primary that has sent nothing about a busy shard for this long is replaced, even if its link is up."""
 COMMIT_NOTICE_MS = 500

@@ -456,7 +456,7 @@ class Leader:
 
     def _answered(self, node: str, message: Answered) -> None:
         self._receives.learn(message.summary)
-        self._results.on_answered(message)
+        self._results.on_answered(node, message)
         if message.fenced_calls is not None and message.summary.seq >= self._opening_seq:
             self._sequencer.fences.inherit(message.fenced_calls)
         if message.outbox:

@@ -18,6 +18,7 @@ from distribution_manager.core.limits import (
     PRIMARY_SILENT_MS,
     PROMOTE_AFTER_MS,
     RESULT_BOUND_MS,
+    RESULTS_REPEATED_MS,
 )
 from distribution_manager.core.routing.request import Request, if_it_names_shards
 from distribution_manager.core.shard import change_reasons
@@ -46,6 +47,8 @@ class Results:
         self.dead_letter_wait = DeadLetterWait(env, self._finish, fifo=fifo)
         self._asking = False
         """An Ask was sent and not answered yet. If its answer is lost, ``chase`` repeats it."""
+        self._results_asked_ms: dict[str, int] = {}
+        """When each node was asked for results that it has not sent yet."""
         self._asked_ms = env.now.monotonic_ms
         self._primary_heard_ms = env.now.monotonic_ms
         self._bypassed_ms: int | None = None
@@ -102,7 +105,9 @@ class Results:
         if missed and not self._asking:
             self.ask()
 
-    def on_answered(self, message: Answered) -> None:
+    def on_answered(self, node: str, message: Answered) -> None:
+        if message.answers:
+            self._results_asked_ms.pop(node, None)
         done = {
             (session, counter): result
             for session, counter, state, result in message.answers
@@ -172,14 +177,23 @@ class Results:
         replication.send_commit(replication.acting)
         operations = [
             (request.session, request.counter)
-            for item in self._awaited
+            for item in (() if self._owes_results(replication.acting) else self._awaited)
             if item.seq <= replication.commit_seq
             for _, request in item.requests
             if not request.finished
         ]
         self._asked_ms = self._env.now.monotonic_ms
         self._asking = True
+        if operations:
+            self._results_asked_ms[replication.acting] = self._asked_ms
         self._env.send(replication.acting, Ask(replication.shard, replication.token, operations, outbox_max))
+
+    def _owes_results(self, node: str) -> bool:
+        """Results may be megabytes. A second copy would only queue behind the first."""
+        env, asked_ms = self._env, self._results_asked_ms.get(node)
+        if asked_ms is None or not env.linked(node) or asked_ms < env.links.nodes[node].up_since_ms:
+            return False
+        return env.now.monotonic_ms - asked_ms < env.timeout_ms(node, RESULTS_REPEATED_MS)
 
     def chase(self, *, opening: bool) -> None:
         """If results are late, another replica becomes the acting one. ``opening``: a first summary is awaited."""
@@ -224,7 +238,7 @@ class Results:
             replication = self._replication
             if replication.acting not in {"", self.primary} and not replication.keeps_up(self.primary):
                 self._bypassed_ms = self._env.now.monotonic_ms
-        elif self._primary_heard_ms > self._bypassed_ms:
+        elif self._primary_heard_ms > self._bypassed_ms and not self._replication.is_held(self.primary):
             self._use_primary()
 
     def promoted(self, primary: str) -> None:

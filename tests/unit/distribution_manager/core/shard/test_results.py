@@ -75,7 +75,7 @@ def test_results_that_nobody_waits_for_are_not_asked_for() -> None:
     results.wait_for(1, [(0, request)])
     request.finish(Verdict.EXPIRED)
     summary = Summary(9, 0, 0, 0, 0, 0, 0, 0, sealed=False)
-    results.on_answered(Answered(SHARD, Token(1, 1), [(1, 1, AnswerState.PENDING, None)], summary))
+    results.on_answered("a", Answered(SHARD, Token(1, 1), [(1, 1, AnswerState.PENDING, None)], summary))
     assert not results.waiting
 
 
