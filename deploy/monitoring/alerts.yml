@@ -87,6 +87,13 @@ groups:
         annotations:
           summary: '{{ $value }} replicas of queues are missing'
           runbook: docs/alerts.md#shadowqreplicasmissing
+      - alert: ShadowQReplicaLags
+        expr: sum by (node) (shadowq_replica_lag_entries) > 0 and min by (node) (shadowq_node_linked) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.node }} does not keep up with replication'
+          runbook: docs/alerts.md#shadowqreplicalags
       - alert: ShadowQOwnersChange
         expr: >-
           max by (queue) (last_over_time(shadowq_queue_epoch[2m]))

@@ -4,6 +4,24 @@ rule_files: [alerts.yml]
 evaluation_interval: 15s
 
 tests:
+  - name: a few large entries are a lag, unless it passes or the node is down
+    interval: 15s
+    input_series:
+      - {series: 'shadowq_replica_lag_entries{node="slow"}', values: 20x30}
+      - {series: 'shadowq_replica_lag_entries{node="burst"}', values: 5000x10 0x20}
+      - {series: 'shadowq_replica_lag_entries{node="down"}', values: 5000x30}
+      - {series: 'shadowq_node_linked{node="slow"}', values: 1x30}
+      - {series: 'shadowq_node_linked{node="burst"}', values: 1x30}
+      - {series: 'shadowq_node_linked{node="down"}', values: 0x30}
+    alert_rule_test:
+      - alertname: ShadowQReplicaLags
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: slow}
+            exp_annotations:
+              summary: slow does not keep up with replication
+              runbook: docs/alerts.md#shadowqreplicalags
+
   - name: a takeover interrupts no alert about a queue, and counts no message twice
     interval: 15s
     input_series:
