@@ -16,6 +16,7 @@ import msgspec
 from distribution_manager.core.cluster.manager_messages import Forward
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
 from distribution_manager.core.overload.fair_queue import FlowId
+from distribution_manager.links.node_links import in_frames
 from tests.cluster.environment import Action
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.process import Process, Waiting
@@ -53,6 +54,11 @@ class CostlyWorld(World):
         for process in self.processes.values():
             process.received = self._charging(process, process.received)
         self.loop.later(METER_US, self._meter)
+
+    def send(self, sender: Process, messages: list[tuple[Any, Any]]) -> None:
+        for link in dict.fromkeys(link for link, _ in messages):
+            for frame in in_frames([message for way, message in messages if way is link]):
+                super().send(sender, [(link, message) for message in frame])
 
     def transmitted_us(self, pipe: Pipe, payload: Any) -> int:
         way = pipe.source.region, pipe.target.region
