@@ -366,7 +366,7 @@ class ManagerCore:
                 if owner is not None:
                     owner.receive(node, message)
             elif isinstance(message, Pong):
-                if env.links.credits[node].answered(message, env.now.monotonic_ms):
+                if env.links.credits[node].answered(message, env.now.monotonic_ms, env.cpu):
                     link.round_trip.add(env.now.monotonic_ms - message.sent_at)
                     env.hear_clock(node, message.clock_ms, message.sent_at)
                 env.links.hear_load(node, message.load)

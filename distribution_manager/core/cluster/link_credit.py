@@ -27,6 +27,9 @@ DISK_POLL_MS = 10
 """How soon a node with more unwritten entries than that is asked again."""
 QUEUEING_MS = 30
 """The delay that a full window adds; half the base round trip, if that is more."""
+BUSY_CPU = 0.8
+OWN_DELAY_MS = 150
+"""A manager that is so busy reads answers late. This much of their delay is not blamed on the link."""
 BASE_KEPT_MS = 5_000
 """A full link is drained this often to measure its base round trip. A longer route would look like a queue for ever."""
 CONGESTION_KEPT_MS = 2 * HEARTBEAT_INTERVAL_MS
@@ -91,7 +94,7 @@ class LinkCredit:
         self._pinged_bytes = self.sent_bytes
         self._limit_to(self._limit_bytes)
 
-    def answered(self, pong: Pong, now_ms: int) -> bool:
+    def answered(self, pong: Pong, now_ms: int, own_cpu: float) -> bool:
         """Returns whether it answers a heartbeat."""
         pings = self._pings
         while pings and pings[0].sent_ms < pong.sent_at:
@@ -99,7 +102,7 @@ class LinkCredit:
         if not pings or pings[0].sent_ms != pong.sent_at:
             return True  # it was sent before the link counted as up
         ping = pings.popleft()
-        self._measure(ping, now_ms)
+        self._measure(ping, now_ms, own_cpu)
         self._arrived_bytes = ping.sent_bytes
         is_draining = self._drain_to_bytes is not None and not self._is_drained
         if is_draining or pong.unwritten_bytes > UNWRITTEN_BYTES_MAX:
@@ -108,13 +111,13 @@ class LinkCredit:
             self._limit_to(self._arrived_bytes + self._window_bytes + self._piece_bytes)
         return ping.is_heartbeat
 
-    def _measure(self, ping: _OpenPing, now_ms: int) -> None:
+    def _measure(self, ping: _OpenPing, now_ms: int, own_cpu: float) -> None:
         """The window grows at once. It shrinks by at most half per round trip, and only if entries have queued."""
         took_ms, new_bytes = max(1, now_ms - ping.sent_ms), ping.sent_bytes - self._arrived_bytes
         if new_bytes >= PIECE_BYTES:
             self._piece_bytes = new_bytes
         self._base_ms = took_ms if ping.measures_base else min(self._base_ms, took_ms)
-        target_ms = self._base_ms + max(QUEUEING_MS, self._base_ms / 2)
+        target_ms = self._base_ms + max(QUEUEING_MS, self._base_ms / 2) + OWN_DELAY_MS * (own_cpu >= BUSY_CPU)
         fitting_bytes = min(max(int(ping.in_flight_bytes * target_ms / took_ms), CREDIT_BYTES_MIN), CREDIT_BYTES_MAX)
         self._window_bytes = max(self._window_bytes, fitting_bytes)
         if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
