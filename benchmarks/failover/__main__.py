@@ -8,35 +8,28 @@ there for contrast. benchmarks/README.md has the method.
 from __future__ import annotations
 
 import argparse
-import contextlib
-import os
-import platform
-import re
-import signal
 import statistics
 import sys
-import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
-from benchmarks.failover.cluster import Cluster, ShadowQ
-from benchmarks.failover.network import STOP_SIGNALS, Network, Processes
+from benchmarks.failover.cluster import ShadowQ
+from benchmarks.failover.command_line import (
+    SYSTEMS,
+    exit_status,
+    hardware,
+    positive,
+    print_head,
+    print_row,
+    processes_for,
+)
+from benchmarks.failover.network import Network
 from benchmarks.failover.outside import CONTRAST
-from benchmarks.failover.peers import Nats, Rabbit
 from benchmarks.failover.runs import Line, measure, measure_price, note
 from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
-from benchmarks.measuring import python_build
 from benchmarks.spawning import Absent
-from shadowq.runtime.open_files import allow_open_files
 
-SYSTEMS: dict[str, type[Cluster]] = {"shadowq": ShadowQ, "nats": Nats, "rabbitmq": Rabbit}
 COUNTS = ("slowest message, s", "messages", "failed calls", "lost", "duplicated")
-
-
-def positive(text: str) -> float:
-    if not 0 < float(text) < float("inf"):
-        raise argparse.ArgumentTypeError("must be above 0")
-    return float(text)
 
 
 def parse() -> argparse.Namespace:
@@ -58,21 +51,6 @@ def parse() -> argparse.Namespace:
     return options
 
 
-def hardware() -> str:
-    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
-    cores = f"{len(os.sched_getaffinity(0))} cores of {model[1] if model else platform.machine()}"
-    return f"{cores}, Linux {platform.release()}, {python_build()}, load {os.getloadavg()[0]:.1f} at the start"
-
-
-def print_row(*cells: object) -> None:
-    print("|", " | ".join(map(str, cells)), "|", flush=True)
-
-
-def print_head(*cells: str) -> None:
-    print_row(*cells)
-    print_row(*["---"] * len(cells))
-
-
 def report(lines: Sequence[Line], *cells: object) -> bool:
     """Prints the cells, and then COUNTS for these lines together. Returns whether nothing went wrong."""
     histories = [line.history for line in lines]
@@ -83,17 +61,6 @@ def report(lines: Sequence[Line], *cells: object) -> bool:
     lost, doubled = sum(one.lost for one in histories), sum(one.doubled for one in histories)
     print_row(*cells, f"{slowest_s:.2f}", f"{sum(one.sent for one in histories):,}", len(failed), lost, doubled)
     return not (failed or lost or doubled)
-
-
-@contextlib.contextmanager
-def processes_for(name: str, network: Network, keep: Path | None) -> Iterator[Processes]:
-    with contextlib.ExitStack() as stack:
-        if keep is None:
-            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="shadowq-failover-"))
-        else:
-            keep.mkdir(parents=True, exist_ok=True)
-            folder = tempfile.mkdtemp(prefix=f"{name}-", dir=keep.resolve())
-        yield stack.enter_context(Processes(network, Path(folder)))
 
 
 def run_row(network: Network, name: str, row: str, options: argparse.Namespace) -> bool:
@@ -136,28 +103,16 @@ def run_price(network: Network, options: argparse.Namespace) -> bool:
     return report([line], line.text, takeovers, f"{line.history.longest(*line.spans[0]).seconds:.2f}")
 
 
-def interrupt(*_: object) -> None:
-    """A second signal must not cut the cleaning up short."""
-    for number in STOP_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)
-    raise KeyboardInterrupt
+def run(options: argparse.Namespace) -> bool:
+    with Network() as network:
+        runs = "" if options.price else f" The longest call of any client: worst and median of {options.runs} runs."
+        print(f"{hardware()}. Round trips of 40, 40 and 80 ms.{runs}\n", flush=True)
+        return (run_price if options.price else run_faults)(network, options)
 
 
 def main() -> int:
     options = parse()
-    for number in STOP_SIGNALS:
-        signal.signal(number, interrupt)
-    allow_open_files()
-    try:
-        with Network() as network:
-            runs = "" if options.price else f" The longest call of any client: worst and median of {options.runs} runs."
-            print(f"{hardware()}. Round trips of 40, 40 and 80 ms.{runs}\n", flush=True)
-            return 0 if (run_price if options.price else run_faults)(network, options) else 1
-    except Absent as error:
-        print(f"{'skipped' if options.or_skip else 'cannot run'}: {error}", file=sys.stderr)
-        return 0 if options.or_skip else 1
-    except KeyboardInterrupt:
-        return 130
+    return exit_status(lambda: run(options), or_skip=options.or_skip)
 
 
 if __name__ == "__main__":

@@ -130,8 +130,8 @@ class ShadowQ:
             if len(current) < len(REGIONS) or max(one["epoch"] for one in current) != queues[name]["epoch"]:
                 raise NotYet(f"{name} has epoch {queues[name]['epoch']} and the replicas {replicas}")
 
-    def queues(self) -> dict[str, Any]:
-        return {one["name"]: one for one in self._admins["b"].get("/admin/status", {"all": 1})["queues"]}
+    def queues(self, asked: str = "b") -> dict[str, Any]:
+        return {one["name"]: one for one in self._admins[asked].get("/admin/status", {"all": 1})["queues"]}
 
     def counted(self, region: str, metric: str, **labels: str) -> float:
         """The sum of a manager's counters with this name and these labels."""

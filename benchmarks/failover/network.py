@@ -1,9 +1,9 @@
 """A wide-area network on one Linux machine, with real IP packets.
 
 Model: each site is a network namespace whose only way out is a TUN device. One process carries the packets between
-these devices: it delays them, and drops a share that is set per direction. So TCP's own timers apply, and a lost
-region sends neither FIN nor RST. The namespaces have no names and no way to the machine's network. They vanish with
-their last process.
+these devices: it delays them, limits their rate, and drops a share that is set per direction. So TCP's own timers
+apply, and a lost region sends neither FIN nor RST. The namespaces have no names and no way to the machine's network.
+They vanish with their last process.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import ctypes
 import fcntl
 import heapq
 import itertools
+import math
 import multiprocessing
 import os
 import random
@@ -54,6 +55,8 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 PACKET_BYTES_MAX = 65_536
 DEVICE_PACKETS_MAX = 10_000
 """A device drops what exceeds this while the carrier is busy."""
+BUFFER_S_MAX = 0.04
+"""A way with a limited rate drops a packet that would wait longer: a router's buffer of one bandwidth-delay product."""
 _CLONE_NEWNET = 0x40000000
 _TUNSETIFF = 0x400454CA
 _TUN_WITHOUT_HEADER = 0x1001
@@ -65,8 +68,18 @@ def _checked(result: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
+def die_with_parent() -> None:
+    """For a forked process. It leaves signals to its parent, which cleans up."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    _checked(_libc.prctl(child.PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
+
+
 class Network:
     """Within ``with``, the calling thread and the threads that it starts are at OBSERVER. Entering raises Absent."""
+
+    def __init__(self, mtu: int = 1500) -> None:
+        self._mtu = mtu
 
     def __enter__(self) -> Self:
         if sys.platform != "linux" or os.geteuid() != 0:
@@ -82,6 +95,7 @@ class Network:
             except OSError as error:
                 raise Absent(f"no network namespace with a TUN device can be made here: {error}") from error
             self._loss = multiprocessing.RawArray("d", len(WAYS))
+            self._bytes_per_s = multiprocessing.RawValue("d", math.inf)
             carrier = multiprocessing.get_context("fork").Process(target=self._carry, args=(devices,))
             carrier.start()
             self._stack.callback(carrier.join)
@@ -95,6 +109,10 @@ class Network:
     def drop(self, loss: Mapping[Way, float]) -> None:
         """From now on these ways lose this share of their packets, and the others none."""
         self._loss[:] = [loss.get(way, 0.0) for way in WAYS]
+
+    def limit(self, bytes_per_s: float) -> None:
+        """From now on each way carries at most so much, for all its connections together."""
+        self._bytes_per_s.value = bytes_per_s
 
     @contextlib.contextmanager
     def at(self, site: str) -> Iterator[None]:
@@ -118,15 +136,14 @@ class Network:
         device = self._open("/dev/net/tun", os.O_RDWR)
         fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", b"wan", _TUN_WITHOUT_HEADER))
         steps = (
-            f"addr add {ADDRESS[site]}/29 dev wan\nlink set wan txqueuelen {DEVICE_PACKETS_MAX} up\nlink set lo up\n"
+            f"addr add {ADDRESS[site]}/29 dev wan\n"
+            f"link set wan mtu {self._mtu} txqueuelen {DEVICE_PACKETS_MAX} up\nlink set lo up\n"
         )
         subprocess.run(["ip", "-batch", "-"], input=steps, text=True, check=True)
         return device
 
     def _carry(self, devices: dict[int, str]) -> None:
-        for number in STOP_SIGNALS:
-            signal.signal(number, signal.SIG_IGN)
-        _checked(_libc.prctl(child.PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
+        die_with_parent()
         with contextlib.suppress(PermissionError):
             os.nice(-20)  # a real network does not wait for the servers' cores
         routes: dict[tuple[int, bytes], tuple[int, float, int | None]] = {}
@@ -136,14 +153,20 @@ class Network:
             routes[entrance, socket.inet_aton(ADDRESS[target])] = outlet, delay_s, way
         under_way: list[tuple[float, int, int, bytes]] = []
         order = itertools.count()
+        busy_until_s = [0.0] * len(WAYS)
         while True:
             wait_s = max(0.0, under_way[0][0] - time.monotonic()) if under_way else None
             for entrance in select.select(devices, (), (), wait_s)[0]:
                 packet = os.read(entrance, PACKET_BYTES_MAX)
                 if packet[0] >> 4 == 4 and (route := routes.get((entrance, packet[16:20]))):
                     outlet, delay_s, way = route
-                    if way is None or random.random() >= self._loss[way]:
-                        heapq.heappush(under_way, (time.monotonic() + delay_s, next(order), outlet, packet))
+                    sent_s = time.monotonic()
+                    if way is not None:
+                        if random.random() < self._loss[way] or busy_until_s[way] > sent_s + BUFFER_S_MAX:
+                            continue
+                        sent_s = max(sent_s, busy_until_s[way]) + len(packet) / self._bytes_per_s.value
+                        busy_until_s[way] = sent_s
+                    heapq.heappush(under_way, (sent_s + delay_s, next(order), outlet, packet))
             while under_way and under_way[0][0] <= time.monotonic():
                 _, _, outlet, packet = heapq.heappop(under_way)
                 os.write(outlet, packet)
@@ -179,6 +202,9 @@ class Processes:
 
     def pids(self) -> list[int]:
         return group(list(self._running.values()))
+
+    def pid(self, site: str, name: str) -> int:
+        return self._running[site, name].pid
 
     def check(self) -> None:
         """Raises RuntimeError if a process has ended by itself."""

@@ -75,11 +75,11 @@ def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: ra
 
     if OUTSIDE in scenario.sites:
         outside.require_installed()
-        _start(processes, cluster, dict.fromkeys(outside.TEXTS, FAILING))
+        start_cluster(processes, cluster, dict.fromkeys(outside.TEXTS, FAILING))
         lines = _start_outside(processes, scenario.text)
     else:
         queues = tuple(f"q{number}" for number in range(scenario.queues))
-        _start(processes, cluster, dict.fromkeys(queues, FAILING))
+        start_cluster(processes, cluster, dict.fromkeys(queues, FAILING))
         client = scenario.client or cluster.client
         lines = [_start_clients(processes, client, scenario.text, dict.fromkeys(scenario.sites, queues))]
     wait_until(processes, lambda: _require_working(lines, 0.0))
@@ -109,7 +109,7 @@ def measure_price(processes: Processes, minutes: float) -> tuple[Line, int]:
         return round(sum(cluster.counted(region, "shadowq_takeovers_total") for region in REGIONS))
 
     cluster = ShadowQ(processes)
-    _start(processes, cluster, {f"q{region}": region for region in REGIONS})
+    start_cluster(processes, cluster, {f"q{region}": region for region in REGIONS})
     callers = {site: [f"q{region}"] for site, region in zip(REGIONS, (*REGIONS[1:], REGIONS[0]), strict=True)}
     line = _start_clients(processes, cluster.client, f"no fault for {minutes:g} minutes", callers)
     wait_until(processes, lambda: _require_working([line], 0.0))
@@ -132,7 +132,7 @@ def measure_price(processes: Processes, minutes: float) -> tuple[Line, int]:
     return line, count
 
 
-def _start(processes: Processes, cluster: Cluster, queues: Mapping[str, str]) -> None:
+def start_cluster(processes: Processes, cluster: Cluster, queues: Mapping[str, str]) -> None:
     processes.network.drop({})
     for region in REGIONS:
         cluster.start(region)
