@@ -109,6 +109,23 @@ class Disaster(msgspec.Struct):
     complete_s: dict[str, float] = {}
 
 
+class Peak(msgspec.Struct):
+    """The flood of one queue during one fault. The counts are of messages, and 0 until the senders have reported.
+
+    ``refused``: throttled. ``failed``: with another error or no answer, so they may be stored.
+    ``stored``: what the queue held at the end of the drill.
+    """
+
+    queue: str
+    senders: int
+    body_bytes: int
+    acknowledged: int = 0
+    refused: int = 0
+    failed: int = 0
+    first_error: str = ""
+    stored: int | None = None
+
+
 class ReplicaState(msgspec.Struct, frozen=True):
     node: str
     applied_seq: int | None
@@ -159,6 +176,7 @@ class Facts(msgspec.Struct, kw_only=True):
     etcd_members: list[EtcdMember] = []
     delays_added: bool | None = None
     disaster: Disaster | None = None
+    peaks: list[Peak] = []
 
 
 class Check(msgspec.Struct, frozen=True):
