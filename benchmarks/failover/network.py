@@ -75,6 +75,14 @@ def die_with_parent() -> None:
     _checked(_libc.prctl(child.PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0))
 
 
+def raise_priority(niceness: int) -> None:
+    """For a forked process. With autogroups, Linux compares the niceness of sessions, and each server has its own."""
+    os.setsid()
+    with contextlib.suppress(OSError):
+        os.nice(niceness)
+        Path("/proc/self/autogroup").write_text(str(niceness))
+
+
 class Network:
     """Within ``with``, the calling thread and the threads that it starts are at OBSERVER. Entering raises Absent."""
 
@@ -144,8 +152,7 @@ class Network:
 
     def _carry(self, devices: dict[int, str]) -> None:
         die_with_parent()
-        with contextlib.suppress(PermissionError):
-            os.nice(-20)  # a real network does not wait for the servers' cores
+        raise_priority(-20)  # a real network does not wait for the servers' cores
         routes: dict[tuple[int, bytes], tuple[int, float, int | None]] = {}
         for (entrance, source), (outlet, target) in itertools.permutations(devices.items(), 2):
             delay_s = ROUND_TRIP_MS.get((source, target), ROUND_TRIP_MS.get((target, source), 0)) / 2000

@@ -74,6 +74,8 @@ def goodput_per_s(calls: Iterable[Call], seconds: float) -> float:
 
 def normal_after_s(calls: Sequence[Call], normal_p99_ms: float, from_s: float, until_s: float) -> float:
     """From ``from_s`` until the last slow or unsuccessful call that was due before ``until_s`` has ended."""
+    if math.isnan(normal_p99_ms):
+        return math.nan
     slow_s = NORMAL_FACTOR * normal_p99_ms / 1000
     bad = [call for call in due_between(calls, from_s, until_s) if call.outcome != "ok" or call.seconds > slow_s]
     return max((call.ended_s - from_s for call in bad), default=0.0)

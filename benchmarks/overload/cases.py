@@ -148,6 +148,6 @@ CASES = {
     "burst-link": Case(partial(burst, link)),
     "burst-manager": Case(partial(burst, manager)),
     "dark": Case(dark, (0.8,)),
-    "promotion": Case(promotion, (4,)),
+    "promotion": Case(promotion, (2,)),
     **{f"flood-{name}": Case(partial(flood, name)) for name in FLOODS},
 }

@@ -1,4 +1,4 @@
-"""How each system is called. Only boto3 retries.
+"""How each system is called. Only "boto3" retries, and only "sqs" makes other calls than single sends.
 
 Model: a client connects, and returns a function that makes one call to a queue. Connections end with the process.
 """
@@ -21,7 +21,6 @@ from benchmarks.failover.cluster import SQS_PORT
 from benchmarks.failover.network import ADDRESS
 from benchmarks.failover.peers import NATS_PORT, amqp_url
 from benchmarks.overload.calls import Load
-from benchmarks.peers import NatsCaller, RabbitCaller
 from benchmarks.systems import SqsCaller
 from shadowq_tools.drills.workload import make_client
 
@@ -32,7 +31,7 @@ NATS_TIMEOUT_S = 3600
 """The generator ends unanswered calls, alike for all systems."""
 _RESOURCE = re.compile(r"Overloaded: (.+?) is saturated")
 
-MakeCall = Callable[[str], Awaitable[None]]
+MakeCall = Callable[[str], Awaitable[object]]
 
 
 class Refused(Exception):
@@ -97,11 +96,11 @@ async def _nats(load: Load) -> MakeCall:
     import nats  # noqa: PLC0415 - a bench-only dependency
 
     connection = await nats.connect(f"nats://{ADDRESS[load.site]}:{NATS_PORT}")
-    context, body = connection.jetstream(timeout=NATS_TIMEOUT_S), _body(load)
+    context, body = connection.jetstream(timeout=NATS_TIMEOUT_S), _body(load).encode()
 
     async def call(queue: str) -> None:
         try:
-            await NatsCaller(context, queue, None).send(load.batch, body)
+            await context.publish(queue, body)
         except nats.js.errors.APIError as error:
             if error.code == HTTPStatus.TOO_MANY_REQUESTS:
                 raise Refused(error.description) from error
@@ -115,9 +114,8 @@ async def _rabbit(load: Load) -> MakeCall:
     import aio_pika  # noqa: PLC0415 - a bench-only dependency
 
     connection = await aio_pika.connect(amqp_url(load.site))
-    channel, body = await connection.channel(), _body(load)
-    callers = {queue: RabbitCaller(channel, await channel.get_queue(queue)) for queue in load.queues}
-    return lambda queue: callers[queue].send(load.batch, body)
+    exchange, body = (await connection.channel()).default_exchange, _body(load).encode()
+    return lambda queue: exchange.publish(aio_pika.Message(body, delivery_mode=aio_pika.DeliveryMode.PERSISTENT), queue)
 
 
 CLIENTS = {"sqs": _sqs, "boto3": _boto3, "nats": _nats, "rabbit": _rabbit}

@@ -12,7 +12,6 @@ import contextlib
 import gc
 import itertools
 import multiprocessing
-import os
 import random
 import time
 from collections.abc import Callable, Sequence
@@ -20,7 +19,7 @@ from multiprocessing.connection import Connection
 
 import uvloop
 
-from benchmarks.failover.network import Network, die_with_parent
+from benchmarks.failover.network import Network, die_with_parent, raise_priority
 from benchmarks.overload.calls import Call, Load, Outcome
 from benchmarks.overload.clients import CLIENTS, IN_FLIGHT_MAX, MakeCall, Refused
 
@@ -66,8 +65,7 @@ def _serve(load: Load, pipe: Connection) -> None:
         pipe.recv()  # until it is killed: closing a blocked connection may take minutes
 
     die_with_parent()
-    with contextlib.suppress(PermissionError):
-        os.nice(NICENESS)
+    raise_priority(NICENESS)
     gc.freeze()
     uvloop.run(run())
 
