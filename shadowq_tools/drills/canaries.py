@@ -64,13 +64,14 @@ class Canaries:
     def __init__(self, journal: Journal) -> None:
         self._facts, self._setup = journal.facts, journal.setup
         site, folder = self._setup.site, Path(self._setup.site_folder)
-        self._key = _read_key(folder / site.access_key_file) if site.access_key_file else ANY_KEY
+        self.key = _read_key(folder / site.access_key_file) if site.access_key_file else ANY_KEY
+        self.ca = site.endpoint_ca and str(folder / site.endpoint_ca)
         self.visibility_s = math.ceil(self._setup.scenario.promises.recovery_s) + VISIBILITY_MARGIN_S
         if self._setup.scenario.disaster:
             self.visibility_s = DISASTER_VISIBILITY_S
         self._session = boto3.session.Session()
         self._settings: dict[str, Any] = {
-            "ca": site.endpoint_ca and str(folder / site.endpoint_ca),
+            "ca": self.ca,
             "connect_timeout": CONNECT_TIMEOUT_S,
             "read_timeout": self._setup.scenario.promises.recovery_s + READ_MARGIN_S,
             "retries": {"total_max_attempts": 1},
@@ -87,22 +88,35 @@ class Canaries:
 
     def create(self) -> None:
         for canary in self._facts.canaries:
-            with self._client(canary.home if canary.home in canary.client_regions else canary.client_regions[0]) as sqs:
-                sqs.create_queue(
-                    QueueName=canary.name,
-                    Attributes={"FifoQueue": "true"} if canary.kind == "fifo" else {},
-                    tags={"shadowq:shadow-factor": "2", "shadowq:preferred-primary-region": canary.home},
-                )
+            self.create_queue(canary)
+
+    def create_queue(self, canary: Canary) -> str:
+        """Returns its URL."""
+        with self._client(canary.home if canary.home in canary.client_regions else canary.client_regions[0]) as sqs:
+            answer = sqs.create_queue(
+                QueueName=canary.name,
+                Attributes={"FifoQueue": "true"} if canary.kind == "fifo" else {},
+                tags={"shadowq:shadow-factor": "2", "shadowq:preferred-primary-region": canary.home},
+            )
+            return str(answer["QueueUrl"])
+
+    def depth(self, queue: str) -> int:
+        """The number of its visible messages, which is exact in a queue at rest."""
+        name = "ApproximateNumberOfMessages"
+        with self._client(next(iter(self._facts.endpoints))) as sqs:
+            url = sqs.get_queue_url(QueueName=queue)["QueueUrl"]
+            return int(sqs.get_queue_attributes(QueueUrl=url, AttributeNames=[name])["Attributes"][name])
 
     def delete(self) -> None:
         """At the first endpoint that works. May be repeated."""
         failures = []
+        names = [*(canary.name for canary in self._facts.canaries), *(peak.queue for peak in self._facts.peaks)]
         for region in self._facts.endpoints:
             try:
                 with self._client(region) as sqs:
-                    for canary in self._facts.canaries:
+                    for name in names:
                         with suppress(sqs.exceptions.QueueDoesNotExist):
-                            sqs.delete_queue(QueueUrl=sqs.get_queue_url(QueueName=canary.name)["QueueUrl"])
+                            sqs.delete_queue(QueueUrl=sqs.get_queue_url(QueueName=name)["QueueUrl"])
                 return
             except ClusterError as error:
                 failures.append(error)
@@ -119,7 +133,7 @@ class Canaries:
             wait_s=0,  # a long poll would count as an outage
             receive_pause_s=pause_s,
             seed=self._facts.canaries.index(canary),
-            key=self._key,
+            key=self.key,
             client_settings=self._settings,
         )
         return Workload(config, recorder, self._session)
@@ -127,7 +141,7 @@ class Canaries:
     @contextmanager
     def _client(self, region: str) -> Iterator[Any]:
         try:
-            with closing(make_client(self._facts.endpoints[region], self._session, self._key, **self._settings)) as sqs:
+            with closing(make_client(self._facts.endpoints[region], self._session, self.key, **self._settings)) as sqs:
                 yield sqs
         except (BotoCoreError, ClientError, ValueError) as error:
             raise ClusterError(f"the endpoint of {region}: {error}") from error

@@ -21,6 +21,9 @@ from shadowq.protocol.answers import DECODING_ERRORS
 CallOutcome = Literal["ok", "failed", "unknown"]
 """``failed``: refused, and certainly not applied. ``unknown``: it may have been applied (connection lost, HTTP 5xx)."""
 
+THROTTLED: Final = "RequestThrottled"
+"""The error code of a call that was refused for overload or by a quota."""
+
 DRAINED: Final = "drained"
 """The mark's meaning: all senders had stopped, and receivers went on until every queue was empty and no message was
 held by a visibility timeout."""
@@ -59,6 +62,10 @@ class RecordedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="operati
     sequence: int = 0
     visibility_s: float = 0.0
     deliveries: tuple[ReceivedCopy, ...] = ()
+
+    @property
+    def throttled(self) -> bool:
+        return self.outcome == "failed" and THROTTLED in self.error
 
 
 class FaultMark(msgspec.Struct, frozen=True, tag="mark"):

@@ -77,6 +77,8 @@ def describe(journal: Journal) -> list[str]:
         lines.append(f"   undo it after {step.away_s:g} s {how.giving_back}")
         if step.target != "primary":
             lines.append(f"   applications that use only {facts.endpoints[step.region]} get errors meanwhile")
+    if peak := journal.setup.scenario.peak:
+        lines.append(f"In each step {peak.senders:,} senders overload the cluster. Your own calls may be throttled.")
     if facts.other_queues:
         lines.append(f"Your own queues ({facts.other_queues}) fail over, too. Each keeps a quorum.")
     return lines

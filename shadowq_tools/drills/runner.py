@@ -24,6 +24,7 @@ from shadowq_tools.drills.history import History, read_history
 from shadowq_tools.drills.injectors import Injector, injector
 from shadowq_tools.drills.journal import CALLS_FILE, JOURNAL_FILE, LOG_FILE, Journal, Taken
 from shadowq_tools.drills.observer import POLL_S, Observer
+from shadowq_tools.drills.peak_load import peak_load
 from shadowq_tools.drills.report.assessment import assess, damage_found, since
 from shadowq_tools.drills.report.files import write_report
 from shadowq_tools.drills.report.signature import SIGNATURE_FILE
@@ -120,21 +121,9 @@ class Drill:
             self._admin.promote(queue, step.region)
         how = injector(self._journal, step, self._folder / LOG_FILE)
         how.prepare()
-        self._calm()
-        before = self._observer.etcd()
-        fault = self._aim(step, queues[0])
-        fault.etcd_leader = next((member.name for member in before if member.leader), None)
-        self._facts.faults.append(fault)
-        taken = self._journal.taken = Taken(step, fault.processes)
-        self._save()
-        try:
-            self._keep_away(how, taken, fault)
-            fault.after = self._observer.roles(queues[0])
-            fault.etcd_lost = lost_members(before, self._observer.etcd())
-        except ClusterError as error:
-            self._stop(error)
-        finally:
-            self._give_back(how, taken)
+        with peak_load(self._journal, step, self._note):
+            self._calm()
+            fault = self._take_and_give_back(how, step, queues[0])
         try:
             if self._facts.stopped or self._journal.taken:
                 raise ClusterError(self._facts.stopped or "the return failed")
@@ -143,6 +132,23 @@ class Drill:
         finally:
             fault.ended_s = self._now_s()
         self._note("The cluster is whole again: all replicas are up to date, and all clients are served.")
+
+    def _take_and_give_back(self, how: Injector, step: Step, queue: str) -> Fault:
+        before = self._observer.etcd()
+        fault = self._aim(step, queue)
+        fault.etcd_leader = next((member.name for member in before if member.leader), None)
+        self._facts.faults.append(fault)
+        taken = self._journal.taken = Taken(step, fault.processes)
+        self._save()
+        try:
+            self._keep_away(how, taken, fault)
+            fault.after = self._observer.roles(queue)
+            fault.etcd_lost = lost_members(before, self._observer.etcd())
+        except ClusterError as error:
+            self._stop(error)
+        finally:
+            self._give_back(how, taken)
+        return fault
 
     def _aim(self, step: Step, queue: str) -> Fault:
         """Checks the preconditions again: queues may have been created since, also by another drill."""
@@ -282,6 +288,11 @@ class Drill:
         drained = self._load.drain(DRAIN_TIMEOUT_S + facts.load_ended_s)
         facts.comparisons += self._observer.compare([one.name for one in facts.canaries if one.kind != "backlog"])
         self._note(f"{'All' if drained else 'Not all'} canary queues were read to their ends. Replicas were compared.")
+        for peak in facts.peaks:
+            try:
+                peak.stored = Canaries(self._journal).depth(peak.queue)
+            except ClusterError as error:
+                self._note(f"The messages of {peak.queue} could not be counted: {error}.")
 
     def _history(self) -> History:
         path = self._folder / CALLS_FILE

@@ -22,6 +22,9 @@ STEPS_MAX: Final = 16
 RECOVERY_S_MAX: Final = 120
 """A call may take so long, and must end within the workload's JOIN_TIMEOUT_S."""
 PAUSE_S_MIN: Final = 0.05
+PEAK_SENDERS_MAX: Final = 50_000
+PEAK_BODY_BYTES_MAX: Final = 100_000
+"""Ten must fit into a batch."""
 
 Seconds = Annotated[float, msgspec.Meta(gt=0, le=SECONDS_MAX)]
 T = TypeVar("T")
@@ -53,6 +56,13 @@ class Load(_Table, frozen=True):
     calm_s: Seconds = 5
 
 
+class PeakLoad(_Table, frozen=True):
+    """A flood during each step (peak_load.py). ``senders``: at all endpoints together."""
+
+    senders: Annotated[int, msgspec.Meta(ge=1, le=PEAK_SENDERS_MAX)]
+    body_bytes: Annotated[int, msgspec.Meta(ge=1, le=PEAK_BODY_BYTES_MAX)] = 512
+
+
 class Step(_Table, frozen=True):
     """``region`` "": the one of ``--region``."""
 
@@ -80,12 +90,15 @@ class Scenario(_Table, frozen=True):
     limits: Limits = Limits()
     load: Load = Load()
     disaster: Destruction | None = None
+    peak: PeakLoad | None = None
 
     def __post_init__(self) -> None:
         if bool(self.steps) == bool(self.disaster):
             raise ValueError("a scenario has either [[steps]] or [disaster]")
         if self.disaster and (self.promises.failed_calls or self.limits.outage_s != Limits().outage_s):
             raise ValueError("in a disaster all calls fail for a while: omit failed_calls and outage_s")
+        if self.disaster and self.peak:
+            raise ValueError("a peak load needs [[steps]]: omit [peak]")
         if any(step.away_s <= self.promises.recovery_s for step in self.steps):
             raise ValueError("away_s must be above recovery_s, or a cluster that never fails over would pass")
         if self.load.pause_s >= min(self.promises.recovery_s, self.limits.outage_s):

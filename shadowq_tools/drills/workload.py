@@ -21,7 +21,7 @@ from botocore.config import Config  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError  # type: ignore[import-untyped]
 
 from shadowq.protocol.limits import RECEIVE_MESSAGES_MAX
-from shadowq_tools.drills.history import DRAINED, CallOutcome, ReceivedCopy, RecordedCall, Recorder
+from shadowq_tools.drills.history import DRAINED, THROTTLED, CallOutcome, ReceivedCopy, RecordedCall, Recorder
 
 BATCH_MESSAGES: Final = 5
 BATCH_SHARE: Final = 0.2
@@ -361,7 +361,7 @@ def classify(error: Exception) -> tuple[CallOutcome, str, int]:
 
 
 def _entry_outcome(entry: dict[str, Any]) -> CallOutcome:
-    return "failed" if entry.get("SenderFault") else "unknown"
+    return "failed" if entry.get("SenderFault") or entry["Code"] == THROTTLED else "unknown"
 
 
 def _retries(answer: dict[str, Any]) -> int:

@@ -186,6 +186,7 @@ def test_an_included_scenario_passes(operator: Operator, name: str) -> None:
         assert {fault.after.primary, fault.after.owner}.isdisjoint(fault.processes)
         assert fault.etcd_lost == ([fault.etcd_leader] if report.facts.delays_added else [])
     assert bool(report.kinder) == (name != "region-dark")
+    assert bool(report.facts.peaks) == (name == "region-loss-at-peak")
 
 
 @pytest.mark.long
@@ -236,6 +237,7 @@ def test_the_report_finds_a_message_planted_out_of_one_store(operator: Operator)
 @pytest.mark.parametrize("operator", ["secured"], indirect=True)
 def test_by_hand_with_https_and_an_access_key(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
     arguments = [operator.scenario("freeze"), *operator.as_deployment(), "--by-hand"]
+    Path("test.toml").write_text(Path("test.toml").read_text() + "\npeak.senders = 2")  # they sign their own calls
     main(["keys", "create", "drill", "--allow=*:shadowq-drill-*", "--json", "--data=data"])
     Path("drill.json").write_text(capsys.readouterr().out)
     Path("site.toml").write_text('endpoint_ca = "crt"')

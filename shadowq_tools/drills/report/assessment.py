@@ -64,6 +64,7 @@ def assess(facts: Facts, promises: Promises, history: History) -> Report:
         _failed_calls(facts, promises, calls),
         _return(facts, promises),
         *(_rule(name, promised, rule, judged, reconciled) for name, (promised, rule) in RULES.items()),
+        *([_peak(facts, calls)] if facts.peaks else []),
         _replicas(facts),
         _carried_out(facts),
     ]
@@ -147,7 +148,9 @@ def _verdict(checks: list[Check]) -> Verdict:
 
 def damage_found(report: Report) -> bool:
     """Whether data was wrong, and not only late."""
-    return any(check.result == "broken" and check.name in {"lost", "replicas", *RULES} for check in report.checks)
+    return any(
+        check.result == "broken" and check.name in {"lost", "peak", "replicas", *RULES} for check in report.checks
+    )
 
 
 def load_end_s(facts: Facts, calls: list[RecordedCall]) -> float:
@@ -173,6 +176,11 @@ def during(fault: Fault, begin_s: float, end_s: float) -> bool:
     return end_s > fault.ordered_s and begin_s < ((fault.complete and fault.ended_s) or inf)
 
 
+def has_failed(facts: Facts, call: RecordedCall) -> bool:
+    """Only a drill that overloads the cluster accepts throttling. It is no success either, so it ends no gap."""
+    return call.outcome != "ok" and not (facts.peaks and call.throttled)
+
+
 def _recoveries(facts: Facts, calls: list[RecordedCall]) -> Iterator[Recovery]:
     if facts.load_ended_s is None:
         return
@@ -186,7 +194,7 @@ def _recoveries(facts: Facts, calls: list[RecordedCall]) -> Iterator[Recovery]:
                 fault.takes_endpoint(region),
                 _longest_s([gap for gap in found if during(fault, *gap)]),
                 _longest_s([gap for gap in found if gap[1] <= facts.faults[0].ordered_s]),
-                sum(call.outcome != "ok" for call in met),
+                sum(has_failed(facts, call) for call in met),
                 max((round(call.end_s - call.begin_s, 3) for call in met), default=None),
             )
 
@@ -255,10 +263,15 @@ def _failed_calls(facts: Facts, promises: Promises, calls: list[RecordedCall]) -
         if call.begin_s >= (inf if facts.load_began_s is None else facts.load_began_s)
         and not any(one.takes_endpoint(call.endpoint) and during(one, call.begin_s, call.end_s) for one in facts.faults)
     ]
-    failed, allowed = list(checkers.failures(counted, ())), promises.failed_calls
+    problems = list(checkers.failures((call for call in counted if has_failed(facts, call)), ()))
+    failed, allowed = len(problems) + sum(peak.failed for peak in facts.peaks), promises.failed_calls
+    problems += [
+        f"{one.failed:,} sends to {one.queue}, the first: {one.first_error}" for one in facts.peaks if one.failed
+    ]
+    total = len(counted) + sum(peak.acknowledged + peak.refused + peak.failed for peak in facts.peaks)
     promised = f"{f'At most {allowed} calls fail' if allowed else 'No call fails'} in the remaining regions"
-    measured = f"{len(failed):,} of {len(counted):,} failed"
-    return _check("calls", promised, measured, failed if len(failed) > allowed else [], _lasted(facts, promises))
+    measured = f"{failed:,} of {total:,} failed"
+    return _check("calls", promised, measured, problems if failed > allowed else [], _lasted(facts, promises))
 
 
 def _return(facts: Facts, promises: Promises) -> Check:
@@ -278,6 +291,26 @@ def _rule(name: str, promised: str, rule: Rule, calls: list[RecordedCall], shown
     problems = [problem for queue in checkers.by_queue(calls).values() for problem in rule(queue)]
     measured = f"{len(problems):,} violation{'' if len(problems) == 1 else 's'}" if calls else NOT_MEASURED
     return _check(name, promised, measured, problems, shown)
+
+
+def _peak(facts: Facts, calls: list[RecordedCall]) -> Check:
+    """A flood is checked by its count. Sends that failed may explain a surplus, which then shows nothing.
+
+    The canaries' refused sends are checked one by one, by the rule "unexpected".
+    """
+    counted = [(peak, peak.stored) for peak in facts.peaks if peak.acknowledged and peak.stored is not None]
+    problems = [
+        f"{peak.queue} holds {depth:,} messages, but {peak.acknowledged:,} were acknowledged and {peak.failed:,} failed"
+        for peak, depth in counted
+        if not peak.acknowledged <= depth <= peak.acknowledged + peak.failed
+    ]
+    refused = sum(peak.refused for peak in facts.peaks) + sum(call.throttled for call in calls)
+    stored, acknowledged = sum(depth for _, depth in counted), sum(peak.acknowledged for peak, _ in counted)
+    measured = f"{acknowledged:,} acknowledged, {stored:,} stored, {refused:,} refused" if counted else NOT_MEASURED
+    shown = len(counted) == len(facts.peaks) and stored == acknowledged
+    return _check(
+        "peak", "At peak load, acknowledged sends are stored, and refused ones are not", measured, problems, shown
+    )
 
 
 def _replicas(facts: Facts) -> Check:

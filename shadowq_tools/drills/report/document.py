@@ -107,6 +107,7 @@ def compose(report: Report, scenario: Scenario, timeline: Picture | None) -> Doc
         "What was done, and when": _course(facts),
         "Recovery time by region": _recoveries(report),
         "Messages by region": _messages(report),
+        "Peak load": _peaks(facts),
         "Replicas compared": _replicas(facts),
         "What this drill does not show": _not_shown(facts),
         "How to verify this report": _verifying(facts),
@@ -295,7 +296,7 @@ def longest_call(recovery: Recovery) -> str:
 def _messages(report: Report) -> Iterator[Block]:
     yield (
         "Every message has a unique body, and was tracked from its send to its deletion. A failed send was not "
-        "acknowledged: its sender knows that it has to try again."
+        "acknowledged, perhaps because it was throttled: its sender knows that it has to try again."
     )
     counts = [(one.acknowledged, one.delivered, one.lost, one.unchecked, one.unacknowledged) for one in report.messages]
     names = [*(one.region for one in report.messages), "All regions"]
@@ -314,6 +315,22 @@ def _messages(report: Report) -> Iterator[Block]:
     ]
     titles = {"Acknowledged": 18, "Delivered": 15, "Lost": 11, "Not checked": 17, "Failed sends": 17}
     yield Table([Column("Sent in", 22), *(Column(title, percent, True) for title, percent in titles.items())], rows)
+
+
+def _peaks(facts: Facts) -> Iterator[Block]:
+    if not facts.peaks:
+        return
+    yield (
+        "During each fault, senders in the remaining regions flooded one more queue. Its messages were counted, not "
+        "tracked: the timeline, the history and the tables by region leave them out. A refused send was throttled: "
+        "the cluster told its sender to slow down, and must not have stored it."
+    )
+    titles = {"Senders": 14, "Bytes per message": 23, "Acknowledged": 20, "Refused": 17, "Failed": 16}
+    rows = [
+        [f"{count:,}" for count in (number, one.senders, one.body_bytes, one.acknowledged, one.refused, one.failed)]
+        for number, one in enumerate(facts.peaks, 1)
+    ]
+    yield Table([Column("Fault", 10), *(Column(title, percent, True) for title, percent in titles.items())], rows)
 
 
 def _replicas(facts: Facts) -> Iterator[Block]:
@@ -343,7 +360,10 @@ def _not_shown(facts: Facts) -> Iterator[Block]:
             "All clients ran on one machine, and each kept to one region's endpoint. "
             "Whether applications switch to another endpoint was not tested.",
         ),
-        ("Other queues", "Only the canary queues were measured, under light load."),
+        (
+            "Other queues",
+            f"Only the canary queues were measured, {'beside a flood' if facts.peaks else 'under light load'}.",
+        ),
     ]
     if facts.disaster:
         rows.append(("Other disasters", "A region that returns with its old data, and backups, were not tested."))

@@ -17,7 +17,7 @@ DISTANT_MS_MIN: Final = 5.0
 def kinder(facts: Facts) -> list[str]:
     """A sentence for each way in which the outage was, or may have been, kinder than a real one."""
     at_once = ["No time passed for people to notice the loss, and to decide."] if facts.disaster else []
-    return list(dict.fromkeys([*_distance(facts), *_etcd(facts), *_silence(facts), *at_once]))
+    return list(dict.fromkeys([*_distance(facts), *_etcd(facts), *_silence(facts), *_load(facts), *at_once]))
 
 
 def surroundings(facts: Facts) -> list[tuple[str, str]]:
@@ -70,3 +70,8 @@ def _etcd(facts: Facts) -> Iterator[str]:
 def _silence(facts: Facts) -> Iterator[str]:
     if any(fault.kind == "kill" for fault in facts.faults):
         yield "Killed processes close their connections, which tells the others at once."
+
+
+def _load(facts: Facts) -> Iterator[str]:
+    if any(peak.acknowledged and not peak.refused for peak in facts.peaks):
+        yield "The peak load was not throttled, so the cluster may have had capacity to spare."

@@ -16,9 +16,9 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Patch
 from matplotlib.ticker import MaxNLocator
 
-from shadowq.drill_report import Disaster, Report
+from shadowq.drill_report import Disaster, Facts, Report
 from shadowq_tools.drills.history import RecordedCall
-from shadowq_tools.drills.report.assessment import during, gaps, load_end_s
+from shadowq_tools.drills.report.assessment import during, gaps, has_failed, load_end_s
 from shadowq_tools.drills.report.document import BAD, INK, MUTED, RULE, Picture
 
 SERVED, AWAY, RETURNING = "#5b8dc0", "#fbe3c4", "#e8ebf0"
@@ -43,7 +43,7 @@ def draw_timeline(report: Report, calls: list[RecordedCall]) -> Picture | None:
         figure = Figure(figsize=(WIDTH_INCHES, height), layout="constrained")
         lanes = figure.subplots(len(facts.endpoints), sharex=True, sharey=True, squeeze=False)[:, 0]
         for lane, region in zip(lanes, facts.endpoints, strict=True):
-            _draw_calls(lane, region, calls, load_end_s(facts, calls))
+            _draw_calls(lane, region, calls, facts)
             _draw_faults(lane, region, calls, report)
             if facts.disaster is not None:
                 _draw_disaster(lane, region, facts.disaster, load_end_s(facts, calls))
@@ -63,11 +63,12 @@ def draw_timeline(report: Report, calls: list[RecordedCall]) -> Picture | None:
     return Picture(svg.getvalue(), png.getvalue(), height / WIDTH_INCHES, description)
 
 
-def _draw_calls(lane: Axes, region: str, calls: list[RecordedCall], end_s: float) -> None:
+def _draw_calls(lane: Axes, region: str, calls: list[RecordedCall], facts: Facts) -> None:
+    end_s, own = load_end_s(facts, calls), [call for call in calls if call.endpoint == region]
     bar_s = ceil(end_s / BARS_MAX)
     ends = [
-        [call.end_s for call in calls if call.endpoint == region and (call.outcome == "ok") == ok]
-        for ok in (True, False)
+        [call.end_s for call in own if call.outcome == "ok"],
+        [call.end_s for call in own if has_failed(facts, call)],
     ]
     weights = [[1 / bar_s] * len(moments) for moments in ends]
     edges = range(0, max(int(end_s), bar_s) + 1, bar_s)
