@@ -69,6 +69,16 @@ def test_consumers_keep_up_with_a_flood_of_sends(region):
     assert percentile(deletes, 0.9) < 1 < percentile([call for call in sends if call.status == "ok"], 0.5)
 
 
+def test_waiting_long_polls_do_not_flood_a_link_that_replication_fills():
+    world = LoadedWorld(LINK)
+    receives, _ = world.consume("b", 1, 100, 6)
+    world.run_until(1)
+    sends, quiet = world.produce("a", [1], SIZE, 2 * PER_S, 6), world.produce("b", [0], 100, 10, 6)
+    world.run_until(16)
+    assert "failed" not in statuses(sends, receives)
+    assert percentile(quiet, 0.99) < 1.5
+
+
 def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue():
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)

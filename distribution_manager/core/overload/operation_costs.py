@@ -71,12 +71,14 @@ def held_bytes(command: Command | None) -> int:
 class ReceiveSizes(dict[ShardKey, float]):
     """For the shards whose receives are metered: the bytes to expect for each message that is asked for."""
 
+    def cost_of(self, shard: ShardKey, command: Receive) -> int:
+        return OPERATION_BYTES + int(command.max_messages * self[shard])
+
     def hear_backlog(self, shard: ShardKey, summary: Summary) -> None:
-        self.setdefault(shard, summary.held_bytes / summary.held)
+        if summary.held:
+            self.setdefault(shard, summary.held_bytes / summary.held)
 
     def hear_result(self, shard: ShardKey, size_bytes: float) -> None:
         if size_bytes:
             before = self.get(shard, size_bytes)
             self[shard] = before + SIZE_SMOOTHING * (size_bytes - before)
-        else:
-            self.pop(shard, None)

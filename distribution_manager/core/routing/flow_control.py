@@ -96,7 +96,7 @@ class FlowControl:
         """Dispatches the request, now or later, or refuses it."""
         shard, command = request.shard, request.command
         if type(command) is Receive and shard in self.receive_sizes:
-            cost = OPERATION_BYTES + int(command.max_messages * self.receive_sizes[shard])
+            cost = self.receive_sizes.cost_of(shard, command)
             request.unmetered, request.wait_until_ms = False, request.arrived_ms
         elif request.size_bytes:
             cost = OPERATION_BYTES * (1 + len(request.origin.bundled)) + request.size_bytes
@@ -179,9 +179,14 @@ class FlowControl:
     def received(self, request: PacedRequest, asked: int, size_bytes: int) -> None:
         """Before ``leave``."""
         request.cost = OPERATION_BYTES + size_bytes
-        link = self._env.links.managers.get(request.forwarded_to) if size_bytes >= LARGE_RESULT_BYTES else None
-        if asked and (request.shard in self.receive_sizes or (link and link.round_trip.queued_ms >= CONGESTED_MS)):
-            self.receive_sizes.hear_result(request.shard, size_bytes / asked)
+        is_metered = request.shard in self.receive_sizes
+        if asked and (is_metered or size_bytes >= LARGE_RESULT_BYTES):
+            link = self._env.links.managers.get(request.forwarded_to)
+            is_congested = link is not None and link.round_trip.last_queued_ms >= CONGESTED_MS
+            if is_congested or (is_metered and size_bytes):
+                self.receive_sizes.hear_result(request.shard, size_bytes / asked)
+            else:
+                self.receive_sizes.pop(request.shard, None)
 
     def leave(self, path: Path, request: PacedRequest, acknowledged: bool) -> None:
         """The request has ended, or has to find another way."""
@@ -233,6 +238,8 @@ class FlowControl:
                     request.path = None
                     self.offer(request)
                 else:
+                    if type(request.command) is Receive:
+                        request.cost = self.receive_sizes.cost_of(shard, request.command)
                     path.window.flight += request.cost
                     path.window.pace(request.cost, now_ms)
                     request.of_window, request.sent_ms = request.cost, now_ms

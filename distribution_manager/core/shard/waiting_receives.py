@@ -26,6 +26,8 @@ class WaitingReceives:
         self.parked: OrderedDict[int, tuple[Request, int]] = OrderedDict()
         """(request, the newest log entry when it came), by a number that rises."""
         self._number = 0
+        self._metering: set[int] = set()
+        """The managers, by session, whose latest receive was metered. They get their earlier ones back."""
         self._under_way: deque[tuple[int, int]] = deque()
         """(entry, by how much it changes the number of ready messages)."""
         self._ends: list[tuple[int, int]] = []
@@ -35,6 +37,10 @@ class WaitingReceives:
 
     def park(self, request: Request, last_seq: int) -> None:
         self._number += 1
+        if request.unmetered or not self.parked:
+            self._metering.discard(request.session)
+        else:
+            self._metering.add(request.session)
         self.parked[self._number] = request, last_seq
         heappush(self._ends, (request.wait_until_ms, self._number))
 
@@ -81,7 +87,8 @@ class WaitingReceives:
                 continue
             assert isinstance(request.command, Receive)
             beyond = min(summary.ready, self.estimate) - request.command.max_messages
-            if request.unmetered and beyond * summary.held_bytes > METERED_BACKLOG_BYTES * summary.held:
+            has_backlog = beyond * summary.held_bytes > METERED_BACKLOG_BYTES * summary.held
+            if request.unmetered and (has_backlog or request.session in self._metering):
                 request.finish(Verdict.BACKLOG, summary=summary)
                 continue
             expected -= request.command.max_messages
@@ -93,6 +100,7 @@ class WaitingReceives:
         summary = self.summary
         if not self.parked:
             self._ends.clear()
+            self._metering.clear()
         while self._ends and (self._ends[0][0] <= monotonic_ms or self._ends[0][1] not in self.parked):
             self._overdue.append(heappop(self._ends)[1])
         self._overdue = [number for number in self._overdue if number in self.parked]
