@@ -139,11 +139,11 @@ def test_results_that_are_slow_to_arrive_are_sent_once_by_each_replica_at_most()
     world = NarrowWorld("m1")
     world.flood(1, 200)
     world.run(1_000)
-    world.done = 0
+    world.done, manager = 0, world.managers["m1"]
     world.call(world.loud, Receive(10))
     for _ in range(40):
-        world.call(world.loud, None)
-        world.run(2)
+        manager.input_now(manager.leader(world.loud).renew_summary)
+        world.run(5)
     world.run(5_000)
-    assert world.done == 41
+    assert world.done == 1
     assert sum(isinstance(one, Answered) and bool(one.answers) for *_, one in world.sent) <= 3
