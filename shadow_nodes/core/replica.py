@@ -291,6 +291,7 @@ class Replica:
             shard_ms,
             self.unix_offset_ms,
             self.machine.queue.version,
+            self._clock.leeway_ms(self.time_ms),
         )
 
     def retire(self) -> None:

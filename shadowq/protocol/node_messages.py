@@ -385,6 +385,9 @@ class Fenced(Value, frozen=True, tag=42):
     shard_ms: int = 0
     unix_offset_ms: int = 0
     queue_version: int = 0
+    leeway_ms: int | None = None
+    """How far Appends have set ``shard_ms`` back. The node accepts a first time that makes up for it. None: it has not
+    been told the time since its newest entry or its start, or its release is older than 0.4."""
 
 
 class Stale(Value, frozen=True, tag=43):

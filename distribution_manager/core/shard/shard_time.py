@@ -78,10 +78,23 @@ class ShardTime:
 
     def _acceptable(self, offset_ms: int) -> int:
         """Replicas refuse a time far ahead of theirs. If that would leave no quorum, theirs counts, right or not."""
-        views = (self._views[node] for node, answer in self._answers.items() if answer.time_ms)
+        views = (self._corrected(node) for node, answer in self._answers.items() if answer.time_ms)
         behind = sorted(least for least, greatest in views if greatest + CLOCK_SKEW_MAX_MS < offset_ms)
         spare = len(self._answers) - self.quorum
         return behind[spare] if 0 <= spare < len(behind) else offset_ms
+
+    def _corrected(self, node: str) -> OffsetRange:
+        """The replica's time, without what it has provably lost by reading an Append late.
+
+        The proof is a replica that was told the time after the newest entry. What it has counted since has passed for
+        every timeout in the log. Any other replica may just have missed that the owner's clock stood still.
+        """
+        least, greatest = self._views[node]
+        last = max(answer.last for answer in self._answers.values())
+        told = (name for name, answer in self._answers.items() if answer.last == last and answer.leeway_ms is not None)
+        proven_ms = max((self._views[name][0] for name in told), default=least)
+        lost_ms = min(max(proven_ms - least, 0), self._answers[node].leeway_ms or 0)
+        return least + lost_ms, greatest + lost_ms
 
     def _own_offset_ms(self) -> int:
         """By this machine's Unix clock, the shard's time is the monotonic clock plus this."""

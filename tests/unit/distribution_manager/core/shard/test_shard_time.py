@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from shadow_nodes.core.shard_clock import UNCONFIRMED_MS_MAX
+from shadow_nodes.core.shard_clock import UNCONFIRMED_MS_MAX, ShardClock
+from shadowq.now import Now
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.node_messages import Fence
 from shadowq.protocol.versions import OLDEST
@@ -64,6 +65,57 @@ def test_time_that_the_owner_s_clock_has_lost_is_not_made_up_at_the_next_takeove
     assert receive(world, "m2") == []
     world.run(HIDDEN_MS)
     assert len(receive(world, "m2")) == 1
+
+
+def test_a_paused_replica_that_reads_an_old_append_does_not_set_the_next_owner_back() -> None:
+    world = World(managers=2)
+    world.ask(SEND)
+    world.run(1_000)
+    world.nodes["b"].pause()
+    assert len(receive(world)) == 1
+    received_ms = world.ms
+    world.run(100)
+    world.crash("a")
+    world.crash("m1")
+    world.run(15_000)
+    world.nodes["b"].resume()
+    assert_hidden_for_its_time(world, received_ms)
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_a_replica_that_was_not_told_of_lost_time_does_not_make_it_up(restarted: bool) -> None:
+    """P2: b was rightly set back, though c and all Unix clocks say otherwise."""
+    world = World(managers=2)
+    world.ask(SEND)
+    world.run(1_000)
+    if not restarted:
+        world.unlink("m1", "c")
+    world.crash("m2")
+    stop_clock(world, "m1", 15)
+    world.run(2_000)
+    assert len(receive(world)) == 1
+    received_ms = world.ms
+    world.run(100)
+    world.crash("a")
+    world.crash("m1")
+    set_clocks(world, 15_000)
+    if restarted:
+        world.crash("c")
+        world.start("c")
+    world.start("m2")
+    assert_hidden_for_its_time(world, received_ms)
+
+
+@pytest.mark.parametrize("first_ms", [0, MINUTE_MS])
+def test_only_an_owner_s_first_time_may_make_up_for_a_late_append(first_ms: int) -> None:
+    clock, now = ShardClock(), Now(MINUTE_MS, MINUTE_MS)
+    clock.hear(0, Now(0, 0))
+    clock.hear(0, now)
+    clock.promise(0, now)
+    assert not clock.too_late(MINUTE_MS, 0, 0, now)
+    clock.hear(first_ms, now)
+    assert not clock.too_late(first_ms, 0, 0, now)
+    assert clock.too_late(first_ms + HIDDEN_MS, 0, 0, now)
 
 
 def test_a_message_whose_timeout_ran_out_while_a_manager_s_clock_stood_still_is_not_given_out() -> None:
