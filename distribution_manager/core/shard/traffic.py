@@ -2,12 +2,12 @@
 
 Model: a shard's owner counts every operation that it is given, in slots of SLOT_MS. A slot that has ended moves into a
 sliding window, for the rates, and into the regions' weights, which halve every WEIGHT_HALF_LIFE_MS.
-Invariant: counting costs a comparison and two additions; memory is RATE_SLOTS_MAX pairs and a weight per region.
+Invariant: counting costs a comparison and three additions; memory is RATE_SLOTS_MAX pairs and a few sums per region.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
@@ -58,11 +58,14 @@ class Traffic:
         "_weights",
         "tasks",
         "used_ms",
+        "work",
     )
 
     def __init__(self, now_ms: int) -> None:
         self.used_ms = 0
         """When the last operation came; 0: none has."""
+        self.work: dict[str, int] = {}
+        """Operations plus sent messages since ``take_work``, by region."""
         self.tasks = NO_TASKS
         self._operations_before = 0
         self._messages_before = 0
@@ -81,7 +84,12 @@ class Traffic:
             self._roll(now_ms)
         self._counts[region] = self._counts.get(region, 0) + operations
         self._messages += messages
+        self.work[region] = self.work.get(region, 0) + operations + messages
         self.used_ms = now_ms
+
+    def take_work(self) -> Counter[str]:
+        work, self.work = self.work, {}
+        return Counter(work)
 
     def count_tasks(self, messages: Iterable[Content]) -> None:
         priority, estimates, estimate_ms = self.tasks
