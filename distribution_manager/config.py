@@ -262,7 +262,11 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
     )
     promotion_cpu_percent: int = field(
         default=85,
-        metadata=about("promote a shadow if the primary's node uses this percentage of a CPU core; 0: never", int),
+        metadata=about(
+            "promote a shadow if the primary's node or the owner uses this percentage of a CPU core; "
+            "0: never, nor for a saturated link",
+            int,
+        ),
     )
     promotion_disk_free_percent: int = field(
         default=10,

@@ -8,11 +8,12 @@ from collections.abc import Callable
 import msgspec
 
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.records import encode_record, meta_key
+from distribution_manager.core.cluster.records import ShardRecord, encode_record, meta_key, queue_key, shard_record_key
 from distribution_manager.core.events import PrimaryMove
 from distribution_manager.core.placement.automatic_promotion import PromotionConfig
 from distribution_manager.core.placement.load_signals import SignalTiming, Thresholds
-from shadowq.protocol.commands import Content, Send
+from shadowq.protocol.commands import Content, Send, ShardKey, shard_key
+from shadowq.protocol.saturation import Bottleneck, Saturation
 from shadowq.protocol.versions import OLDEST
 from tests.cluster.virtual_cluster import Answer, World
 
@@ -78,6 +79,27 @@ class PromotionWorld(World):
     def load_node(self, node: str, cpu: float = 0.0, disk_free: float = 0.9) -> None:
         self.nodes[node].cpu, self.nodes[node].disk_free = cpu, disk_free
         self.nodes[node].measure()
+
+    def load_manager(self, manager: str, cpu: float, *waits_for: Bottleneck) -> None:
+        env = self.managers[manager].core.env
+        env.cpu, env.saturations = cpu, tuple(Saturation(one, 1_000, 1_000, 0, ()) for one in waits_for)
+
+    def add_queue(self) -> ShardKey:
+        """Like the first queue, with its primary at a. m1 owns it."""
+        number = 100 + self.number()
+        queue = msgspec.structs.replace(self.queue, queue_id=f"{number:016x}", name=f"q{number}")
+        shard = shard_key(number, 0)
+        self.write_key(queue_key(queue.name), queue.queue_id.encode())
+        self.write_key(meta_key(queue.queue_id), encode_record(queue))
+        self.put(shard_record_key(shard), encode_record(ShardRecord(primary="a", replicas=self.record.replicas)))
+        self.send_to(shard, "a", 1)
+        return shard
+
+    def send_to(self, shard: ShardKey, region: str, messages: int) -> None:
+        answers: list[Answer] = []
+        one = self.managers[MANAGERS[region]]
+        one.input_now(one.submit, shard, Send([Content("x")] * messages), 0, lambda _, *answer: answers.append(answer))
+        self.answers.append(answers)
 
     def drive(self, region: str, duration_ms: int, rate: Callable[[int], float]) -> None:
         """Clients of a region send ``rate(milliseconds since now)`` messages a second."""

@@ -9,6 +9,7 @@ Model: the owner's manager checks its shards, a few per tick. The first of these
 4. load: a signal is pressing (load_signals.py), and another replica would be better by a margin;
 5. clients: another replica has been nearer to the queue's clients for a long time.
 
+A saturated owner also gives shards away for load. It chooses them together, in owner_relief.py.
 Only the first two move a shard again within the cool-down. A failed primary is replaced at once (``replace_primary``).
 Invariants: a replica that lags, whose node is unfit, or whose region has no manager that is well does not become
 primary. Every move for load or clients improves something by a margin, so a load that swings around its threshold
@@ -17,11 +18,14 @@ moves a shard only once.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import PrimaryMove
+from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.learned_forecast import Network
@@ -33,8 +37,10 @@ from distribution_manager.core.placement.load_signals import (
     SignalTiming,
     Thresholds,
 )
+from distribution_manager.core.placement.manager_load import ManagerLoads
 from distribution_manager.core.placement.node_load import NodeLoads
-from distribution_manager.core.placement.placement import Placement, rank_primaries
+from distribution_manager.core.placement.owner_relief import OwnerRelief
+from distribution_manager.core.placement.placement import Placement, Site, rank_primaries
 from distribution_manager.core.placement.primary_moves import ShardMoves
 from distribution_manager.core.placement.queue_forecasts import QueueForecasts, message_rate
 from distribution_manager.core.placement.queue_preferences import (
@@ -113,6 +119,8 @@ class Promoter:
         ownership: Ownership,
         handoffs: Handoffs,
         topology: Topology,
+        views: HealthReports,
+        *,
         config: PromotionConfig,
     ) -> None:
         self.config = config
@@ -122,6 +130,10 @@ class Promoter:
         self._handoffs = handoffs
         self._topology = topology
         self._node_loads = NodeLoads(topology, config.timing, config.network)
+        self._manager_loads = loads = ManagerLoads(env, views, config.timing.owner_after_ms)
+        self._relief = OwnerRelief(
+            env, ownership, handoffs, loads, defaults=config.defaults, must_stay=self._must_stay, targets=self._targets
+        )
         self.forecasts = QueueForecasts(ownership, config.timing, config.network)
         self._watched: dict[ShardKey, _WatchedShard] = {}
         self._unreachable = UnreachableRegions(env)
@@ -133,6 +145,8 @@ class Promoter:
         self._unreachable.tick()
         self._node_loads.measure(self._env.now.monotonic_ms)
         self.forecasts.tick(self._env.now.monotonic_ms)
+        self._manager_loads.measure()
+        self._relieve_owner()
         owners = self._ownership.owners
         if self._scan.at_start:
             self._watched = {shard: watched for shard, watched in self._watched.items() if shard in owners}
@@ -285,7 +299,7 @@ class Promoter:
         It is the primary itself if only the owner is elsewhere, as after a manager's restart.
         """
         region, primary = preferences_of(metadata).primary_region, leader.record.primary
-        if not wants_failback(metadata):
+        if not wants_failback(metadata) or self._is_saturated(region, metadata):
             return None
         if self._env.directory.region_of(primary) == region:
             may_follow = region != self._env.region and self._handoffs.well_managers_in(region)
@@ -344,12 +358,43 @@ class Promoter:
             return False
         if signal is Signal.DISK:
             return then.disk_free >= now.disk_free + DISK_MARGIN
-        slower = option.acknowledged_ms > here.acknowledged_ms * (1 + SLOWER_SHARE) + SLOWER_MS
-        less_busy = self._node_loads.cpu(then) <= self._node_loads.cpu(now) - CPU_MARGIN and not slower
+        if self._is_saturated(then.region, metadata):
+            return False
+        less_busy = self._node_loads.cpu(then) <= self._node_loads.cpu(now) - CPU_MARGIN and not _slower(here, option)
         if signal is Signal.CPU:
             return less_busy
         in_preferred_region = bool(preferences_of(metadata).primary_region) and here.preferred
         return less_busy or (nearer(here, option) and not in_preferred_region)
+
+    # --- saturated managers ----------------------------------------------------------------------------------------
+
+    def _relieve_owner(self) -> None:
+        self._relief.tick()
+        for move in list(self._relief.planned):
+            leader = self._ownership.leader(move.shard)
+            if leader and not self._must_stay(leader.record) and self.moves.may_begin(move.shard, move.cause):
+                self._relief.planned.remove(move)
+                self.moves.begin(move, shares_slot=True)
+
+    def _must_stay(self, record: ShardRecord) -> bool:
+        """Nobody has chosen where a failover put the shard, and that is when owners saturate."""
+        is_forced = record.promoted_for in {change_reasons.FAILURE, change_reasons.DISTANCE}
+        return not is_forced and self._is_cooling_down(record)
+
+    def _targets(self, leader: Leader, metadata: QueueMetadata, clients: Mapping[str, float]) -> list[Site]:
+        """See owner_relief.Targets. The primary itself is one if it is in another region than its owner."""
+        record, thresholds = leader.record, thresholds_of(metadata, self.config.defaults)
+        ranked = rank_primaries(self._topology.sites(), record.nodes, self._topology, clients, preferences_of(metadata))
+        here = next((placement for placement in ranked if placement.sites[0].node == record.primary), None)
+        fit = (one.sites[0] for one in ranked if here and not _slower(here, one) and self._may_be_primary(leader, one))
+        elsewhere = (site for site in fit if site.region != self._env.region)
+        return [site for site in elsewhere if not self._node_loads.exceeds(site.node, thresholds)]
+
+    def _is_saturated(self, region: str, metadata: QueueMetadata) -> bool:
+        """Whether a move to the region could give the shard to a saturated manager."""
+        threshold = thresholds_of(metadata, self.config.defaults).cpu
+        managers = self._handoffs.managers_in(region) if region != self._env.region else []
+        return any(self._manager_loads.is_saturated(one.manager, threshold) for one in managers)
 
     # --- clients ---------------------------------------------------------------------------------------------------
 
@@ -362,6 +407,7 @@ class Promoter:
         here, options = None, list[Placement]()
         if not preferences_of(metadata).primary_region and self._has_clients(leader):
             here, options = self._compare(leader, metadata)
+            options = [option for option in options if not self._is_saturated(option.regions[0], metadata)]
         if here is None or not options or not nearer(here, options[0]):
             watched.nearer = None
             return None
@@ -376,6 +422,10 @@ class Promoter:
 def nearer(here: Placement, option: Placement) -> bool:
     """Whether the score with the other primary is better by the margin."""
     return option.score_ms <= here.score_ms - max(SCORE_MARGIN_MS, SCORE_MARGIN_SHARE * here.score_ms)
+
+
+def _slower(here: Placement, option: Placement) -> bool:
+    return option.acknowledged_ms > here.acknowledged_ms * (1 + SLOWER_SHARE) + SLOWER_MS
 
 
 def _comparison(here: Placement, option: Placement) -> str:

@@ -22,6 +22,9 @@ RELEASE_SHARE = 0.8
 """The release value of a signal, as a share of its threshold."""
 DISK_RELEASE = 0.02
 """The release value of the disk's use is lower than its threshold by only this much, because it changes slowly."""
+OWNER_AFTER_SHARE = 0.2
+OWNER_AFTER_MS_MIN = 10_000
+"""Clients wait for a saturated owner, so it is pressing after this share of the usual time, but not for a burst."""
 
 
 class Signal(enum.StrEnum):
@@ -66,6 +69,11 @@ class SignalTiming(msgspec.Struct, frozen=True):
     window_ms: int = 60_000
     after_ms: int = 120_000
     horizon_ms: int = 600_000
+
+    @property
+    def owner_after_ms(self) -> int:
+        """An owner that has been saturated for this long gives shards away."""
+        return max(OWNER_AFTER_MS_MIN, int(OWNER_AFTER_SHARE * self.after_ms))
 
     @property
     def steps(self) -> int:

@@ -34,8 +34,11 @@ WITHOUT_SLOT = frozenset({change_reasons.DRAIN, change_reasons.FAILURE})
 
 
 class _BegunMove:
-    def __init__(self, move: PrimaryMove, now_ms: int) -> None:
+    def __init__(self, move: PrimaryMove, now_ms: int, group: ShardKey | None) -> None:
         self.move = move
+        self.group = group
+        """If it shares a slot with other moves: the shard of the first of them."""
+        self.slot = group or move.shard
         self.moving = False
         """False while it waits for a slot."""
         self.began_ms = now_ms
@@ -66,9 +69,10 @@ class ShardMoves:
         alike = sum((item.move.cause in WITHOUT_SLOT) == (cause in WITHOUT_SLOT) for item in self._moves.values())
         return alike < MOVES_AT_ONCE_MAX and self._env.now.monotonic_ms >= self._resting.get(shard, 0)
 
-    def begin(self, move: PrimaryMove) -> None:
-        """To be called only if ``may_begin`` is true."""
-        self._moves[move.shard] = _BegunMove(move, self._env.now.monotonic_ms)
+    def begin(self, move: PrimaryMove, *, shares_slot: bool = False) -> None:
+        """To be called only if ``may_begin`` is true. All moves with ``shares_slot`` need one slot together."""
+        group = next((item.group for item in self._moves.values() if item.group), move.shard) if shares_slot else None
+        self._moves[move.shard] = _BegunMove(move, self._env.now.monotonic_ms, group)
         self._resting.pop(move.shard, None)
         self._go_on(self._moves[move.shard])
 
@@ -85,20 +89,20 @@ class ShardMoves:
         """To be called about every HEARTBEAT_INTERVAL_MS."""
         for item in list(self._moves.values()):
             self._go_on(item)
-        self._slots.sweep(self._moves)
+        self._slots.sweep({item.slot for item in self._moves.values()})
 
     def _go_on(self, item: _BegunMove) -> None:
         move, now_ms = item.move, self._env.now.monotonic_ms
         if item.moving:
             self._pursue(item)
-        elif move.cause in WITHOUT_SLOT or self._slots.holds(move.shard):
+        elif move.cause in WITHOUT_SLOT or self._slots.holds(item.slot):
             item.moving, item.began_ms, item.offered_ms = True, now_ms, now_ms
             self._env.log(move)
             self._promote(item)
         elif now_ms - item.began_ms >= SLOT_WAIT_MS or self._ownership.leader(move.shard) is None:
             self._end(item, arrived=False)
         else:
-            self._slots.ask(move.shard)
+            self._slots.ask(item.slot)
 
     def _pursue(self, item: _BegunMove) -> None:
         """Ends the move if it has arrived or takes too long. Asks the new owner again if it has not taken the shard."""

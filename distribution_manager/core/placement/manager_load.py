@@ -1,0 +1,105 @@
+"""How busy the managers and their links have been lately.
+
+Model: once a second, each manager that is heard gives one sample: its own CPU use, and the saturations that name it,
+whoever reports them. A saturated CPU counts as fully used.
+Invariant: a manager that reports no CPU use, as before release 0.4, is neither saturated nor has headroom.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from statistics import fmean
+from typing import NamedTuple
+
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.health.health_reports import HealthReports
+from distribution_manager.core.placement.load_signals import RELEASE_SHARE
+from shadowq.protocol.saturation import LINK, MANAGER_CPU, Bottleneck
+
+SAMPLE_MS = 1_000
+RECENT_SAMPLES = 3
+"""So many samples describe the present."""
+LULL_SHARE = 0.1
+"""A load is sustained although this share of the window's samples miss it."""
+
+
+class _Sample(NamedTuple):
+    cpu: float
+    cpu_saturated: bool
+    replication_saturated: bool
+    """A link from the manager to a node."""
+    regions_behind_links: frozenset[str]
+    """Those at the far end of the manager's saturated links, or whose clients wait for one."""
+
+
+class Pressure(NamedTuple):
+    """What has burdened this manager for a whole window. ``cpu``: the mean. ``cpu_low``: the least, but for lulls."""
+
+    cpu: float = 0.0
+    cpu_low: float = 0.0
+    cpu_saturated: bool = False
+    regions_behind_links: frozenset[str] = frozenset()
+
+    def is_over(self, threshold: float) -> bool:
+        return self.cpu >= threshold and self.cpu_low >= RELEASE_SHARE * threshold
+
+
+class ManagerLoads:
+    def __init__(self, env: Environment, views: HealthReports, window_ms: int) -> None:
+        self._env = env
+        self._views = views
+        self._window = window_ms // SAMPLE_MS
+        self._samples: dict[str, deque[_Sample]] = {}
+        self._step = -1
+
+    def measure(self) -> None:
+        """To be called at every tick."""
+        env, step = self._env, self._env.now.monotonic_ms // SAMPLE_MS
+        if step == self._step:
+            return
+        self._step = step
+        heard = {env.me: self._views.own()} | self._views.of_others()
+        views = {process.manager: view for process, view in heard.items() if view is not None}
+        reports = [(name, one.bottleneck) for name, view in views.items() for one in view.saturations]
+        before, self._samples = self._samples, {}
+        for name, view in views.items():
+            if view.cpu is not None:
+                self._samples[name] = before.get(name) or deque(maxlen=self._window)
+                self._samples[name].append(self._sample(name, view.cpu, reports))
+
+    def pressure(self) -> Pressure:
+        samples, lulls = self._samples.get(self._env.me.manager, ()), int(LULL_SHARE * self._window)
+        if len(samples) < self._window:
+            return Pressure()
+        cpu = sorted(sample.cpu for sample in samples)
+        regions = Counter(region for sample in samples for region in sample.regions_behind_links)
+        return Pressure(
+            fmean(cpu),
+            cpu[lulls],
+            any(sample.cpu_saturated for sample in samples),
+            frozenset(region for region, count in regions.items() if count >= self._window - lulls),
+        )
+
+    def load(self, manager: str) -> float:
+        """The highest recent CPU use; 1 if it is unknown, or the manager could not replicate more."""
+        return max(self._recent(manager), default=1.0)
+
+    def is_saturated(self, manager: str, threshold: float) -> bool:
+        """Whether all recent samples have reached the threshold. 0 is none."""
+        return 0 < threshold <= min(self._recent(manager), default=0.0)
+
+    def _recent(self, manager: str) -> list[float]:
+        samples = list(self._samples.get(manager, ()))[-RECENT_SAMPLES:]
+        return [1.0 if sample.replication_saturated else sample.cpu for sample in samples]
+
+    def _sample(self, manager: str, cpu: float, reports: list[tuple[str, Bottleneck]]) -> _Sample:
+        directory, replication, peers = self._env.directory, False, set[str]()
+        for reporter, bottleneck in reports:
+            source, _, target = bottleneck.where.partition(" to ")
+            if bottleneck.resource == LINK and manager in {source, target}:
+                replication |= source == manager and target not in directory.managers
+                peers |= {reporter, source, target} - {manager}
+        records = (directory.managers.get(peer) or directory.nodes.get(peer) for peer in peers)
+        regions = frozenset(record.region for record in records if record is not None)
+        saturated = any(bottleneck == Bottleneck(MANAGER_CPU, manager) for _, bottleneck in reports)
+        return _Sample(1.0 if saturated else cpu, saturated, replication, regions)
