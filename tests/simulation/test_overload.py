@@ -127,4 +127,4 @@ def test_a_stuck_shard_does_not_hold_up_the_others_of_its_path():
 def test_a_run_without_flow_control_fails(monkeypatch):
     for bound in ("MIN", "INITIAL", "MAX"):
         monkeypatch.setattr(congestion_window, f"SIZE_BYTES_{bound}", 1 << 40)
-    assert {"quiet p99", "failed"} <= {check for check, _ in PeakWorld(22).run().violations}
+    assert {"refused but stored", "failed"} <= {check for check, _ in PeakWorld(22).run().violations}

@@ -31,7 +31,7 @@ BUSY_CPU = 0.8
 OWN_DELAY_MS = 150
 """A manager that is so busy reads answers late. This much of their delay is not blamed on the link."""
 BASE_KEPT_MS = 5_000
-"""A full link is drained this often to measure its base round trip. A longer route would look like a queue for ever."""
+"""With the least window, a full link is drained this often: a longer route would look like a queue for ever."""
 CONGESTION_KEPT_MS = 2 * HEARTBEAT_INTERVAL_MS
 
 assert 2 * PIECE_BYTES < CREDIT_BYTES_MIN < CREDIT_BYTES_FIRST < CREDIT_BYTES_MAX
@@ -123,7 +123,8 @@ class LinkCredit:
         if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
             self._window_bytes -= (self._window_bytes - fitting_bytes) * new_bytes // (2 * ping.in_flight_bytes)
             self.congested_until_ms = now_ms + CONGESTION_KEPT_MS
-            if self.waiting and self._drain_to_bytes is None and now_ms - self._drained_ms >= BASE_KEPT_MS:
+            is_starved = self.waiting and self._window_bytes < CREDIT_BYTES_MIN + PIECE_BYTES
+            if is_starved and self._drain_to_bytes is None and now_ms - self._drained_ms >= BASE_KEPT_MS:
                 self._drain_to_bytes = self._pinged_bytes
 
     def _limit_to(self, limit_bytes: int) -> None:

@@ -55,7 +55,7 @@ class CongestionWindow:
         """Until then, the base is the least latency."""
         self._ramps_up = True
         self._latency_ms = self._next_probe_ms = 0
-        self._probe_ms = self._probe_end_ms = self._refilled_ms = -inf
+        self._probe_ms = self._probe_end_ms = self._refilled_ms = self._cut_ms = -inf
         self._probe_limit = 0.0
         self._late_since: tuple[int, float] | None = None
         """Since when it is far too large, and its size then."""
@@ -78,7 +78,7 @@ class CongestionWindow:
                 self._probe_byte_ms += cost * latency_ms
         elif self._probe_bytes:
             self._learn_base()
-        if is_limiting or latency_ms > self.base_ms + DELAY_MS or self._late_since is not None:
+        if (is_limiting or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
             self._resize(cost, latency_ms, now_ms, is_limiting)
         if now_ms >= self._next_probe_ms:
             self._probe_if_queued(now_ms)
@@ -95,7 +95,9 @@ class CongestionWindow:
         elif self._late_since is None:
             self._late_since = now_ms, self.size
         elif now_ms - self._late_since[0] >= target_ms:  # after a mere stall, the late ones come all at once
-            self.size = min(self.size, (1 + gain) * self._late_since[1])
+            self.size = max(SIZE_BYTES_MIN, min(self.size, (1 + gain) * self._late_since[1]))
+            self._late_since, self._cut_ms = None, now_ms
+            return
         if gain < 0:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
