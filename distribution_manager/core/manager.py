@@ -143,7 +143,7 @@ class ManagerCore:
         self.handoffs = Handoffs(env, self.ownership)
         self.views = HealthReports(env, self.router, self.ownership)
         self.etcd_loss = EtcdLoss(env, self.views, self.router, self.ownership, self.handoffs)
-        self.promoter = Promoter(env, self.ownership, self.handoffs, self.topology, self.views, config=config.promotion)
+        self.promoter = Promoter(env, self.ownership, self.handoffs, self.topology, config.promotion)
         self.repair = Repair(env, self.ownership, self.topology, config.heal_after_ms)
         self.growth = Growth(env, self.ownership, self.topology)
         self.node_balance = NodeBalance(

@@ -81,7 +81,9 @@ class PromotionWorld(World):
         self.nodes[node].measure()
 
     def load_manager(self, manager: str, cpu: float, *waits_for: Bottleneck) -> None:
-        env = self.managers[manager].core.env
+        """The manager reports this from now on, in place of what it measures."""
+        core = self.managers[manager].core
+        env, core.shedding.report = core.env, lambda queues: None
         env.cpu, env.saturations = cpu, tuple(Saturation(one, 1_000, 1_000, 0, ()) for one in waits_for)
 
     def add_queue(self) -> ShardKey:

@@ -25,7 +25,6 @@ import msgspec
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import PrimaryMove
-from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.learned_forecast import Network
@@ -119,8 +118,6 @@ class Promoter:
         ownership: Ownership,
         handoffs: Handoffs,
         topology: Topology,
-        views: HealthReports,
-        *,
         config: PromotionConfig,
     ) -> None:
         self.config = config
@@ -130,7 +127,7 @@ class Promoter:
         self._handoffs = handoffs
         self._topology = topology
         self._node_loads = NodeLoads(topology, config.timing, config.network)
-        self._manager_loads = loads = ManagerLoads(env, views, config.timing.owner_after_ms)
+        self._manager_loads = loads = ManagerLoads(env, config.timing.owner_after_ms)
         self._relief = OwnerRelief(
             env, ownership, handoffs, loads, defaults=config.defaults, must_stay=self._must_stay, targets=self._targets
         )

@@ -11,9 +11,10 @@ from collections import Counter, deque
 from statistics import fmean
 from typing import NamedTuple
 
+from distribution_manager.core.cluster.manager_messages import View
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.health.health_reports import HealthReports
 from distribution_manager.core.placement.load_signals import RELEASE_SHARE
+from shadowq.protocol.limits import SILENCE_BOUND_MS
 from shadowq.protocol.saturation import LINK, MANAGER_CPU, Bottleneck
 
 SAMPLE_MS = 1_000
@@ -45,9 +46,8 @@ class Pressure(NamedTuple):
 
 
 class ManagerLoads:
-    def __init__(self, env: Environment, views: HealthReports, window_ms: int) -> None:
+    def __init__(self, env: Environment, window_ms: int) -> None:
         self._env = env
-        self._views = views
         self._window = window_ms // SAMPLE_MS
         self._samples: dict[str, deque[_Sample]] = {}
         self._step = -1
@@ -58,8 +58,10 @@ class ManagerLoads:
         if step == self._step:
             return
         self._step = step
-        heard = {env.me: self._views.own()} | self._views.of_others()
-        views = {process.manager: view for process, view in heard.items() if view is not None}
+        views: dict[str, View | Environment] = {env.me.manager: env}
+        for name, link in env.links.managers.items():
+            if link.view is not None and env.now.monotonic_ms - link.heard_ms <= SILENCE_BOUND_MS:
+                views[name] = link.view
         reports = [(name, one.bottleneck) for name, view in views.items() for one in view.saturations]
         before, self._samples = self._samples, {}
         for name, view in views.items():
@@ -68,7 +70,7 @@ class ManagerLoads:
                 self._samples[name].append(self._sample(name, view.cpu, reports))
 
     def pressure(self) -> Pressure:
-        samples, lulls = self._samples.get(self._env.me.manager, ()), int(LULL_SHARE * self._window)
+        samples, lulls = self._samples[self._env.me.manager], int(LULL_SHARE * self._window)
         if len(samples) < self._window:
             return Pressure()
         cpu = sorted(sample.cpu for sample in samples)

@@ -89,10 +89,20 @@ def test_former_clients_do_not_count() -> None:
     assert world.moves == []
 
 
-@pytest.mark.parametrize("load", [(0.7,), (None,), (0.1, Bottleneck(LINK, "m2 to c"))], ids=["busy", "old", "link"])
+@pytest.mark.parametrize("load", [(0.7,), (0.1, Bottleneck(LINK, "m2 to c"))], ids=["busy", "link"])
 def test_nothing_moves_without_headroom(load: tuple) -> None:
     world = saturated()
     world.load_manager("m2", *load)
+    world.load_manager("m3", 0.7)
+    use(world, "b")
+    assert world.moves == []
+
+
+def test_a_manager_of_an_older_release_is_no_target() -> None:
+    world = saturated()
+    views = world.managers["m2"].core.views
+    own = views.own
+    views.own = lambda: replace(own(), cpu=None)
     world.load_manager("m3", 0.7)
     use(world, "b")
     assert world.moves == []
