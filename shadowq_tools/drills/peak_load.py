@@ -6,6 +6,7 @@ remain. Nobody receives, so the queue's depth afterwards shows whether exactly t
 
 from __future__ import annotations
 
+import select
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -27,11 +28,14 @@ STOP_S_MAX: Final = 2 * peak_senders.CALL_S_MAX
 
 
 @contextmanager
-def peak_load(journal: Journal, step: Step, note: Callable[[str], None]) -> Iterator[None]:
-    """Adds a Peak to the facts, if the scenario has one. ``note`` also saves the journal. Raises ClusterError."""
+def peak_load(journal: Journal, step: Step, note: Callable[[str], None]) -> Iterator[Callable[[], bool]]:
+    """Adds a Peak to the facts, if the scenario has one. Yields a test of whether all senders have begun.
+
+    ``note`` also saves the journal. Raises ClusterError.
+    """
     facts, wanted = journal.facts, journal.setup.scenario.peak
     if wanted is None:
-        yield
+        yield lambda: True
         return
     canaries = Canaries(journal)
     regions = [region for region in facts.endpoints if region != step.region or step.target == "primary"]
@@ -46,7 +50,7 @@ def peak_load(journal: Journal, step: Step, note: Callable[[str], None]) -> Iter
         assert senders.stdin is not None
         senders.stdin.write(msgspec.json.encode(order) + b"\n")
         try:
-            yield
+            yield lambda: bool(select.select([senders.stdout], [], [], 0)[0])
         finally:
             peak = facts.peaks[-1] = _stop(senders)
     note(f"The peak load ends. Messages: {peak.acknowledged:,} acknowledged, {peak.refused:,} refused.")

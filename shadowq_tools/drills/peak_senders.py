@@ -1,7 +1,8 @@
 """The senders of a peak load: a program of their own, so that they do not delay the drill's canary clients.
 
 Model: it reads an ``Order`` as one line of JSON, and sends until its input ends, as it also does if the drill dies.
-Then it waits for the last answers, and prints the ``Peak``. Each sender has one batch in flight, and never retries.
+It prints an empty line when all senders have begun, and the ``Peak`` after the last answer.
+Each sender has one batch in flight, and never retries.
 Invariant: a message counts as refused only if the cluster has promised that it is not stored.
 """
 
@@ -29,9 +30,10 @@ from shadowq.runtime.open_files import allow_open_files
 from shadowq_tools.drills.history import THROTTLED
 
 BATCH_MESSAGES: Final = 10
-RAMP_S: Final = 3.0
-"""The senders begin within this time, so that their connections do not overflow a listen queue."""
-BACKOFF_S_MAX: Final = 2.0
+STARTS_PER_ROUND_MAX: Final = 250
+"""Of the event loop. If all connected at once, a manager would close the connections before their first requests."""
+BACKOFF_S_MAX: Final = 8.0
+"""With short pauses, refusals would saturate this program and not the cluster."""
 CALL_S_MAX: Final = 60.0
 SIGNATURE_AGE_S_MAX: Final = 60
 ERROR_CHARACTERS_MAX: Final = 200
@@ -92,14 +94,19 @@ async def _send_until_input_ends(order: Order) -> None:
             return False
 
     async def keep_sending(number: int) -> None:
-        await asyncio.sleep(RAMP_S * number / peak.senders)
         while not ended.done():
             if not await send(order.endpoints[number % len(order.endpoints)]):
-                await asyncio.sleep(random.uniform(0, BACKOFF_S_MAX))
+                await asyncio.wait([ended], timeout=random.uniform(0, BACKOFF_S_MAX))
 
     connector = aiohttp.TCPConnector(limit=0, ssl=ssl.create_default_context(cafile=order.ca or None))
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(CALL_S_MAX)) as session:
-        await asyncio.gather(*map(keep_sending, range(peak.senders)))
+        senders = []
+        for number in range(peak.senders):
+            senders.append(asyncio.create_task(keep_sending(number)))
+            if number % STARTS_PER_ROUND_MAX == 0:
+                await asyncio.sleep(0)
+        print(flush=True)
+        await asyncio.gather(*senders)
 
 
 def main() -> None:

@@ -121,7 +121,9 @@ class Drill:
             self._admin.promote(queue, step.region)
         how = injector(self._journal, step, self._folder / LOG_FILE)
         how.prepare()
-        with peak_load(self._journal, step, self._note):
+        with peak_load(self._journal, step, self._note) as has_begun:
+            if not has_begun():
+                self._watch_until(lambda _: has_begun(), "the peak load did not begin")
             self._calm()
             fault = self._take_and_give_back(how, step, queues[0])
         try:
