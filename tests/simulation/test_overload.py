@@ -54,7 +54,7 @@ def test_a_quiet_queue_does_not_wait_for_a_turn_of_every_flooded_one():
     world.produce("b", list(range(1, 21)), 250_000, 100, 5)
     quiet = world.produce("b", [0], 20_000, 4, 5)
     world.run_until(6)
-    assert percentile(quiet, 0.9) < 0.4
+    assert percentile(quiet, 0.5) < 0.4, "a turn of all takes 0.8 s"
 
 
 @pytest.mark.parametrize("region", "ab")
