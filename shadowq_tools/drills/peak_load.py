@@ -48,9 +48,11 @@ def peak_load(journal: Journal, step: Step, note: Callable[[str], None]) -> Iter
     # in a session of its own, so that it still reports after the operator's Ctrl-C
     with subprocess.Popen(command, 0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as senders:
         assert senders.stdin is not None
+        assert senders.stdout is not None
+        output = senders.stdout
         senders.stdin.write(msgspec.json.encode(order) + b"\n")
         try:
-            yield lambda: bool(select.select([senders.stdout], [], [], 0)[0])
+            yield lambda: bool(select.select([output], [], [], 0)[0])
         finally:
             peak = facts.peaks[-1] = _stop(senders)
     note(f"The peak load ends. Messages: {peak.acknowledged:,} acknowledged, {peak.refused:,} refused.")
