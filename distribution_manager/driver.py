@@ -355,11 +355,15 @@ class ManagerDriver:
     def _next_round(self) -> None:
         scheduler = self.core.cpu_scheduler
         self.enter()
+        now_ms = due_ms = self.core.env.now.monotonic_ms
+        began_s = self._loop.time()
         try:
-            scheduler.next_round(self.core.env.now.monotonic_ms)
+            due_ms = scheduler.next_round(now_ms)
         finally:
             self._has_next_round = bool(scheduler.queue.flows)
-            if self._has_next_round:
+            if self._has_next_round and due_ms > now_ms:
+                self._loop.call_at(began_s + (due_ms - now_ms) / 1000, self._next_round)
+            elif self._has_next_round:
                 self._loop.call_soon(self._next_round)
 
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:

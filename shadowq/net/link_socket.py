@@ -90,8 +90,12 @@ class LinkSocket(asyncio.Protocol):
             head = _MEDIUM.pack(kind, self._mask_bit | _TWO_BYTES, size)
         else:
             head = _LARGE.pack(kind, self._mask_bit | _EIGHT_BYTES, size)
-        if not self.transport.is_closing():
+        if self.transport.is_closing():
+            return
+        if size < 1 << 16:
             self.transport.write(head + self._mask + frame)
+        else:  # without a copy
+            self.transport.writelines((head + self._mask, frame))
 
     async def refuse(self, reason: str) -> None:
         """Tells the peer why the link ends, and gives it a moment to read that."""

@@ -22,6 +22,10 @@ DELAY_SHARE = 0.25
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 2 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
+LARGE_BYTES = 512 * KIB
+"""Larger operations measure the base only if there are no others, whose latency would suffer."""
+HOPS = 2
+"""A message is forwarded only when all of it has arrived. For the larger ones, the base lacks that time."""
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
 RAMP_GAIN = 0.8
@@ -61,7 +65,10 @@ class CongestionWindow:
         """Since when it is far too large, and its size then."""
         self._bytes = self._byte_ms = 0
         """Acknowledged since the last probe was due, and the sum of their latencies."""
-        self._probe_bytes = self._probe_byte_ms = 0
+        self._probed: list[tuple[int, int]] = []
+        """The cost and latency of what was sent during the probe."""
+        self._base_cost = 0
+        """The largest operation by which the base was measured."""
         self._unprobed_ms = 0.0
         """The mean latency before the last probe."""
 
@@ -74,9 +81,8 @@ class CongestionWindow:
         if sent_ms < self._refilled_ms:
             is_limiting = False
             if self._probe_ms <= sent_ms < self._probe_end_ms:
-                self._probe_bytes += cost
-                self._probe_byte_ms += cost * latency_ms
-        elif self._probe_bytes:
+                self._probed.append((cost, latency_ms))
+        elif self._probed:
             self._learn_base()
         if (is_limiting or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
             self._resize(cost, latency_ms, now_ms, is_limiting)
@@ -88,7 +94,9 @@ class CongestionWindow:
         """The slack lets small windows catch up with large ones, and keeps every stage busy with large messages."""
         target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms))
         target_ms += ROUNDS_PER_OPERATION * self.round_ms
-        slack = max(sqrt(SLACK_BYTES * self.size), cost)
+        slack = max(
+            sqrt(SLACK_BYTES * self.size), cost + HOPS * max(0, cost - self._base_cost) * (self.to_owner_ms > 0)
+        )
         gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
         if gain > -FAR_TOO_LARGE:
             self._late_since = None
@@ -111,6 +119,8 @@ class CongestionWindow:
         if now_ms < self._refilled_ms + 3 * mean_ms:  # a distant path skips some probes
             return
         self._bytes, self._byte_ms, self._size_before, self._unprobed_ms = 0, 0, self.size, mean_ms
+        if mean_ms < self.base_ms - DELAY_MS:
+            self._base_cost = 0
         self.base_ms = min(self.base_ms, mean_ms)
         self._ramps_up = mean_ms < self.base_ms + DELAY_MS / 2
         if not self._ramps_up:
@@ -120,10 +130,13 @@ class CongestionWindow:
 
     def _learn_base(self) -> None:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""
-        probed_ms = self._probe_byte_ms / self._probe_bytes
+        costs, latencies = zip(*([one for one in self._probed if one[0] < LARGE_BYTES] or self._probed), strict=True)
+        probed_ms = sum(latencies) / len(latencies) if len(latencies) == len(self._probed) else min(latencies)
         may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, DELAY_SHARE * probed_ms) or not self._is_probed
         self.base_ms = min(probed_ms, BASE_RISE_MAX * self.base_ms + DELAY_MS if may_rise else self.base_ms)
-        self._probe_bytes, self._probe_byte_ms, self._is_probed = 0, 0, True
+        if self.base_ms == probed_ms:
+            self._base_cost = max(costs)
+        self._probed, self._is_probed = [], True
 
     def pace(self, cost: int, now_ms: int) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
@@ -133,4 +146,5 @@ class CongestionWindow:
     def forget_base(self) -> None:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""
         self.base_ms, self._is_probed, self._ramps_up = inf, False, True
+        self._base_cost = 0
         self.size = max(self.size, self._size_before)

@@ -1,7 +1,9 @@
 """Shares a manager's event loop between its clients' calls.
 
-Model: each iteration of the loop begins calls for ROUND_COST at most. The others wait in a fair queue. So iterations
-stay short, and heartbeats, acknowledgements and a quiet queue's calls never wait for more than one.
+Model: each *round* begins calls for ROUND_COST at most. The others wait in a fair queue. So heartbeats and
+acknowledgements never wait for long. A *quiet* call, whose flow has nothing waiting, overtakes a lasting backlog. While
+there are such calls, rounds are short and evenly paced: calls that begin in a bunch are answered in a bunch, and their
+clients return in one. That costs some throughput.
 Invariant: only authenticated calls get here, so nobody spends another key's share.
 """
 
@@ -24,8 +26,17 @@ SLOW_CALL_COST = 4 * CALL_COST
 """For a call that needs an asyncio task."""
 ROUND_COST = 128 * CALL_COST
 REFUSAL_CREDIT = 2 * CALL_COST
-ROUND_COST_MAX = 3 * ROUND_COST
+ROUND_COST_MAX = 2 * ROUND_COST
 """Refusals take time, too. Each lengthens its round, or a manager might do nothing else."""
+SHORT_ROUND_MS = 4
+SHARE_MIN, SHARE_FIRST, SHARE_MAX = 1 / 12, 1 / 4, 2.0
+SHARE_GAIN = 0.03
+LATENESS, LATENESS_MAX = 1.5, 3
+"""A short round's share of ROUND_COST adapts until rounds take so many times as long as planned, on average."""
+RESERVE_SHARE = 1 / 16
+"""Of ROUND_COST, in each round, for quiet calls."""
+BACKLOG_AFTER_MS = 100
+QUIET_REMEMBERED_MS = 10_000
 ROUND_MS_MAX = 100
 """A longer round is a stall."""
 SMOOTHING = 0.1
@@ -43,7 +54,9 @@ class CpuScheduler:
     def __init__(self, shedding: LoadShedding) -> None:
         self.queue = FairQueue[Ticket](shedding.waiting_calls)
         self._shedding = shedding
-        self._left = ROUND_COST
+        self._left: float = ROUND_COST
+        self._share, self._reserve = SHARE_FIRST, 0.0
+        self._quiet_until_ms = 0
         self._credit = 0
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
@@ -61,26 +74,49 @@ class CpuScheduler:
         early = shedding.refused_early.get(flow)
         if early is not None and now_ms < early[0] and is_new():
             self._refuse(ticket, early[1])
+        elif self._overtakes(flow, cost, now_ms):
+            ticket.on_turn(None)
         elif shedding.must_refuse(self.queue, waiter) or not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
             self._refuse(ticket, shedding.cpu)
         else:
             ticket.waiter = waiter
             self.queue.push(waiter)
 
+    def _overtakes(self, flow: FlowId, cost: int, now_ms: int) -> bool:
+        if flow in self.queue.flows or not self._has_backlog(now_ms):
+            return False
+        self._quiet_until_ms = now_ms + QUIET_REMEMBERED_MS
+        if cost > self._reserve:
+            return False
+        self._reserve -= cost
+        return True
+
+    def _has_backlog(self, now_ms: int) -> bool:
+        return bool(self.queue.flows) and now_ms - self.queue.since_ms >= BACKLOG_AFTER_MS
+
     def withdraw(self, ticket: Ticket) -> None:
         if ticket.waiter is not None:
             self.queue.remove(ticket.waiter)
             self._release(ticket.waiter)
 
-    def next_round(self, now_ms: int) -> None:
-        self._left, self._credit = min(ROUND_COST + self._credit, ROUND_COST_MAX), 0
+    def next_round(self, now_ms: int) -> int:
+        """Returns when the next one is due, if calls still wait."""
         took_ms = 0 if self._busy_ms is None else min(now_ms - self._busy_ms, ROUND_MS_MAX)
-        self._shedding.round_ms += SMOOTHING * (took_ms - self._shedding.round_ms)
+        is_short = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
+        self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_short) - self._shedding.round_ms)
+        budget = float(ROUND_COST)
+        if is_short:
+            spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
+            self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
+            budget = self._share * ROUND_COST + min(0, self._left)
+        self._left, self._credit = min(budget + self._credit, ROUND_COST_MAX), 0
+        self._reserve = RESERVE_SHARE * ROUND_COST
         while self._left > 0 and self.queue.flows:
             waiter = self.queue.pop(now_ms)
             self._left -= waiter.cost
             self._release(waiter).on_turn(None)
         self._busy_ms = now_ms if self.queue.flows else None
+        return now_ms + SHORT_ROUND_MS * is_short
 
     def shed(self, now_ms: int) -> None:
         for ticket in list(map(self._release, self.queue.shed(now_ms))):
@@ -93,6 +129,6 @@ class CpuScheduler:
         return ticket
 
     def _refuse(self, ticket: Ticket, bottleneck: Bottleneck) -> None:
-        self._credit += REFUSAL_CREDIT + ticket.size_bytes
+        self._credit += REFUSAL_CREDIT + ticket.size_bytes // 2
         self._shedding.count_refusal(bottleneck)
         ticket.on_turn(bottleneck)

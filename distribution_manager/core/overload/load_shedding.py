@@ -46,7 +46,7 @@ class LoadShedding:
         self.waiting_calls = WaitingCalls()
         self.refused_early: dict[FlowId, tuple[int, Bottleneck]] = {}
         self.round_ms = 0.0
-        """How long an iteration of the event loop takes while calls wait for it; otherwise 0."""
+        """How late the event loop is while calls wait for it; otherwise 0."""
         self.cpu = Bottleneck(MANAGER_CPU, env.me.manager)
         self.memory = Bottleneck(MANAGER_MEMORY, env.me.manager)
         self._env = env

@@ -18,7 +18,7 @@ from distribution_manager.frontends.http.client_connection import HttpConnection
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from shadowq.protocol.limits import MIB
 
-ROUND_BODY_BYTES_MAX = 4 * MIB
+ROUND_BODY_BYTES_MAX = 1 * MIB
 """Of large bodies, in one round of the loop. Further ones stay in their sockets, and small requests overtake them."""
 _UNREAD_WARNING = "answers that clients have not read hold %d bytes: the oldest connections are closed"
 

@@ -149,7 +149,7 @@ class SqsEndpoint:
             call.ticket = Ticket(partial(self._after_wait, call, bundling, trace), len(body))
             is_new = partial(self._queues.refused_attempts.is_new, request.headers, principal.access_key_id)
             self._queues.driver.enqueue(call.ticket, flow, cost, is_new)
-            return None if call.ticket is None else call
+            return None if record.unix_s else call
         if bundling is None:
             return self.run_alone(call, trace)
         self._bundles.add(bundling, call)

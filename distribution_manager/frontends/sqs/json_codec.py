@@ -28,6 +28,7 @@ encode = msgspec.json.Encoder().encode
 NO_CHARACTER = "\uffff"
 """SQS refuses it in messages, as it does half a character."""
 _CHEAP_BYTES_MAX = 1_100 * KIB
+_FOUND_COMMAS_MAX = 32
 _find_half = re.compile("[\ud800-\udfff]").search
 
 
@@ -62,7 +63,7 @@ def decode_request(operation: ApiOperation, body: bytes) -> models.ApiRequest:
     """Raises SqsError. An empty body counts as an empty object."""
     try:
         # a short body with few commas is cheap to decode into a struct, whatever it has
-        if len(body) > VALUES_MAX and (len(body) > _CHEAP_BYTES_MAX or body.count(b",") >= VALUES_MAX):
+        if len(body) > VALUES_MAX and (len(body) > _CHEAP_BYTES_MAX or _commas(body) >= VALUES_MAX):
             check_json_bounds(body)
         try:
             return operation.decode(body or b"{}")
@@ -75,6 +76,15 @@ def decode_request(operation: ApiOperation, body: bytes) -> models.ApiRequest:
             return operation.decode(_without_halves(body))
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise SqsError(errors.SERIALIZATION, f"The body is not a {operation.name} request: {error}") from error
+
+
+def _commas(body: bytes) -> int:
+    """Finding is some twenty times quicker than counting, and a base64 message has none."""
+    start = 0
+    for found in range(_FOUND_COMMAS_MAX):
+        if not (start := body.find(b",", start) + 1):
+            return found
+    return _FOUND_COMMAS_MAX + body.count(b",", start)
 
 
 def _without_halves(body: bytes) -> bytes:

@@ -126,8 +126,8 @@ class CostlyWorld(World):
             manager.timer(1, self._next_round, manager)
 
     def _next_round(self, manager: ManagerProcess) -> None:
-        manager.core.cpu_scheduler.next_round(manager.now().monotonic_ms)
+        due_ms = manager.core.cpu_scheduler.next_round(manager.now().monotonic_ms)
         if manager.core.cpu_scheduler.queue.flows:
-            manager.timer(1, self._next_round, manager)
+            manager.timer(manager.alarm_delay_us(due_ms), self._next_round, manager)
         else:
             self._in_round.remove(manager)
