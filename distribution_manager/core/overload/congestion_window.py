@@ -11,23 +11,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf, sqrt
+from statistics import fmean
 
 from shadowq.protocol.limits import KIB, MIB
 
 SIZE_BYTES_MIN = 16 * KIB
 SIZE_BYTES_INITIAL = 64 * KIB
 SIZE_BYTES_MAX = 24 * MIB
-DELAY_MS = 15
-DELAY_SHARE = 0.25
+DELAY_MS = 10
+DELAY_SHARE = 0.15
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 2 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
-LARGE_BYTES = 512 * KIB
-"""Larger operations measure the base only if there are no others, whose latency would suffer."""
-HOPS = 2
-"""A message is forwarded only when all of it has arrived. For the larger ones, the base lacks that time."""
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
+PACING_GAIN = 1.2
 RAMP_GAIN = 0.8
 """The growth per round trip until the first delay."""
 SHRINK_GAIN = 0.5
@@ -36,7 +34,7 @@ FAR_TOO_LARGE = 0.4
 PROBE_INTERVAL_MS = 2_000
 PROBE_MS_MIN = 160
 """Near managers hold back for long enough that distant ones can measure."""
-BASE_RISE_MAX = 1.5
+BASE_RISE_MAX = 1.6
 """By one probe, which may have met a stall."""
 
 
@@ -58,7 +56,9 @@ class CongestionWindow:
         self._is_probed = False
         """Until then, the base is the least latency."""
         self._ramps_up = True
-        self._latency_ms = self._next_probe_ms = 0
+        self._next_probe_ms = 0
+        self._latency_ms = 0.0
+        """Over about the last window."""
         self._probe_ms = self._probe_end_ms = self._refilled_ms = self._cut_ms = -inf
         self._probe_limit = 0.0
         self._late_since: tuple[int, float] | None = None
@@ -68,12 +68,12 @@ class CongestionWindow:
         self._probed: list[tuple[int, int]] = []
         """The cost and latency of what was sent during the probe."""
         self._base_cost = 0
-        """The largest operation by which the base was measured."""
+        """The mean cost of the operations by which the base was measured."""
         self._unprobed_ms = 0.0
         """The mean latency before the last probe."""
 
     def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool) -> None:
-        latency_ms = self._latency_ms = now_ms - sent_ms or 1
+        latency_ms = now_ms - sent_ms or 1
         self._bytes += cost
         self._byte_ms += cost * latency_ms
         if latency_ms < self.base_ms and not self._is_probed:
@@ -91,12 +91,12 @@ class CongestionWindow:
         self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
 
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
-        """The slack lets small windows catch up with large ones, and keeps every stage busy with large messages."""
+        """The slack lets small windows catch up with large ones. It also has a large message's transfer on each hop."""
         target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms))
         target_ms += ROUNDS_PER_OPERATION * self.round_ms
-        slack = max(
-            sqrt(SLACK_BYTES * self.size), cost + HOPS * max(0, cost - self._base_cost) * (self.to_owner_ms > 0)
-        )
+        self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
+        hops = 2 if self.to_owner_ms else 1
+        slack = sqrt(SLACK_BYTES * self.size) + hops * max(0, cost - self._base_cost)
         gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
         if gain > -FAR_TOO_LARGE:
             self._late_since = None
@@ -130,17 +130,17 @@ class CongestionWindow:
 
     def _learn_base(self) -> None:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""
-        costs, latencies = zip(*([one for one in self._probed if one[0] < LARGE_BYTES] or self._probed), strict=True)
-        probed_ms = sum(latencies) / len(latencies) if len(latencies) == len(self._probed) else min(latencies)
+        costs, latencies = zip(*self._probed, strict=True)
+        cost, probed_ms = fmean(costs, costs), fmean(latencies, costs)
         may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, DELAY_SHARE * probed_ms) or not self._is_probed
         self.base_ms = min(probed_ms, BASE_RISE_MAX * self.base_ms + DELAY_MS if may_rise else self.base_ms)
-        if self.base_ms == probed_ms:
-            self._base_cost = max(costs)
+        if may_rise or self.base_ms == probed_ms:
+            self._base_cost = int(cost)
         self._probed, self._is_probed = [], True
 
     def pace(self, cost: int, now_ms: int) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
-        pause_ms = min(1, cost / self.size) * min(self.base_ms, self._latency_ms)
+        pause_ms = min(1, cost / self.size) * self._latency_ms / (1 + RAMP_GAIN if self._ramps_up else PACING_GAIN)
         self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS - 2 * self.round_ms) + pause_ms
 
     def forget_base(self) -> None:
