@@ -37,7 +37,6 @@ PLACES: dict[str, list[tuple[Any, str]]] = {
     "window_bytes": [(replication_and_commit, "WINDOW_BYTES_MAX"), (replication_and_commit, "AWAY_WINDOW_BYTES_MAX")],
     "flight_bytes": [(congestion_window, f"SIZE_BYTES_{which}") for which in ("MIN", "INITIAL", "MAX")],
     "round_cost": [(cpu_scheduler, "ROUND_COST")],
-    "round_cost_max": [(cpu_scheduler, "ROUND_COST_MAX")],
     "reserve_bytes": [(flow_control, "RESERVE_BYTES")],
     "stuck_bytes": [(flow_control, "STUCK_BYTES_MAX")],
     "admission_wait_ms": [(fair_queue, "ADMISSION_WAIT_MS"), (fair_queue, "SAMPLE_MS")],

@@ -13,7 +13,7 @@ BUSY_SHARE = 0.8
 
 
 def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:
-    """Pings wait for processors and links, but not for disks."""
+    """Pings wait for processors and links, but seldom for disks."""
     me, to_owner = env.me.manager, env.links.managers.get(owner)
     view = None if to_owner is None else to_owner.view
     linked = {node: link for node in sorted(nodes) if (link := env.links.nodes.get(node)) is not None}
@@ -28,9 +28,12 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
     if max(cpu, node_cpu) >= BUSY_SHARE:
         return busiest
     if view is None:
-        queued_ms, node = of_quorum({node: link.round_trip.queued_ms for node, link in linked.items()})
+        delays = {node: link.round_trip.queued_ms for node, link in linked.items()}
     else:
-        queued_ms, node = of_quorum({node: view.nodes[node].queued_ms for node in nodes if node in view.nodes})
+        delays = {node: view.nodes[node].queued_ms for node in linked if node in view.nodes}
+    queued_ms, node = of_quorum(delays)
+    at_owner = [ms for one, ms in delays.items() if linked[one].region == (to_owner or env).region]
+    queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: nodes make short writes on their event loop
     link_name = f"{owner} to {node}"
     if to_owner is not None and to_owner.round_trip.queued_ms >= queued_ms:
         queued_ms, link_name = to_owner.round_trip.queued_ms, f"{me} to {owner}"

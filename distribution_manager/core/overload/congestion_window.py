@@ -2,7 +2,7 @@
 
 Model: whatever is scarce, work queues up before it, and acknowledgements take longer than the path's *base* latency.
 The window grows while this delay is below DELAY_MS, and shrinks above it. To measure the base, a path with a queue
-halves its flight for one round trip. All managers *probe* like this at the same Unix time, so the queue really empties.
+lowers its flight for one round trip. All managers *probe* like this at the same Unix time, so the queue really empties.
 Invariant: an operation of any size passes an empty path.
 Sources: Wei et al. 2006 (FAST TCP); Kumar et al. 2020 (Swift); Cardwell et al. 2016 (BBR's ProbeRTT).
 """
@@ -18,8 +18,8 @@ from shadowq.protocol.limits import KIB, MIB
 SIZE_BYTES_MIN = 16 * KIB
 SIZE_BYTES_INITIAL = 64 * KIB
 SIZE_BYTES_MAX = 24 * MIB
-DELAY_MS = 10
-DELAY_SHARE = 0.15
+DELAY_MS = 12
+DELAY_SHARE = 0.2
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 2 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
@@ -32,6 +32,7 @@ SHRINK_GAIN = 0.5
 FAR_TOO_LARGE = 0.4
 """If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
+PROBE_SHARE = 0.6
 PROBE_MS_MIN = 160
 """Near managers hold back for long enough that distant ones can measure."""
 BASE_RISE_MAX = 1.6
@@ -50,7 +51,7 @@ class CongestionWindow:
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
         self.ramped_ms = -inf
-        """When it last grew by RAMP_GAIN."""
+        """When it last grew quickly."""
         self.next_send_ms = 0.0
         self._unix_ms = unix_ms
         self._is_probed = False
@@ -110,13 +111,15 @@ class CongestionWindow:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
             if self._ramps_up and latency_ms < target_ms and self.size < SIZE_BYTES_MAX:
-                gain, self.ramped_ms = max(gain, RAMP_GAIN), now_ms
+                gain = max(gain, RAMP_GAIN)
+            if gain >= RAMP_GAIN / 2:
+                self.ramped_ms = now_ms
             self.size = min(SIZE_BYTES_MAX, self.size + gain * cost)
 
     def _probe_if_queued(self, now_ms: int) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
         mean_ms = self._byte_ms / self._bytes
-        if now_ms < self._refilled_ms + 3 * mean_ms:  # a distant path skips some probes
+        if now_ms < max(self._refilled_ms, self.ramped_ms) + 2 * mean_ms:  # distant and growing paths skip probes
             return
         self._bytes, self._byte_ms, self._size_before, self._unprobed_ms = 0, 0, self.size, mean_ms
         if mean_ms < self.base_ms - DELAY_MS:
@@ -125,8 +128,8 @@ class CongestionWindow:
         self._ramps_up = mean_ms < self.base_ms + DELAY_MS / 2
         if not self._ramps_up:
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
-            self._refilled_ms = self._probe_end_ms + mean_ms / 2
-            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight, self.size) / 2)
+            self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
+            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight, self.size) * PROBE_SHARE)
 
     def _learn_base(self) -> None:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""
@@ -136,6 +139,7 @@ class CongestionWindow:
         self.base_ms = min(probed_ms, BASE_RISE_MAX * self.base_ms + DELAY_MS if may_rise else self.base_ms)
         if may_rise or self.base_ms == probed_ms:
             self._base_cost = int(cost)
+        self._ramps_up = self._unprobed_ms - probed_ms < DELAY_MS / 2
         self._probed, self._is_probed = [], True
 
     def pace(self, cost: int, now_ms: int) -> None:

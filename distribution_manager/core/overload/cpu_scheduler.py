@@ -9,6 +9,7 @@ Invariant: only authenticated calls get here, so nobody spends another key's sha
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 
 import msgspec
@@ -25,9 +26,12 @@ ENTRY_COST = 2 * KIB
 SLOW_CALL_COST = 4 * CALL_COST
 """For a call that needs an asyncio task."""
 ROUND_COST = 128 * CALL_COST
-REFUSAL_CREDIT = 2 * CALL_COST
-ROUND_COST_MAX = 2 * ROUND_COST
-"""Refusals take time, too. Each lengthens its round, or a manager might do nothing else."""
+REFUSAL_CREDIT = 0.55
+REFUSED_ROUNDS_MAX = 4
+"""Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to its round, and
+a round refuses calls for so many ROUND_COST at most. Further refusals are late, which holds clients back."""
+LATE_REFUSAL_BYTES_MAX = 16 * KIB
+"""Larger calls are refused at once, to free their memory."""
 SHORT_ROUND_MS = 4
 SHARE_MIN, SHARE_FIRST, SHARE_MAX = 1 / 12, 1 / 4, 2.0
 SHARE_GAIN = 0.03
@@ -57,7 +61,8 @@ class CpuScheduler:
         self._left: float = ROUND_COST
         self._share, self._reserve = SHARE_FIRST, 0.0
         self._quiet_until_ms = 0
-        self._credit = 0
+        self._refused_cost = 0
+        self._late: OrderedDict[Ticket, tuple[Waiter[Ticket], Bottleneck]] = OrderedDict()
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
 
@@ -73,11 +78,11 @@ class CpuScheduler:
         shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms)
         early = shedding.refused_early.get(flow)
         if early is not None and now_ms < early[0] and is_new():
-            self._refuse(ticket, early[1])
+            self._refuse(waiter, early[1])
         elif self._overtakes(flow, cost, now_ms):
             ticket.on_turn(None)
         elif shedding.must_refuse(self.queue, waiter) or not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
-            self._refuse(ticket, shedding.cpu)
+            self._refuse(waiter, shedding.cpu)
         else:
             ticket.waiter = waiter
             self.queue.push(waiter)
@@ -95,6 +100,7 @@ class CpuScheduler:
         return bool(self.queue.flows) and now_ms - self.queue.since_ms >= BACKLOG_AFTER_MS
 
     def withdraw(self, ticket: Ticket) -> None:
+        self._late.pop(ticket, None)
         if ticket.waiter is not None:
             self.queue.remove(ticket.waiter)
             self._release(ticket.waiter)
@@ -109,18 +115,26 @@ class CpuScheduler:
             spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
             self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
             budget = self._share * ROUND_COST + min(0, self._left)
-        self._left, self._credit = min(budget + self._credit, ROUND_COST_MAX), 0
+        self._left, self._refused_cost = (
+            budget + REFUSAL_CREDIT * min(self._refused_cost, REFUSED_ROUNDS_MAX * ROUND_COST),
+            0,
+        )
         self._reserve = RESERVE_SHARE * ROUND_COST
         while self._left > 0 and self.queue.flows:
             waiter = self.queue.pop(now_ms)
             self._left -= waiter.cost
             self._release(waiter).on_turn(None)
+        while self._late and (self._may_refuse or not self.queue.flows):
+            self._refuse(*self._late.popitem(last=False)[1])
         self._busy_ms = now_ms if self.queue.flows else None
         return now_ms + SHORT_ROUND_MS * is_short
 
     def shed(self, now_ms: int) -> None:
-        for ticket in list(map(self._release, self.queue.shed(now_ms))):
-            self._refuse(ticket, self._shedding.cpu)
+        shed = self.queue.shed(now_ms)
+        for waiter in shed:
+            self._release(waiter)
+        for waiter in shed:
+            self._refuse(waiter, self._shedding.cpu)
 
     def _release(self, waiter: Waiter[Ticket]) -> Ticket:
         ticket = waiter.item
@@ -128,7 +142,15 @@ class CpuScheduler:
         self._shedding.waiting_bytes.release(waiter.flow[:2], ticket.size_bytes)
         return ticket
 
-    def _refuse(self, ticket: Ticket, bottleneck: Bottleneck) -> None:
-        self._credit += REFUSAL_CREDIT + ticket.size_bytes // 2
+    def _refuse(self, waiter: Waiter[Ticket], bottleneck: Bottleneck) -> None:
+        ticket = waiter.item
+        if self.queue.flows and not self._may_refuse and ticket.size_bytes <= LATE_REFUSAL_BYTES_MAX:
+            self._late[ticket] = waiter, bottleneck
+            return
+        self._refused_cost += waiter.cost
         self._shedding.count_refusal(bottleneck)
         ticket.on_turn(bottleneck)
+
+    @property
+    def _may_refuse(self) -> bool:
+        return self._refused_cost < REFUSED_ROUNDS_MAX * ROUND_COST

@@ -23,6 +23,7 @@ from typing import NamedTuple, Protocol, cast
 
 from distribution_manager.frontends.http.application import Application, Cancellable, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, ByteBudget
+from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
 
@@ -86,6 +87,7 @@ class Server(Protocol):
     behind_tls_proxy: bool
     ending: bool
     turns_away: bool
+    shape: HeadShape | None
 
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
@@ -102,7 +104,7 @@ class HttpConnection(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self._server = server
         self._loop = server.loop
-        self._reader = RequestReader(server.application.body_bytes_max)
+        self._reader = RequestReader(server.application.body_bytes_max, server.shape)
         self._unread = memoryview(b"")
         """Received, but not parsed yet."""
         self._exchanges: deque[_Exchange] = deque()
@@ -266,6 +268,7 @@ class HttpConnection(asyncio.Protocol):
             for request in reader.complete:
                 self._add(request)
             reader.complete.clear()
+            self._server.shape = reader.shape or self._server.shape
         if bad is not None:
             self._give_up(bad)
         elif reader.partial is not None:

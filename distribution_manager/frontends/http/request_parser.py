@@ -42,7 +42,7 @@ class RequestReader:
     ``partial``: the request whose body is still arriving, or None.
     """
 
-    def __init__(self, body_bytes_max: int) -> None:
+    def __init__(self, body_bytes_max: int, shape: HeadShape | None = None) -> None:
         self.complete: list[HttpRequest] = []
         self.partial: HttpRequest | None = None
         self._body_bytes_max = body_bytes_max
@@ -60,15 +60,15 @@ class RequestReader:
         self._ended = False
         self._dropping = False
         """The rest of this request's body is not kept."""
-        self._shape: HeadShape | None = None
-        """That of the last head."""
+        self.shape = shape
+        """That of the last head; at first, another connection's."""
         self._between_requests = True
 
     def whole(self, data: bytes) -> HttpRequest | None:
         """The usual case: the data is one request, like the last one. None: nothing was read, ``feed`` the data."""
-        if self._shape is None or not self._between_requests or self.barren_bytes or len(data) > self._body_bytes_max:
+        if self.shape is None or not self._between_requests or self.barren_bytes or len(data) > self._body_bytes_max:
             return None
-        return self._shape.read(data)
+        return self.shape.read(data)
 
     def feed(self, data: bytes | memoryview) -> None:
         """``data``: at most HEAD_BYTES_MAX, or ``body_left``. Nothing is read after a connection's last request.
@@ -151,7 +151,7 @@ class RequestReader:
         )
         self.partial = request
         request.problem = _TOO_MANY_FIELDS if len(self._fields) > FIELDS_MAX else self._problem_of(headers, version)
-        self._shape = shape_of(request, self._fields) if request.problem is None else None
+        self.shape = shape_of(request, self._fields) if request.problem is None else None
         self._target, self._fields = b"", []
         self.body_left = (
             int(length) if (length := headers.get("content-length", "")).isdigit() and not request.problem else 0

@@ -15,6 +15,7 @@ from email.utils import formatdate
 from distribution_manager.frontends.http.application import Application, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.client_connection import HttpConnection
+from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from shadowq.protocol.limits import MIB
 
@@ -43,6 +44,8 @@ class HttpServer:
         """Connections closed at once because there were too many."""
         self.unchecked = ByteBudget(self.bounds.unchecked_bytes_max)
         self.unread = ByteBudget(self.bounds.unread_bytes_max, _UNREAD_WARNING)
+        self.shape: HeadShape | None = None
+        """A guess for new connections."""
         self.ending = False
         self.turns_away = False
         """Whether an answer with status 503 ends its connection."""

@@ -160,7 +160,7 @@ class SqsEndpoint:
     ) -> None:
         call.ticket = None
         if refusal is not None:
-            self._responses.fail(call, OverloadedError(refusal))
+            self._responses.refuse(call, OverloadedError(refusal))
             return
         try:
             call.principal = call.principal.latest()

@@ -12,11 +12,12 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, Protocol
 
 from distribution_manager.access.rate_limits import ThrottledError
 from distribution_manager.driver import ManagerDriver
-from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
+from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec, query_json
 from distribution_manager.frontends.sqs.call import Call, sqs_error
 from distribution_manager.frontends.sqs.errors import SqsError
@@ -27,6 +28,7 @@ from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord,
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.admin.checkup import OVERLOADED
+from shadowq.protocol.saturation import Bottleneck
 
 if TYPE_CHECKING:
     from distribution_manager.frontends.sqs.traced_calls import TracedCalls
@@ -104,12 +106,32 @@ class Responses:
             self.request_log.add_all([call.record for call in succeeded])
         return succeeded
 
+    def refuse(self, call: Call, error: OverloadedError) -> None:
+        """There may be more refusals than successes, so those in JSON share their text."""
+        request, record = call.request, call.record
+        error = call.queues.refused_attempts.refuse(error, request.headers, call.principal.access_key_id)
+        if call.query:
+            response = error_response(request, error, record)
+        else:
+            like, logged = _json_refusal(error.bottleneck, error.is_certain)
+            response = HttpResponse(like.body, {**like.headers, "x-amzn-RequestId": record.request_id}, like.status)
+            record.status, record.code, record.text, record.our_fault = (
+                like.status,
+                logged.code,
+                logged.text,
+                logged.our_fault,
+            )
+        call.log()
+        self.observe(record.operation, OVERLOADED, [record.seconds], call.queue_name)
+        call.respond(request, response)
+
     def fail(self, call: Call, error: Exception | asyncio.CancelledError) -> None:
         """After a hang-up or a bug, the connection gets an exception, and closes."""
         response: HttpResponse | BaseException
         if type(error) is OverloadedError:
             drop_tracebacks(error)
-            error = call.queues.refused_attempts.refuse(error, call.request.headers, call.principal.access_key_id)
+            self.refuse(call, error)
+            return
         try:
             if isinstance(error, asyncio.CancelledError):
                 call.log_hang_up()
@@ -127,7 +149,7 @@ class Responses:
     def _count(self, call: Call, used: Counts, code: str, seconds: list[float]) -> None:
         """In the metrics and the usage: requests like this one. ``code``: of the error; "" for success."""
         self.observe(call.record.operation, code, seconds, call.queue_name)
-        if self.meter is not None and code != OVERLOADED:
+        if self.meter is not None:
             self.meter.count(call.queue_name, call.principal, used, sum(seconds))
 
 
@@ -164,6 +186,15 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
     if isinstance(error, OverloadedError) and not error.is_certain:
         more["Retry-After"] = "1"
     return HttpResponse(payload, {"Content-Type": content_type, "x-amzn-RequestId": request_id, **more}, record.status)
+
+
+@lru_cache
+def _json_refusal(bottleneck: Bottleneck, is_certain: bool) -> tuple[HttpResponse, RequestRecord]:
+    request, record = (
+        HttpRequest("POST", "/", Headers({"content-type": json_codec.CONTENT_TYPE})),
+        RequestRecord("", ""),
+    )
+    return error_response(request, OverloadedError(bottleneck, is_certain), record), record
 
 
 def _query_answers(request: HttpRequest) -> _QueryAnswers:
