@@ -344,10 +344,7 @@ class Manager:
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
         self.driver.core.shedding.waiting_calls.connections_max = bounds.connections_max
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
-        waiting = self.driver.core.cpu_scheduler.queue
-        self._client_listener = Listener(
-            self.clients, tls, bounds.first_head_seconds, self.clients.free_connections, lambda: bool(waiting.flows)
-        )
+        self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)
             if not config.share_port:

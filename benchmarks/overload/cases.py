@@ -12,7 +12,7 @@ from benchmarks.failover.cluster import ShadowQ
 from benchmarks.failover.network import REGIONS
 from benchmarks.failover.scenarios import FAILING, SCENARIOS
 from benchmarks.measuring import cpu_seconds
-from benchmarks.overload.calls import RAMP_SHARE, Load, due_between, latency_ms, normal_after_s, with_outcome
+from benchmarks.overload.calls import Load, due_between, latency_ms, normal_after_s, with_outcome
 from benchmarks.overload.cgroups import slow_cpu, slow_disk
 from benchmarks.overload.generator import offer
 from benchmarks.overload.testbed import HOME, Measurement, Testbed, call_each_queue
@@ -20,7 +20,9 @@ from benchmarks.overload.testbed import HOME, Measurement, Testbed, call_each_qu
 BATCH = 10
 BURST_ARRIVES_S = 0.1
 BURST_DRAINS_S = 3.0
-DARK_FROM_S, DARK_UNTIL_S, DARK_CASE_S = 6.0, 16.0, 36.0
+DARK_WARM_S = 18.0
+"""The backlog from a cold start drains slowly at this load, and is no part of the fault."""
+DARK_FROM_S, DARK_UNTIL_S, DARK_CASE_S = 24.0, 34.0, 50.0
 PROMOTION_PER_S = 300
 SLOW_OWNER_FROM_S, PROMOTION_S_MAX, AFTER_PROMOTION_S = 4.0, 60.0, 5.0
 OWNER_POLL_S = 1.0
@@ -91,8 +93,8 @@ def dark(bed: Testbed, times: float) -> Measurement:
     full = link(bed, FAILING)
     load = replace(full, client="boto3", per_s=times * full.per_s, seconds=DARK_CASE_S)
     measured = bed.measure(load, go_dark_and_return)
-    calls = measured.loud
-    before = [call for call in due_between(calls, RAMP_SHARE * DARK_FROM_S) if call.ended_s < DARK_FROM_S]
+    calls = due_between(measured.loud, DARK_WARM_S)
+    before = [call for call in calls if call.ended_s < DARK_FROM_S]
     normal_ms = latency_ms(before, 0.99)
     remark = (
         f"longest call {latency_ms(calls + measured.quiet, 1) / 1000:.2f} s; p99 before the fault {normal_ms:,.0f} ms;"

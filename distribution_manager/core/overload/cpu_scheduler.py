@@ -9,7 +9,6 @@ Invariant: only authenticated calls get here, so nobody spends another key's sha
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Callable
 
 import msgspec
@@ -26,12 +25,10 @@ ENTRY_COST = 2 * KIB
 SLOW_CALL_COST = 4 * CALL_COST
 """For a call that needs an asyncio task."""
 ROUND_COST = 128 * CALL_COST
-REFUSAL_CREDIT = 0.55
-REFUSED_ROUNDS_MAX = 4
-"""Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to its round, and
-a round refuses calls for so many ROUND_COST at most. Further refusals are late, which holds clients back."""
-LATE_REFUSAL_BYTES_MAX = 16 * KIB
-"""Larger calls are refused at once, to free their memory."""
+REFUSAL_CREDIT = 0.25
+CREDIT_ROUNDS_MAX = 4
+"""Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to the next round.
+With more, rounds would grow without end, and clients would open ever more connections."""
 SHORT_ROUND_MS = 4
 SHARE_MIN, SHARE_FIRST, SHARE_MAX = 1 / 12, 1 / 4, 2.0
 SHARE_GAIN = 0.03
@@ -62,7 +59,6 @@ class CpuScheduler:
         self._share, self._reserve = SHARE_FIRST, 0.0
         self._quiet_until_ms = 0
         self._refused_cost = 0
-        self._late: OrderedDict[Ticket, tuple[Waiter[Ticket], Bottleneck]] = OrderedDict()
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
 
@@ -100,7 +96,6 @@ class CpuScheduler:
         return bool(self.queue.flows) and now_ms - self.queue.since_ms >= BACKLOG_AFTER_MS
 
     def withdraw(self, ticket: Ticket) -> None:
-        self._late.pop(ticket, None)
         if ticket.waiter is not None:
             self.queue.remove(ticket.waiter)
             self._release(ticket.waiter)
@@ -115,17 +110,13 @@ class CpuScheduler:
             spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
             self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
             budget = self._share * ROUND_COST + min(0, self._left)
-        self._left, self._refused_cost = (
-            budget + REFUSAL_CREDIT * min(self._refused_cost, REFUSED_ROUNDS_MAX * ROUND_COST),
-            0,
-        )
+        credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
+        self._left, self._refused_cost = budget + credit, 0
         self._reserve = RESERVE_SHARE * ROUND_COST
         while self._left > 0 and self.queue.flows:
             waiter = self.queue.pop(now_ms)
             self._left -= waiter.cost
             self._release(waiter).on_turn(None)
-        while self._late and (self._may_refuse or not self.queue.flows):
-            self._refuse(*self._late.popitem(last=False)[1])
         self._busy_ms = now_ms if self.queue.flows else None
         return now_ms + SHORT_ROUND_MS * is_short
 
@@ -143,14 +134,6 @@ class CpuScheduler:
         return ticket
 
     def _refuse(self, waiter: Waiter[Ticket], bottleneck: Bottleneck) -> None:
-        ticket = waiter.item
-        if self.queue.flows and not self._may_refuse and ticket.size_bytes <= LATE_REFUSAL_BYTES_MAX:
-            self._late[ticket] = waiter, bottleneck
-            return
         self._refused_cost += waiter.cost
         self._shedding.count_refusal(bottleneck)
-        ticket.on_turn(bottleneck)
-
-    @property
-    def _may_refuse(self) -> bool:
-        return self._refused_cost < REFUSED_ROUNDS_MAX * ROUND_COST
+        waiter.item.on_turn(bottleneck)

@@ -20,8 +20,6 @@ from shadowq.protocol.addresses import Address
 log = logging.getLogger(__name__)
 
 ACCEPTS_PER_ROUND_MAX = 256
-BUSY_ACCEPTS_PER_ROUND_MAX = 16
-"""While calls wait for the CPU. Each of them makes its client open another connection, which costs more than a call."""
 PAUSE_AFTER_ERROR_S = 0.1
 
 
@@ -38,7 +36,6 @@ class Listener:
         tls: ssl.SSLContext | None,
         handshake_s: float,
         free: Callable[[], float] = lambda: math.inf,
-        is_busy: Callable[[], bool] = lambda: False,
     ) -> None:
         self.sockets: list[socket.socket] = []
         self._loop = asyncio.get_running_loop()
@@ -47,7 +44,6 @@ class Listener:
         self._handshake_s = None if tls is None else handshake_s
         self._opening: set[asyncio.Task[None]] = set()
         self._free = free
-        self._is_busy = is_busy
         self._handshakes: OrderedDict[socket.socket, None] = OrderedDict()
         self._failing = False
 
@@ -77,7 +73,7 @@ class Listener:
             self._loop.add_reader(listening.fileno(), self._accept_all, listening)
 
     def _accept_all(self, listening: socket.socket) -> None:
-        for _ in range(BUSY_ACCEPTS_PER_ROUND_MAX if self._is_busy() else ACCEPTS_PER_ROUND_MAX):
+        for _ in range(ACCEPTS_PER_ROUND_MAX):
             try:
                 connection, _address = listening.accept()
             except (BlockingIOError, ConnectionAbortedError):
