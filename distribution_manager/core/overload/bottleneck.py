@@ -9,7 +9,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.congestion_window import DELAY_MS
 from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU, Bottleneck
 
-BUSY_SHARE = 0.8
+BUSY_SHARE = 0.7
 
 
 def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:
@@ -33,10 +33,10 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
         delays = {node: view.nodes[node].queued_ms for node in linked if node in view.nodes}
     queued_ms, node = of_quorum(delays)
     at_owner = [ms for one, ms in delays.items() if linked[one].region == (to_owner or env).region]
-    queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: nodes make short writes on their event loop
     link_name = f"{owner} to {node}"
     if to_owner is not None and to_owner.round_trip.queued_ms >= queued_ms:
         queued_ms, link_name = to_owner.round_trip.queued_ms, f"{me} to {owner}"
+    queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: the owner or its node is slow
     disk_busy, node = of_quorum({node: link.load.disk_busy for node, link in linked.items()})
     if queued_ms >= DELAY_MS / 2:
         return Bottleneck(LINK, link_name)

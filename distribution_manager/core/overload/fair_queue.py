@@ -158,9 +158,14 @@ class FairQueue(Generic[T]):
         served, per_weight, passed_ms = map(sum, zip(*list(self._samples)[-newest:], strict=True))
         return served / passed_ms, per_weight / passed_ms
 
+    def expect_more(self, now_ms: int) -> None:
+        """The rate is rising, so a burst may still be absorbed."""
+        if now_ms - self.since_ms < ADMISSION_WAIT_MS:
+            self._rate = 0.0
+
     def forget_rate(self) -> None:
-        """It is rising."""
         self._rate = 0.0
+        self._samples.clear()
 
     def has_room(self, flow_id: FlowId) -> bool:
         flow = self.flows.get(flow_id)

@@ -201,7 +201,7 @@ class FlowControl:
             path.passed_ms, path.window.round_ms = request.sent_ms, self._shedding.round_ms
             path.window.acknowledged(request.cost, request.sent_ms, now_ms, bool(path.queue.flows))
             if path.window.ramped_ms == now_ms:
-                path.queue.forget_rate()
+                path.queue.expect_more(now_ms)
         if self._stuck:
             self._stuck.discard(request.shard)
 
@@ -282,6 +282,8 @@ class FlowControl:
             silent_ms = now_ms - max(request.sent_ms, path.used_ms)
             bound_ms = STUCK_MS + STUCK_LATENCIES * min(path.window.base_ms, STUCK_MS)
             if max(silent_ms, path.passed_ms - request.sent_ms) >= bound_ms:
+                if request.of_window:
+                    path.queue.forget_rate()
                 self._uncount(path, request)
                 stuck[request.shard] += request.cost
         self._stuck = {shard for shard, size_bytes in stuck.items() if size_bytes > STUCK_BYTES_MAX}
