@@ -168,7 +168,8 @@ class ManagerDriver:
             self.core.env.cpu = cpu.share()
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
-            self.core.cpu_scheduler.shed(self.now().monotonic_ms)
+            if self._has_next_round:  # apart from this task: a bug in a front end must not end the manager
+                self._loop.call_soon(self.core.cpu_scheduler.shed, self.now().monotonic_ms)
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)
 
     def _etcd_silent_ms(self) -> int:

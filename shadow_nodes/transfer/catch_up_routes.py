@@ -34,6 +34,8 @@ REST_PER_READ = 1.0
 Python's interpreter lock from the event loop."""
 CHUNK_TAKEN_SECONDS_MAX = 30.0
 """A copy ends if the peer takes no chunk for this long, since an open snapshot keeps SQLite's log growing."""
+SNAPSHOT_YIELDS_MS = 60_000
+"""No log is trimmed while a snapshot is read, so a slow one could fill the disk."""
 DIGITS_MAX = 18
 """Digits of a number in a request. Stored numbers have 63 bits."""
 
@@ -147,10 +149,12 @@ class ReplicaRoutes:
         finally:
             self._driver.snapshots_copying -= 1
         await response.prepare(request)
+        yields_until_ms = self._driver.now().monotonic_ms + SNAPSHOT_YIELDS_MS
         with _until_peer_leaves(request):
             while part is not None:
                 await _write(response, part)
-                await self._priority.give_way(len(part))
+                if self._driver.now().monotonic_ms < yields_until_ms:
+                    await self._priority.give_way(len(part))
                 part = await self._next_part(thread, reader)
             await response.write_eof()
         return response

@@ -71,7 +71,7 @@ class FrameWriter(Generic[M]):
             self._left_bytes = 0
             self._socket.send(frame)
             return
-        if waiting != self._left_bytes:
+        if waiting != self._left_bytes or self._transport.get_extra_info("sslcontext"):  # TLS hides progress
             self._progress_s = monotonic()
         if waiting > self._waiting_bytes_max:
             self.abort(f"{waiting} bytes wait for the peer, more than {self._waiting_bytes_max}")

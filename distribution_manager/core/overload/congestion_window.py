@@ -150,5 +150,6 @@ class CongestionWindow:
     def forget_base(self) -> None:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""
         self.base_ms, self._is_probed, self._ramps_up = inf, False, True
-        self._base_cost = 0
+        self._base_cost, self._probed = 0, []
+        self._probe_end_ms = self._refilled_ms = -inf
         self.size = max(self.size, self._size_before)

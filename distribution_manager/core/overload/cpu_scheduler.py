@@ -78,7 +78,7 @@ class CpuScheduler:
         elif self._overtakes(flow, cost, now_ms):
             ticket.on_turn(None)
         elif shedding.must_refuse(self.queue, waiter) or not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
-            self._refuse(waiter, shedding.cpu)
+            self._refuse(waiter, shedding.cpu if self.queue.flows else shedding.memory)
         else:
             ticket.waiter = waiter
             self.queue.push(waiter)

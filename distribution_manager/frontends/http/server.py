@@ -20,7 +20,7 @@ from distribution_manager.frontends.http.messages import HttpRequest, HttpRespon
 from shadowq.protocol.limits import MIB
 
 ROUND_BODY_BYTES_MAX = 1 * MIB
-"""Of large bodies, in one round of the loop. Further ones stay in their sockets, and small requests overtake them."""
+"""Of bodies that take several reads, in one round of the loop. Further ones wait, and small requests overtake them."""
 _UNREAD_WARNING = "answers that clients have not read hold %d bytes: the oldest connections are closed"
 
 
@@ -86,7 +86,8 @@ class HttpServer:
             connection.begin(request)
 
     def may_parse(self, connection: HttpConnection, size: int) -> bool:
-        if self._parsed_bytes >= ROUND_BODY_BYTES_MAX:
+        """The last read of a connection that is held back stays in memory. Short of that, admission has to refuse."""
+        if self._parsed_bytes >= ROUND_BODY_BYTES_MAX and 2 * self.unchecked.held < self.unchecked.bytes_max:
             self._held_back[connection] = None
             return False
         if not self._parsed_bytes:
