@@ -76,6 +76,12 @@ def test_seeds_that_once_failed(seed: int, profile: str) -> None:
     assert (report.verdict, report.violations) == ("valid", [])
 
 
+@pytest.mark.long
+@pytest.mark.xfail(reason="a known limit: docs/design/time-and-disks.md")
+def test_retention_ends_in_time_after_a_whole_quorum_was_paused() -> None:
+    assert run_seed(40055, "swarm").violations == []
+
+
 @pytest.mark.slow
 def test_a_seed_gives_the_same_trace_under_any_string_hash() -> None:
     """Compares every frame between processes and every operation of a client."""

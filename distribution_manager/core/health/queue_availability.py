@@ -72,7 +72,15 @@ class Judge:
         return None if queue is None else self.queue(queue)
 
     def queue(self, queue: QueueMetadata) -> QueueVerdict:
-        return max(map(self.shard, queue.live_shards), key=lambda verdict: STATES.index(verdict.state))
+        """Shards that are no longer live count if a request waits for them: retries look their sends up there."""
+        worst = max(map(self.shard, queue.live_shards), key=lambda verdict: STATES.index(verdict.state))
+        if (
+            queue.shards > 1
+            and worst.state in {"available", "full"}
+            and any(map(self._is_unanswered, queue.shard_keys))
+        ):
+            return self._unanswered()
+        return worst
 
     def shard(self, shard: ShardKey) -> QueueVerdict:
         directory = self._env.directory
@@ -86,9 +94,12 @@ class Judge:
         if key not in self._alike:
             self._alike[key] = self._judge(shard, record, owner, unlocked=unlocked)
         if self._alike[key].state in {"available", "full"} and self._is_unanswered(shard):
-            reason = f"a request has waited at {self._env.me.manager} for over {UNANSWERED_MS // 1000} s"
-            return QueueVerdict("unknown", "stalled", reason, "Look for slow disks, slow links and repeated takeovers.")
+            return self._unanswered()
         return self._alike[key]
+
+    def _unanswered(self) -> QueueVerdict:
+        reason = f"a request has waited at {self._env.me.manager} for over {UNANSWERED_MS // 1000} s"
+        return QueueVerdict("unknown", "stalled", reason, "Look for slow disks, slow links and repeated takeovers.")
 
     @cached_property
     def _of_all(self) -> QueueVerdict | None:
