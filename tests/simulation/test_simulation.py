@@ -77,9 +77,11 @@ def test_seeds_that_once_failed(seed: int, profile: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.xfail(reason="a known limit: docs/design/time-and-disks.md")
-def test_retention_ends_in_time_after_a_whole_quorum_was_paused() -> None:
-    assert run_seed(40055, "swarm").violations == []
+@pytest.mark.xfail(reason="not fixed yet")
+@pytest.mark.parametrize("seed", [40055, 40143, 40514, 40758, 40830, 40911, 41155, 41198, 41411, 41916])
+def test_seeds_that_still_fail(seed: int) -> None:
+    """In 40055 a whole quorum was paused (docs/design/time-and-disks.md). The others are not explained yet."""
+    assert run_seed(seed, "swarm").violations == []
 
 
 @pytest.mark.slow

@@ -123,7 +123,7 @@ class LinkCredit:
         if took_ms > target_ms and ping.in_flight_bytes - new_bytes >= PIECE_BYTES:
             self._window_bytes -= (self._window_bytes - fitting_bytes) * new_bytes // (2 * ping.in_flight_bytes)
             self.congested_until_ms = now_ms + CONGESTION_KEPT_MS
-            is_starved = self.waiting and self._window_bytes < CREDIT_BYTES_MIN + PIECE_BYTES // 4
+            is_starved = self.waiting and self._window_bytes < CREDIT_BYTES_MIN + PIECE_BYTES
             if is_starved and self._drain_to_bytes is None and now_ms - self._drained_ms >= BASE_KEPT_MS:
                 self._drain_to_bytes = self._pinged_bytes
 
