@@ -43,6 +43,9 @@ def test_messages_that_cannot_be_encoded() -> None:
 class BackloggedSocket(Socket):
     waiting_bytes = 64 * MIB
 
+    def get_extra_info(self, name: str) -> None:
+        return None
+
     def get_write_buffer_size(self) -> int:
         return self.waiting_bytes
 
