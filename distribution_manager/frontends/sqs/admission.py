@@ -6,7 +6,7 @@ from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ENTRY_CO
 from distribution_manager.core.overload.fair_queue import DELETES, OTHERS, RECEIVES, SENDS, FlowId
 from distribution_manager.frontends.sqs import models
 from distribution_manager.frontends.sqs.call import Call, name_in
-from shadowq.protocol.limits import QUEUE_NAME_CHARACTERS_MAX, RECEIVE_MESSAGES_MAX
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX, QUEUE_NAME_CHARACTERS_MAX, RECEIVE_MESSAGES_MAX
 
 _PRIORITIES = {
     "SendMessage": SENDS,
@@ -24,7 +24,7 @@ def cost_of(call: Call) -> int:
     if type(asked) is models.ReceiveMessageRequest:
         entries = min(max(asked.max_number_of_messages or 1, 1), RECEIVE_MESSAGES_MAX)
     else:
-        entries = len(getattr(asked, "entries", None) or ())
+        entries = min(len(getattr(asked, "entries", None) or ()), BATCH_MESSAGES_MAX)
     return CALL_COST + ENTRY_COST * entries + call.body_bytes
 
 

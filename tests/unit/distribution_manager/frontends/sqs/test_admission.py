@@ -119,3 +119,10 @@ async def test_a_key_that_is_revoked_while_its_call_waits_gets_nothing(sqs):
     sqs._principals["b"].look_up = Mock(side_effect=UnauthenticatedError("revoked"))
     assert (await statuses(call, *flood))[0] == 403
     assert sqs.manager.find("quiet")
+
+
+async def test_a_batch_with_too_many_entries_is_not_charged_for_them(sqs):
+    entries = [{"Id": "a", "MessageBody": "x"}] * 2_000
+    refused = sqs.call("SendMessageBatch", {"Entries": entries})
+    assert sqs.manager.core.cpu_scheduler.begins_now(CALL_COST)
+    assert await statuses(refused) == [400]
