@@ -22,7 +22,7 @@ from typing import Final
 from shadowq.client.attempts import Attempt, Attempts
 from shadowq.client.failover import PROBE_TIMEOUT_S, TICK_S, is_ready
 from shadowq.client.retry_policy import AttemptError, Cause
-from shadowq.contrib.http_messages import Response, encode_request, read_response
+from shadowq.contrib.http_messages import Response, encode_request, receive_response
 
 CONNECT_S_MAX: Final = 5.0
 IDLE_S_MAX: Final = 50.0
@@ -146,7 +146,7 @@ class Connections:
                 connection.settimeout(timeout_s)
             connection.sendall(request.data)
             hang_up.watch(connection)
-            answer = read_response(connection)
+            answer = receive_response(connection)
             reusable = answer.reusable
         except OSError:
             if not hang_up.wanted.is_set():

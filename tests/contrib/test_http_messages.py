@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from shadowq.contrib.http_messages import HEAD_BYTES_MAX, READ_BYTES, Response, encode_request, read_response
+from shadowq.contrib.http_messages import HEAD_BYTES_MAX, READ_BYTES, encode_request, read_response
 
 OK = b"HTTP/1.1 200 OK\r\n"
 SIZED = OK + b"Content-Length: 2\r\n\r\n{}"
@@ -32,8 +32,8 @@ def giving(data: bytes, step_bytes: int = READ_BYTES) -> Any:
         (b"HTTP/1.1 204 No Content\r\n\r\n", (204, b"", True)),
     ],
 )
-def test_a_response_is_read_whole(data: bytes, expected: tuple[int, bytes, bool], step_bytes: int) -> None:
-    assert read_response(giving(data, step_bytes)) == Response(*expected)
+def test_a_response_is_read_whole(data: bytes, expected: object, step_bytes: int) -> None:
+    assert read_response(giving(data, step_bytes)) == expected
 
 
 @pytest.mark.parametrize("data", [SIZED, CHUNKED])
