@@ -77,10 +77,15 @@ def test_seeds_that_once_failed(seed: int, profile: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.xfail(reason="not fixed yet")
-@pytest.mark.parametrize("seed", [40055, 40143, 40514, 40758, 40830, 40911, 41155, 41198, 41411, 41916])
+@pytest.mark.xfail(reason="not fixed yet", raises=AssertionError, strict=True)
+@pytest.mark.parametrize("seed", [40055, 40143, 40514, 40758, 40830, 41155, 41198, 41411, 41916])
 def test_seeds_that_still_fail(seed: int) -> None:
-    """In 40055 a whole quorum was paused (docs/design/time-and-disks.md). The others are not explained yet."""
+    """Three are explained. For the first two, see the limits in docs/design/time-and-disks.md.
+
+    40055: a whole quorum was paused.
+    41411: a disk hung, and was rolled back within one generation. It voted, though it had lost committed entries.
+    40758: a removed replica was rolled back to before its queue's settings. It is not listed, so it keeps one entry.
+    """
     assert run_seed(seed, "swarm").violations == []
 
 

@@ -68,13 +68,16 @@ class AllowedLosses:
         if self._world.is_deleted(shard) or any(self._is_committed(shard, one) for one in self._entries_of[send]):
             return
         for entry in self._entries_of[send]:
-            for life in range(self._world.nodes[entry.first_node].stores if entry.first_node else 0):
-                store = f"{entry.first_node}.{life + 1}"
+            for store in self._incarnations(entry.first_node):
                 if self._watch.reported_seq.get((store, shard, Token(entry.epoch, entry.attempt)), 0) >= entry.seq:
                     self._early[send] = shard, entry, store
                     self.happened["sends acknowledged early"] += 1
                     return
         self._watch.violation("durability", f"{shard}: send {send} is acknowledged, and not on its first node's disk")
+
+    def _incarnations(self, node: str) -> list[str]:
+        """Of all its stores. One that was rolled back has several."""
+        return sorted({store for store, _, _ in self._watch.reported_seq if store.startswith(f"{node}.")})
 
     def _is_committed(self, shard: ShardKey, entry: Entry) -> bool:
         data = self._watch.committed.get(shard, {}).get(entry.seq)
