@@ -42,9 +42,10 @@ def test_messages_that_cannot_be_encoded() -> None:
 
 class BackloggedSocket(Socket):
     waiting_bytes = 64 * MIB
+    tls = False
 
-    def get_extra_info(self, name: str) -> None:
-        return None
+    def get_extra_info(self, name: str) -> bool:
+        return self.tls and name == "sslcontext"
 
     def get_write_buffer_size(self) -> int:
         return self.waiting_bytes
@@ -62,3 +63,16 @@ def test_only_a_link_without_progress_ends(taken_bytes: int, monkeypatch: pytest
         link.send([b"frame"])
         socket.waiting_bytes -= taken_bytes
     assert socket.aborted == (not taken_bytes)
+
+
+def test_a_tls_link_hides_its_progress_and_ends_only_by_its_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+    socket = BackloggedSocket()
+    socket.tls = True
+    link = FrameWriter(socket, b"".join)
+    for now_s in range(int(2 * STALL_SECONDS_MAX)):
+        monkeypatch.setattr(frame_writer, "monotonic", lambda now_s=now_s: now_s)
+        link.send([b"frame"])
+    assert not socket.aborted
+    socket.waiting_bytes = frame_writer.WAITING_BYTES_MAX_DEFAULT + 1
+    link.send([b"frame"])
+    assert socket.aborted

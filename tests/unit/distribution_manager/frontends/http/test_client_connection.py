@@ -845,3 +845,18 @@ async def test_over_tls_a_refusal_ends_a_connection_on_which_much_came(start: St
         assert (await answer(reader))[0] == 200
         status, headers, _ = await answer(reader)
         assert (status, headers.get("connection")) == (403, connection)
+
+
+async def test_large_bodies_that_are_held_back_arrive_whole(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("distribution_manager.frontends.http.server.ROUND_BODY_BYTES_MAX", 1)
+    monkeypatch.setattr(Echo, "body_bytes_max", MIB)
+    started, verdicts = await start(Echo()), []
+    may_parse = started.server.may_parse
+    monkeypatch.setattr(started.server, "may_parse", lambda *asked: verdicts.append(may_parse(*asked)) or verdicts[-1])
+    streams = {bytes([letter]) * MIB: await started.connect() for letter in b"abcd"}
+    for body, (_, writer) in streams.items():
+        writer.write(get("/", f"Content-Length: {MIB}\r\n", "POST") + body)
+    streams.popitem()[1][1].transport.abort()
+    for body, (reader, _) in streams.items():
+        assert (await answer(reader))[2] == b"/" + body
+    assert False in verdicts
