@@ -3,6 +3,7 @@
 Model: a frame carries a list of messages. It is handed to the transport at once.
 Invariant: a slow peer keeps its link. The link is aborted, and its reader sees it closed, only if the peer takes
 nothing for STALL_SECONDS_MAX, or if more than ``waiting_bytes_max`` wait. Both are checked when a frame is to be sent.
+TLS hides the progress, so only the bytes count there.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Model: whatever is scarce, work queues up before it, and acknowledgements take l
 The window grows while this delay is below DELAY_MS, and shrinks above it. To measure the base, a path with a queue
 lowers its flight for one round trip. All managers *probe* like this at the same Unix time, so the queue really empties.
 Invariant: an operation of any size passes an empty path.
-Sources: Wei et al. 2006 (FAST TCP); Kumar et al. 2020 (Swift); Cardwell et al. 2016 (BBR's ProbeRTT).
+Related algorithms: FAST TCP, Swift, and BBR's ProbeRTT.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class CongestionWindow:
         self.limit = self.size = self._size_before = max(size, SIZE_BYTES_INITIAL)
         self.base_ms = inf
         self.to_owner_ms = 0
-        """The round trip. Without it, all managers aim at the same delay, and get equal shares."""
+        """The round trip. The target delay leaves it out, so that near and far managers aim at the same one."""
         self.round_ms = 0.0
         """Of this manager's event loop, if that is saturated. No window can shorten it."""
         self.ramped_ms = -inf

@@ -3,7 +3,7 @@
 Model: a *flow* is the calls of one access key, for one queue, with one priority. Its weight is that of its priority,
 divided by the number of its key's waiting flows. The queue measures how fast it is served while it is not empty.
 Invariants: a flow keeps its order. No flow starves. Without a measurement, no call is expected to wait too long.
-Source: Demers, Keshav & Shenker 1989, with an approximate virtual time.
+The virtual time is approximate.
 """
 
 from __future__ import annotations

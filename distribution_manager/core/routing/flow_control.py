@@ -2,7 +2,8 @@
 
 Model: a *path* is an owner and a replica set, with all the links, processors and disks on the way. It has a congestion
 window, and a fair queue for what does not fit. So work waits where it can still be reordered, cancelled and refused.
-Invariants: only an operation that no owner has taken is refused. A shard that makes no progress blocks no other.
+Invariants: only an operation that no owner has taken is refused. A shard that makes no progress holds up the others
+of its path only until its operations count as stuck.
 """
 
 from __future__ import annotations

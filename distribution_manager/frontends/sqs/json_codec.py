@@ -79,7 +79,7 @@ def decode_request(operation: ApiOperation, body: bytes) -> models.ApiRequest:
 
 
 def _commas(body: bytes) -> int:
-    """Finding is some twenty times quicker than counting, and a base64 message has none."""
+    """Finding is quicker than counting, and a base64 message has none."""
     start = 0
     for found in range(_FOUND_COMMAS_MAX):
         if not (start := body.find(b",", start) + 1):
