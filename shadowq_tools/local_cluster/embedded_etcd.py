@@ -20,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from shadowq.runtime.private_files import make_private_directory
+from shadowq_tools.local_cluster.ports import free_ports
 from shadowq_tools.local_cluster.processes import ProcessState, identify, spawn, state_of
 
 START_TIMEOUT_S = 20.0
@@ -85,18 +86,6 @@ def etcd_command(
         "log-level": "warn",
     }
     return [str(find_etcd()), *(f"--{key}={value}" for key, value in options.items())]
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports on which nothing listens now."""
-    sockets = [socket.socket() for _ in range(count)]
-    try:
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [int(each.getsockname()[1]) for each in sockets]
-    finally:
-        for each in sockets:
-            each.close()
 
 
 def require_free(port: int) -> None:

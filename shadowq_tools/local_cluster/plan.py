@@ -75,7 +75,7 @@ def add_region(state: ClusterState, region: str) -> list[str]:
     _check_regions([*state.regions, region])
     taken = state.taken_ports
     next_port = max(member.ports["client"] for member in state.managers) + 1
-    free = ports.free_ports(3, taken)
+    free = ports.free_ports(3, taken | {next_port})
     client = next_port if next_port not in taken and ports.is_free(next_port) else free[0]
     node = Member(f"node-{region}", "node", region, {"link": free[1]}, joins=True)
     manager = Member(f"manager-{region}", "manager", region, {"client": client, "link": free[2]})
@@ -119,6 +119,7 @@ def claim_ports(state: ClusterState) -> None:
     for member in state.members.values():
         for name, port in member.ports.items():
             if port in clients or (port and ports.is_free(port)):
+                ports.reserve(port)
                 continue
             if member.kind == "relay" and name.endswith(":peer"):
                 raise ClusterError(f"port {port} is taken, and etcd's members need it: end the program that has it")
@@ -154,7 +155,7 @@ def _new(regions: list[str], port: int, etcd_members: int) -> ClusterState:
     # a random name, so that the processes of two clusters on one machine never connect to each other
     state = ClusterState(f"local-{secrets.token_hex(4)}", regions, {member.name: member for member in members})
     state.distances = Distances() if etcd_members > 1 else None
-    _set_client_ports(state, port or ports.free_run(len(regions)))
+    _set_client_ports(state, port or ports.free_run(len(regions), STREAM_PORTS.values()))
     return state
 
 
