@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Sequence
 from zlib import crc32
 
 import msgspec
@@ -29,7 +30,7 @@ from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, ShardWrite, Store
 from shadowq.now import Now
 from shadowq.protocol import versions
-from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Note, Open, ReplicaSet, Result, decode_entry
+from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Note, Open, ReplicaSet, Result, Upgrade, decode_entry
 from shadowq.protocol.errors import CorruptError, ProtocolError, UnreadableError
 from shadowq.protocol.limits import (
     APPEND_BYTES_MAX,
@@ -213,17 +214,29 @@ class Replica:
         newest = self._unapplied.get(self.log.last.seq)
         return self.machine.unix_offset_ms if newest is None else newest.entry.unix_offset_ms
 
+    def _has_shard_time(self, arriving: Sequence[Entry] = ()) -> bool:
+        """Whether the log, with the ``arriving`` entries, is stamped with shard time and not with Unix time.
+
+        That begins with the Upgrade itself, which is in every new shard's first entry. Measured by a Unix clock until
+        it is applied, it might never be committed.
+        """
+        return self.machine.version >= versions.SHARD_TIME or any(
+            isinstance(operation.command, Upgrade) and operation.command.version >= versions.SHARD_TIME
+            for entry in (*arriving, *(item.entry for item in self._unapplied.values()))
+            for operation in entry.operations
+        )
+
     def shard_ms(self, now: Now) -> int:
         """The shard's time now. In version 1 that is the Unix time of this node."""
-        if self.machine.version < versions.SHARD_TIME:
+        if not self._has_shard_time():
             return now.clock_ms
         return self._clock.shard_ms(self.time_ms, self.unix_offset_ms, now)
 
-    def _too_late(self, time_ms: int, now: Now) -> bool:
+    def _too_late(self, time_ms: int, now: Now, arriving: Sequence[Entry] = ()) -> bool:
         """Whether the present owner's time is too far ahead of this node's clocks."""
         if time_ms <= self._clock.allowed_ms:
             return False
-        if self.machine.version < versions.SHARD_TIME:
+        if not self._has_shard_time(arriving):
             return time_ms > now.clock_ms + CLOCK_SKEW_MAX_MS
         return self._clock.too_late(time_ms, self.time_ms, self.unix_offset_ms, now)
 
@@ -271,7 +284,7 @@ class Replica:
         shard_ms = self.shard_ms(now)
         if token != self.promised:
             self.promised = token
-            self._clock.promise(shard_ms, now)
+            self._clock.promise(max(shard_ms, self.time_ms), now)
             self.matched = 0
             if self.diverged:
                 self.diverged, self.quarantined = False, ""  # the new owner may have the same history
@@ -291,7 +304,7 @@ class Replica:
             shard_ms,
             self.unix_offset_ms,
             self.machine.queue.version,
-            self._clock.leeway_ms(self.time_ms),
+            self._clock.leeway_ms(self.time_ms) if self._has_shard_time() else None,
         )
 
     def retire(self) -> None:
@@ -332,13 +345,13 @@ class Replica:
 
     def _refuses_time(self, message: Append, entries: list[Entry], now: Now) -> bool:
         newest = entries[-1]
-        if newest.epoch != message.token.epoch or not self._too_late(newest.now_ms, now):
+        if newest.epoch != message.token.epoch or not self._too_late(newest.now_ms, now, entries):
             return False
         # if a quorum has accepted such a time, it is right, and this node's clocks are behind
         confirmed = [entry for entry in entries if entry.seq <= message.commit_seq]
-        if self.machine.version >= versions.SHARD_TIME and confirmed:
+        if confirmed and self._has_shard_time(entries):
             self._clock.confirm(max(confirmed[-1].now_ms, self.shard_ms(now)), now)
-        return self._too_late(newest.now_ms, now)
+        return self._too_late(newest.now_ms, now, entries)
 
     def _refusal(self, message: Append) -> AppendRefusal | None:
         """The reason to refuse this owner, or entries after this position; None if there is none."""

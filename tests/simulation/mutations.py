@@ -117,8 +117,8 @@ MUTATIONS = (
     Mutation(
         "a new promise keeps the comparison with the old owner's log",
         f"{NODE}/replica.py",
-        "            self._clock.promise(shard_ms, now)\n            self.matched = 0\n",
-        "            self._clock.promise(shard_ms, now)\n            self.matched = self.log.last.seq\n",
+        "promise(max(shard_ms, self.time_ms), now)\n            self.matched = 0\n",
+        "promise(max(shard_ms, self.time_ms), now)\n            self.matched = self.log.last.seq\n",
         "tails",
     ),
     Mutation(

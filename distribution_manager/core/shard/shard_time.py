@@ -46,7 +46,7 @@ class ShardTime:
     def clocks_agree(self) -> bool:
         """Whether the clocks heard so far agree. If not, more answers are needed to find out which clock is wrong."""
         if self._env.version >= versions.SHARD_TIME and len(self._views) > 1:
-            return _spread_ms(self._views.values()) <= REPLICAS_APART_MS_MAX
+            return _spread_ms(map(self._corrected, self._views)) <= REPLICAS_APART_MS_MAX
         own_ms = self._own_offset_ms()
         return _spread_ms([*self._views.values(), (own_ms, own_ms)]) <= CLOCK_SKEW_MAX_MS
 
@@ -64,7 +64,7 @@ class ShardTime:
         or clock that is far behind the log itself does not count. Since version 2 time goes on at once from there.
         """
         own_ms = self._own_offset_ms()
-        views = dict(self._views)
+        views = {node: self._corrected(node) for node in self._views}
         if len(views) < CLOCKS_MIN and (
             self._env.version < versions.SHARD_TIME or not views or not self.clocks_agree()
         ):
@@ -90,6 +90,8 @@ class ShardTime:
         every timeout in the log. Any other replica may just have missed that the owner's clock stood still.
         """
         least, greatest = self._views[node]
+        if node not in self._answers or self._env.version < versions.SHARD_TIME:
+            return least, greatest
         last = max(answer.last for answer in self._answers.values())
         told = (name for name, answer in self._answers.items() if answer.last == last and answer.leeway_ms is not None)
         proven_ms = max((self._views[name][0] for name in told), default=least)

@@ -10,7 +10,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from shadow_nodes.core.shard_clock import UNCONFIRMED_MS_MAX, ShardClock
 from shadowq.now import Now
 from shadowq.protocol.commands import Batch, Content, Receive, Send
-from shadowq.protocol.node_messages import Fence
+from shadowq.protocol.node_messages import Append, Fence
 from shadowq.protocol.versions import OLDEST
 from tests.cluster.cluster import SHARD
 from tests.cluster.process import EPOCH_MS
@@ -311,4 +311,78 @@ def test_a_new_owner_takes_no_time_that_a_needed_replica_would_refuse(factor: in
         world.crash(node)
         world.start(node)
     world.managers["m2"].resume()
+    assert_hidden_for_its_time(world, received_ms)
+
+
+def test_clocks_that_are_set_back_before_a_shard_s_first_commit_do_not_stop_it() -> None:
+    """Its replicas have the Upgrade in their logs, but have not applied it."""
+    world = World(managers=2)
+    world.loses = lambda source, target, message: isinstance(message, Append) and message.commit_seq > 0
+    world.submit(SEND)
+    world.run(100)
+    replica = world.nodes["b"].core.replicas[SHARD]
+    assert (replica.log.last.seq, replica.committed.seq) == (1, 0)
+    world.crash("m1")
+    world.loses = lambda source, target, message: False
+    set_clocks(world, -MINUTE_MS)
+    assert world.ask(SEND, manager="m2")[0] is Verdict.DONE
+
+
+def test_a_log_of_version_1_that_is_ahead_of_all_clocks_can_be_upgraded() -> None:
+    """A queue that is restored from an empty log has such a log, too."""
+    world = World(managers=2, version=OLDEST)
+    world.ask(SEND)
+    world.run(1_000)
+    world.crash("m1")
+    world.crash("m2")
+    set_clocks(world, -MINUTE_MS)
+    world.loses = lambda source, target, message: isinstance(message, Fence)
+    world.start("m2")
+    world.run(2_000)
+    manager = world.managers["m2"]
+    manager.step(manager.core.env.transact, manager.core.upgrade.finish())
+    world.run(100)
+    world.loses = lambda source, target, message: False
+    assert len(receive(world, "m2")) == 1
+
+
+def test_paused_replicas_do_not_outvote_one_that_has_counted_the_time() -> None:
+    world = World(managers=2)
+    world.ask(SEND)
+    assert len(receive(world)) == 1
+    received_ms = world.ms
+    world.run(1_000)
+    for node in "ab":
+        world.nodes[node].pause()
+    world.submit(SEND)
+    world.run(100)
+    world.crash("m1")
+    world.run(8_000)
+    world.submit(SEND, manager="m2")
+    for node in "ab":
+        world.nodes[node].resume()
+    world.run(2_000)
+    world.ask(Receive(10, DAY_MS // 2), manager="m2")
+    assert_hidden_for_its_time(world, received_ms)
+
+
+def test_paused_replicas_do_not_make_up_for_an_owner_that_stood_still_with_them() -> None:
+    """P2: they see the same as if the Append had waited for them during the whole pause."""
+    world = World(managers=2)
+    world.ask(SEND)
+    world.run(1_000)
+    owner = world.managers["m1"]
+    for process in (*world.nodes.values(), owner):
+        process.pause()
+    world.run(8_000)
+    owner.clock.boot_ms -= 8_000
+    owner.clock.offset_ms -= 8_000
+    owner.resume()
+    answers, received_ms = world.submit(Receive(1, HIDDEN_MS)), world.ms
+    world.run(5)
+    for node in world.nodes.values():
+        node.resume()
+    world.run(20)
+    assert answers
+    world.crash("m1")
     assert_hidden_for_its_time(world, received_ms)
