@@ -172,7 +172,7 @@ class Network:
         self.loss: dict[tuple[str, str], float] = {}
         """The share of packets that are lost, by (sender, receiver)."""
         self.hold_ups: list[tuple[int, int]] = []
-        """From when to when messages for a node have waited in a connection, before they were delivered."""
+        """From when to when messages for a node have waited in a connection, or in the node: see late_appends.py."""
         self.lapses: list[Lapse] = []
         self._cuts: dict[tuple[str, str], int] = {}
         self._number = 0

@@ -10,12 +10,14 @@ from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
 from shadow_nodes.core.pending_output import Outgoing
 from shadowq.protocol.errors import CorruptError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
+from shadowq.protocol.node_messages import Append
 from tests.cluster.faulty_store import FaultyStore, Ticket
 from tests.cluster.loop import MS, SECOND
 from tests.cluster.node import Node
 from tests.simulation.file_store import FileStore
 from tests.simulation.flows.payloads import PayloadMemory
 from tests.simulation.history import Disturbance
+from tests.simulation.late_appends import Pause
 from tests.simulation.node_memory import NodeMemory, SimulatedMeter
 
 if TYPE_CHECKING:
@@ -42,6 +44,9 @@ class NodeProcess(Node):
         """The incarnation of a store that was set back to an older state."""
         self._replaced_written_ms = 0
         self.room = PayloadMemory() if world.plan.flows and world.plan.flows.large else NodeMemory()
+        self.waited: dict[str, Pause] = {}
+        """By shard: the pause in which the last Append that told its time has waited, if any."""
+        self._paused_us: int | None = None
 
     @property
     def corrupted(self) -> bool:
@@ -73,6 +78,7 @@ class NodeProcess(Node):
     # --- lives -----------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
+        self.waited, self._paused_us = {}, None
         super().start()
         self.world.watch.node_started(self)
         self.timer(self.world.random.randrange(HEARTBEAT_INTERVAL_MS * MS), self.tick)
@@ -104,6 +110,25 @@ class NodeProcess(Node):
     def tick(self) -> None:
         self.timer(HEARTBEAT_INTERVAL_MS * MS, self.tick)
         super().tick()
+
+    def pause(self) -> None:
+        if not self.paused:
+            self._paused_us = self.world.loop.now_us
+        super().pause()
+
+    def resume(self) -> None:
+        super().resume()
+        self._paused_us = None
+
+    def _note_waits(self, messages: list[Any]) -> None:
+        for message in messages:
+            replica = self.core.replicas.get(message.shard) if isinstance(message, Append) else None
+            if replica is None or replica._clock._heard != (message.shard_ms, self.now().monotonic_ms):
+                continue
+            if self._paused_us is None:
+                self.waited.pop(message.shard, None)
+            else:
+                self.waited[message.shard] = self._paused_us, self.world.loop.now_us
 
     def crash(self, survived: int | None = None) -> None:
         """Power loss. Of the writes under way all, some or none survive. ``survived``: how many; None: random."""
@@ -160,6 +185,7 @@ class NodeProcess(Node):
     def received(self, link: Any, messages: list[Any]) -> None:
         try:
             super().received(link, messages)
+            self._note_waits(messages)
         except ProtocolError as error:
             self.world.watch.violation("protocol", f"{self.name}: {error}")
             link.close_end(self)

@@ -43,6 +43,7 @@ from distribution_manager.core.shard.change_reasons import BUSIER_NODE, CLAIMED,
 from distribution_manager.core.shard.membership_changes import Membership, RecordChange
 from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication_and_commit import Replication
+from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
@@ -78,6 +79,7 @@ from shadowq.protocol.node_messages import (
 )
 from shadowq.protocol.versions import OLDEST
 from tests.cluster.faulty_store import FaultyStore
+from tests.simulation.late_appends import unwitnessed_pauses
 from tests.simulation.shards import sizes
 from tests.simulation.tasks.verdict import Applied
 
@@ -456,6 +458,13 @@ class WatchedMembership(Membership):
 
 class WatchedLeader(leader_module.Leader):
     """It skips flushes and alarms for speed. Other traffic would hide one that is missing."""
+
+    def _open(self, takeover: Takeover, metadata: QueueMetadata, cause: str) -> None:
+        if Watch.current is not None:
+            world = Watch.current.world
+            waited = {node.name: node.waited[self.shard] for node in world.node_list if self.shard in node.waited}
+            world.network.hold_ups += unwitnessed_pauses(takeover.fenced, waited)
+        super()._open(takeover, metadata, cause)
 
     def receive(self, node: str, message: Any) -> None:
         super().receive(node, message)
