@@ -345,6 +345,8 @@ class Replica:
 
     def _refuses_time(self, message: Append, entries: list[Entry], now: Now) -> bool:
         newest = entries[-1]
+        if self.blank and not message.commit_seq and entries[0].epoch == message.token.epoch:
+            return self._too_late(newest.now_ms, now)  # a new shard's time begins at Unix time
         if newest.epoch != message.token.epoch or not self._too_late(newest.now_ms, now, entries):
             return False
         # if a quorum has accepted such a time, it is right, and this node's clocks are behind
