@@ -26,14 +26,18 @@ def members_of(known: ReplicaSet) -> tuple[ReplicaId, ...]:
 
 
 def corrected(record: ShardRecord, known: ReplicaSet) -> ShardRecord:
-    """The record, with the replica set from the log if that is newer. Returns the same object if nothing is missing."""
+    """The record, with the replica set from the log if that is newer. Returns the same object if nothing is missing.
+
+    A newer version counts even with the same members. If the log's version fell, a set from in between would seem to be
+    the newest.
+    """
     if known.version < record.version:
         return record
     replicas = members_of(known)
     nodes = [replica.node for replica in replicas]
     others = {*record.outside, *known.outside, *(replica.node for replica in record.replicas)}
     outside = others.difference(nodes)
-    if replicas == record.replicas and outside == set(record.outside):
+    if known.version == record.version and replicas == record.replicas and outside == set(record.outside):
         return record
     return msgspec.structs.replace(
         record,

@@ -42,6 +42,7 @@ def record(names: str, version: int, **more: Any) -> ShardRecord:
         (as_logged(record("a", 1)), None),
         (as_logged(record("ab", 2, outside=("d",))), None),
         (as_logged(record("ab", 2, outside=("c",))), record("ab", 2, outside=("c", "d"))),
+        (as_logged(record("ab", 4, outside=("d",))), record("ab", 4, outside=("d",))),
         (as_logged(record("abc", 3)), record("abc", 3, outside=("d",))),
         (as_logged(record("bcd", 5)), record("bcd", 5, outside=("a",))),
     ],
