@@ -402,9 +402,9 @@ class ManagerCore:
         elif isinstance(message, Inspected) and message.request == ORPHANS_REQUEST:
             self._orphans.inspected(message)
         elif isinstance(message, Shards) and (unexpected := self._inventory.hear(node, message)) is not None:
-            self.unlisted.hear(node, unexpected)
-            self._deleted_queues.hear(node, unexpected)
-            self._orphans.hear(node, unexpected)
+            self.unlisted.hear(node, [shard for shard, has_record in unexpected.items() if has_record])
+            self._deleted_queues.hear(node, list(unexpected))
+            self._orphans.hear(node, list(unexpected))
         elif isinstance(message, Sources):
             self._source_cleanup.hear(node, message)
 

@@ -137,7 +137,8 @@ class NodeCore:
             self.replicas[record.shard] = Replica(record, store, config.log_retained_bytes, self.losses)
         self._pending.touched |= self.replicas
         store.start_writing()
-        self._clock_ms = 0
+        self._now = Now(0, 0)
+        """At the last tick or frame."""
         self._writing_ms: int | None = None
         """For how long the present batch is being written, counted in ticks."""
 
@@ -176,9 +177,9 @@ class NodeCore:
 
     def tick(self, now: Now) -> None:
         """Call it every HEARTBEAT_INTERVAL_MS."""
-        if self._aging.has_begun or self.census.version >= versions.STORE_GENERATIONS:
-            self._aging.tick(now)
-        self._clock_ms = now.clock_ms
+        self._aging.has_begun = self._aging.has_begun or self.census.version >= versions.STORE_GENERATIONS
+        self._aging.tick(now)
+        self._now = now
         if self._writing_ms is not None:
             self._writing_ms += HEARTBEAT_INTERVAL_MS
         self._links.tick(now)
@@ -198,6 +199,7 @@ class NodeCore:
         """
         if not self._links.heard(link, now):
             return
+        self._now = now
         if not messages:
             self._links.echo(link)
         if self._aging.given_up:
@@ -363,8 +365,10 @@ class NodeCore:
         left = self._to_list[link]
         found = filter(None, map(self.replicas.get, left[-SHARDS_LISTED_PER_TICK:]))
         del left[-SHARDS_LISTED_PER_TICK:]
-        fenced = (replica for replica in found if replica.promised != NO_TOKEN)
-        page = Shards([replica.shard for replica in fenced if replica.machine.queue.version], bool(left), first)
+        held = [replica for replica in found if replica.promised != NO_TOKEN and not replica.blank]
+        named = [replica.shard for replica in held if replica.machine.queue.version]
+        unnamed = tuple(replica.shard for replica in held if not replica.machine.queue.version)
+        page = Shards(named, bool(left), first, unnamed)
         self._pending.after_write.append((link, page))  # what was erased has then left the disk
         if not left:
             del self._to_list[link]
@@ -412,7 +416,7 @@ class NodeCore:
         self._aging.remember(message)
 
     def _rename(self, link: LinkId, message: TakeIncarnation, now: Now) -> None:
-        self._aging.rename(message)
+        self._aging.rename(message, now)
 
     def _recovered(self, link: LinkId, message: Recovered, now: Now) -> None:
         self.hear_of_recovery(message.recovery)
@@ -506,7 +510,7 @@ class NodeCore:
         sends += [(link, message) for (link, _), message in pending.appended.items()]
         pending.appended = {}
         needs_write, pending.needs_write = pending.needs_write, False
-        batch = NodeBatch(writes, sends, self._aging.take(writes=bool(writes)), needs_write)
+        batch = NodeBatch(writes, sends, self._aging.take(self._now, writes=bool(writes)), needs_write)
         self._writing_ms = 0 if batch.must_be_written else None
         self.traffic.batch_taken(bool(writes))
         return batch
@@ -519,7 +523,7 @@ class NodeCore:
             has_new_standing = batch.identity.standing != self._aging.identity.standing
             former = self._aging.written(batch.identity)
             if former is not None or has_new_standing:
-                self._links.welcome_again(self._welcome(self._clock_ms))  # managers treat this as another store
+                self._links.welcome_again(self._welcome(self._now.clock_ms))  # managers treat this as another store
         for write in batch.writes:
             replica = self.replicas.get(write.shard)
             if replica is None:

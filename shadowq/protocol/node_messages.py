@@ -211,9 +211,9 @@ class Retire(Value, frozen=True, tag=11):
 class StoreAge(Value, frozen=True):
     """How far a node's store has come. ``age`` rises every few seconds while the store is written.
 
-    ``written_ms``: when it last rose, in Unix time. It rises each time, too, even if the clock was set back. So a store
-    that is behind in one of them has been set back to an older state, by a restored disk for instance: it has forgotten
-    what it promised and acknowledged.
+    ``written_ms``: when it last rose, in Unix time, plus one for each write that was counted since. It rises each time,
+    too, even if the clock was set back. So a store that is behind in one of them has been set back to an older state,
+    by a restored disk for instance: it has forgotten what it promised and acknowledged.
     """
 
     incarnation: str
@@ -626,11 +626,15 @@ class Retired(Value, frozen=True, tag=55):
 
 
 class Shards(Value, frozen=True, tag=56):
-    """The shards whose logs have their queue's record. ``first``, ``more``: where this page is in the list."""
+    """The shards whose logs have their queue's record. ``first``, ``more``: where this page is in the list.
+
+    ``unnamed``: shards with a log, of which the replica has applied no such record. Release 0.3 ignores them.
+    """
 
     shards: list[ShardKey]
     more: bool = False
     first: bool = True
+    unnamed: tuple[ShardKey, ...] = ()
 
 
 class Sources(Value, frozen=True, tag=62):

@@ -20,7 +20,7 @@ class ReplicaInventory:
         self._env = env
         self._next_ms: dict[str, int] = {}
         """When each node is asked again."""
-        self._unexpected: dict[str, dict[ShardKey, None]] = {}
+        self._unexpected: dict[str, dict[ShardKey, bool]] = {}
         """By node, from the pages that have come so far."""
 
     def ask_again(self) -> None:
@@ -31,16 +31,20 @@ class ReplicaInventory:
     def node_up(self, node: str) -> None:
         self._next_ms.pop(node, None)
 
-    def hear(self, node: str, page: Shards) -> list[ShardKey] | None:
-        """After the last page, returns the node's shards that it should not hold, according to etcd."""
+    def hear(self, node: str, page: Shards) -> dict[ShardKey, bool] | None:
+        """After the last page, returns the node's shards that it should not hold, according to etcd.
+
+        With each, whether the replica has its queue's record. Without that, the queue cannot be put back into etcd.
+        """
         if page.first:
             self._unexpected[node] = {}
         found = self._unexpected.get(node)
         if found is None:
             return None
-        found.update((shard, None) for shard in page.shards if not self._is_expected(node, shard))
+        found.update((shard, True) for shard in page.shards if not self._is_expected(node, shard))
+        found.update((shard, False) for shard in page.unnamed if not self._is_expected(node, shard))
         if not page.more:
-            return list(self._unexpected.pop(node))
+            return self._unexpected.pop(node)
         if node in self._next_ms:  # a long list must not be cut short by the next regular question
             self._next_ms[node] = self._env.now.monotonic_ms + SHARD_LISTS_INTERVAL_MS
         return None

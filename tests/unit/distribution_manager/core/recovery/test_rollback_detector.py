@@ -189,6 +189,7 @@ def test_an_owner_knows_what_a_store_has_confirmed_though_it_was_set_back_by_sec
     old = backup(world, "c")
     sent = send_for(world, 3_000)
     world.crash("c")
+    old.identity = world.nodes["c"].store.identity  # as if no Pong had told of these writes
     world.nodes["c"].store = old
     world.crash("a")
     world.start("c")
@@ -263,6 +264,44 @@ def test_a_former_replica_whose_disk_was_set_back_deletes_its_data_once_more() -
     assert not world.nodes["c"].core.replicas[SHARD].blank
     world.run(5_000)
     assert world.nodes["c"].core.replicas[SHARD].blank
+
+
+def test_a_former_replica_is_retired_although_it_was_set_back_to_before_its_queue_s_record() -> None:
+    world = World(spares="d", heal_after_ms=3_000, version=OLDEST)
+    send_for(world, 1_000)
+    old = backup(world, "c")
+    world.write_key(CLUSTER_VERSION_KEY, encode_record(ClusterVersion(version=NEWEST)))
+    world.crash("c")
+    send_for(world, 8_000)
+    world.start("c")
+    world.run(2_000)
+    assert world.nodes["c"].core.replicas[SHARD].blank
+    world.crash("c")
+    world.nodes["c"].store = old
+    world.start("c")
+    replica = world.nodes["c"].core.replicas[SHARD]
+    assert (replica.blank, replica.machine.queue.version) == (False, 0)
+    world.run(5_000)
+    assert world.nodes["c"].core.replicas[SHARD].blank
+
+
+def test_a_disk_that_was_set_back_within_one_generation_has_no_vote() -> None:
+    """P1: only a and c have the message, and the owner that knew this is gone."""
+    world = World(managers=2)
+    send_for(world, 12_000)
+    world.crash("b")
+    old = backup(world, "c")
+    sent = send_for(world, 1_000)
+    assert world.nodes["c"].store.identity.age == old.identity.age
+    for name in ("a", "c", "m1"):
+        world.crash(name)
+    world.nodes["c"].store = old
+    world.start("c")
+    world.start("b")
+    world.run(12_000)
+    assert set_back(world) == ["c"]
+    world.start("a")
+    assert set(sent) <= received(world, "m2")
 
 
 def test_if_all_disks_were_set_back_the_queue_waits_for_an_operator() -> None:
