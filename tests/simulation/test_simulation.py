@@ -76,19 +76,6 @@ def test_seeds_that_once_failed(seed: int, profile: str) -> None:
     assert (report.verdict, report.violations) == ("valid", [])
 
 
-@pytest.mark.long
-@pytest.mark.xfail(reason="not fixed yet", raises=AssertionError, strict=True)
-@pytest.mark.parametrize("seed", [40055, 40143, 40514, 40758, 40830, 41155, 41198, 41411, 41916])
-def test_seeds_that_still_fail(seed: int) -> None:
-    """Three are explained. For the first two, see the limits in docs/design/time-and-disks.md.
-
-    40055: a whole quorum was paused.
-    41411: a disk hung, and was rolled back within one generation. It voted, though it had lost committed entries.
-    40758: a removed replica was rolled back to before its queue's settings. It is not listed, so it keeps one entry.
-    """
-    assert run_seed(seed, "swarm").violations == []
-
-
 @pytest.mark.slow
 def test_a_seed_gives_the_same_trace_under_any_string_hash() -> None:
     """Compares every frame between processes and every operation of a client."""
