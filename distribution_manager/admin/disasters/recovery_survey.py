@@ -43,7 +43,10 @@ async def survey(core: ManagerCore, inspector: Inspector, *, etcd_serves: bool) 
         last_lost=list(last.lost),
         last_finished=last.finished or not last.number,
     )
+    no_node = f"no node answers {plan.manager}: start those that are left, and give them half a minute to join"
     if plan.outdated_etcd:
+        if not core.recoveries.parked:  # all links begin anew when a manager hears of a recovery
+            return Survey(replace(plan, delays=[no_node]), [], ())
         members = [node for node, welcome in core.recoveries.parked.items() if not welcome.standing.given_up]
         obstacles = [] if members else ["it reaches no store of the recovered cluster"]
         delays = [
@@ -58,8 +61,7 @@ async def survey(core: ManagerCore, inspector: Inspector, *, etcd_serves: bool) 
         return Survey(replace(plan, obstacles=[f"{', '.join(outdated)}: start this release there first"]), [], ())
     answers = await inspector.inspect(None, queue=True)
     if not answers:
-        delay = f"no node answers {plan.manager}: start those that are left, and give them half a minute to join"
-        return Survey(replace(plan, delays=[delay]), [], ())
+        return Survey(replace(plan, delays=[no_node]), [], ())
     former, regions = core.recoveries.former, {node: welcome.region for node, welcome in welcomes.items()}
     survivors = Survivors(core.directory, former, answers, regions)
     every = (survivors.plan(queue_id) async for queue_id in one_by_one(survivors.queue_ids()))
