@@ -48,6 +48,7 @@ from shadowq_tools.local_cluster.processes import (
 )
 from shadowq_tools.local_cluster.requests import REQUESTS_FOLDER, ControlRequest, pending_requests
 from shadowq_tools.local_cluster.state import (
+    RELAY,
     ClusterState,
     DataLock,
     Member,
@@ -470,6 +471,7 @@ class LocalCluster:
             member = self.member(name)
             if member.dropped:
                 self._save()  # the relay must know the members that have just started
+                self.wait_ready([RELAY])  # a member that joins exits if it does not reach its peers at once
                 admit(self.state, member, self.data_dir)
             command = self._commands.command(self.state, member, self.data_dir)
             try:
