@@ -36,7 +36,7 @@ REGION = ("node-us-east-1", "manager-us-east-1")
 KILL, RESTART = (f"shadowq {verb} $DRILL_PROCESSES --data data" for verb in ("kill", "restart"))
 MAKE_SECRETS = """umask 077; openssl rand -hex 32 > encryption
 openssl req -x509 -newkey ed25519 -noenc -keyout key -out crt -subj /CN=test -addext subjectAltName=IP:127.0.0.1"""
-FAULT_SEEN = "manager-us-east-1 away."
+FAULT_SEEN = "manager-us-east-1 down."
 
 
 class Operator:
@@ -274,15 +274,15 @@ def test_it_stops_and_repairs_when_another_node_dies(operator: Operator) -> None
 
 
 @pytest.mark.long
-def test_it_fails_and_repairs_when_nobody_takes_over(operator: Operator) -> None:
-    """The region has all of etcd."""
+def test_it_stops_and_repairs_when_etcd_stays_down(operator: Operator) -> None:
+    """The region has all of etcd. A takeover does not need it."""
     options = operator.as_deployment(
         take="shadowq kill etcd $DRILL_PROCESSES --data data", give_back=RESTART.replace("$", "etcd $")
     )
     operator.drill(operator.scenario(away_s=600, limits="outage_s = 16"), *options)
     report = operator.report(3)
-    assert report.facts.stopped
-    assert (report.verdict, not_kept(report)["recovery"], operator.left()) == ("failed", "broken", [])
+    assert (report.verdict, report.facts.stopped, operator.left()) == ("inconclusive", "etcd did not answer", [])
+    assert "recovery" not in not_kept(report)
 
 
 @pytest.mark.long

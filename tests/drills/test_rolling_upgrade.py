@@ -207,6 +207,8 @@ def test_two_regions_are_lost_during_an_upgrade(upgraded: str, tmp_path: Path, d
         wait_for(lambda: any(shard["messages"] for shard in local.ask(f"node-{region}", "/inspect")["shards"]), 30)
         cluster.choose(new=True)
         local.restart(f"{upgraded}-{region}")
+        survivor = local.client(f"manager-{region}")
+        wait_for(lambda: {node["state"] for node in survivor.get("/admin/status")["nodes"]} == {"up"}, 30)
         lost = [name for name in cluster.processes if not name.endswith(region)]
         local.kill(*lost)
         nodes = [name for name in lost if name.startswith("node")]
