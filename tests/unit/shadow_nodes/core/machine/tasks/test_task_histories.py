@@ -84,6 +84,7 @@ def check_entry(state: State, entry: Entry, results: list[object], ready: int, d
 @both_kinds
 @pytest.mark.parametrize("seeds", SEEDS, ids=str)
 @pytest.mark.slow
+@pytest.mark.timeout(1200)
 def test_no_answer_depends_on_memory_or_restarts(fifo: bool, seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(btree, "PAGE_ITEMS_MAX", 3)
     monkeypatch.setattr(btree, "PAGES_CACHED_MAX", 0)
