@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from random import Random
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
+from distribution_manager.admin.disasters.recovery_survey import survey
 from distribution_manager.coordination.memory_etcd import MemoryCluster
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ShardRecord, Tombstone, encode_record, meta_key, tombstone_key
@@ -335,6 +337,14 @@ def test_lost_regions_that_return_with_their_etcd_serve_and_erase_nothing(world:
     assert held(world, "c") == ["first", "second"]
     assert all(world.nodes[node].store.identity.standing.given_up for node in "ab")
     assert "lacks the recovery" in world.managers["m1"].core.recoveries.outdated_etcd
+
+
+async def test_a_plan_waits_for_the_links_of_a_manager_with_an_outdated_etcd(world: World) -> None:
+    core = world.managers["m1"].core
+    core.recoveries.newest = msgspec.structs.replace(core.recoveries.newest, number=1)
+    plan = (await survey(core, None, etcd_serves=True)).plan
+    assert plan.outdated_etcd
+    assert (plan.obstacles, len(plan.delays)) == ([], 1)
 
 
 def test_an_etcd_from_before_the_recovery_has_to_be_accepted(world: World) -> None:
