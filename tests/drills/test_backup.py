@@ -22,7 +22,7 @@ from typing import Any
 
 import pytest
 
-from benchmarks.client import SqsClient
+from benchmarks.client import CallError, SqsClient
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from tests.backups import Place, shadowq
 from tests.waiting import wait_for
@@ -30,6 +30,7 @@ from tests.waiting import wait_for
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(3600)]
 
 CONNECTIONS = 64
+BACKOFF_S = 0.5
 GROUPS = 20
 ARN = "arn:aws:sqs:us-east-1:000000000000:"
 FIFO = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
@@ -72,11 +73,17 @@ class Clients:
         self._numbers = itertools.count()
 
     async def call(self, action: str, queue: str, **more: Any) -> Any:
-        answer = await secrets.choice(self.regions).call(
-            action, {"QueueUrl": f"http://sqs/000000000000/{queue}", **more}
-        )
-        assert not answer.get("Failed")
-        return answer
+        request = {"QueueUrl": f"http://sqs/000000000000/{queue}", **more}
+        while True:
+            try:
+                answer = await secrets.choice(self.regions).call(action, request)
+            except CallError as error:
+                if "RequestThrottled" not in str(error):
+                    raise
+                await asyncio.sleep(BACKOFF_S)
+            else:
+                assert not answer.get("Failed")
+                return answer
 
     async def send(self, queue: str) -> None:
         numbers = list(itertools.islice(self._numbers, 10))
