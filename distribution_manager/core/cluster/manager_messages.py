@@ -68,6 +68,8 @@ class View(Value, frozen=True):
     cpu: float | None = None
     """See Environment. None before release 0.4."""
     saturations: tuple[Saturation, ...] = ()
+    shards_revision: int = 0
+    """Of the newest shard record that the sender has read, while it lacks etcd. 0 otherwise, and before release 0.4."""
 
 
 class ManagerPong(Value, frozen=True, tag=3):

@@ -49,8 +49,10 @@ class HealthReports:
         return self._router.has_overdue(shard, UNANSWERED_MS)
 
     def own(self) -> View:
-        nodes = {node: _node_view(link) for node, link in self._env.links.nodes.items()}
-        return View(nodes, not self._env.directory.age_ms, tuple(self._stalled), self._env.cpu, self._env.saturations)
+        env, has_etcd = self._env, not self._env.directory.age_ms
+        nodes = {node: _node_view(link) for node, link in env.links.nodes.items()}
+        revision = 0 if has_etcd else env.directory.shards_revision
+        return View(nodes, has_etcd, tuple(self._stalled), env.cpu, env.saturations, revision)
 
     def of_others(self) -> dict[ManagerProcess, View | None]:
         """Of the managers that are heard. None: it does not say, as before release 0.3."""

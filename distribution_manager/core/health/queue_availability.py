@@ -95,6 +95,8 @@ class Judge:
             self._alike[key] = self._judge(shard, record, owner, unlocked=unlocked)
         if self._alike[key].state in {"available", "full"} and self._is_unanswered(shard):
             return self._unanswered()
+        if self._alike[key].state == "unavailable" and self._behind is not None:
+            return self._behind
         return self._alike[key]
 
     def _unanswered(self) -> QueueVerdict:
@@ -112,6 +114,16 @@ class Judge:
             reason = f"{me} cannot reach etcd, where the queues may have changed"
             return QueueVerdict("unknown", "stale-view", reason, f"Ask {min(informed)}.")
         return None
+
+    @cached_property
+    def _behind(self) -> QueueVerdict | None:
+        """If no manager reaches etcd, and another has read later records. The replicas that we miss may be replaced."""
+        directory = self._env.directory
+        revision, manager = max((view.shards_revision, process.manager) for process, view in self.views.items())
+        if not directory.age_ms or revision <= max(directory.shards_revision, directory.snapshot_revision):
+            return None
+        reason = f"{self._env.me.manager} cannot reach etcd, and has missed changes of the queues"
+        return QueueVerdict("unknown", "stale-view", reason, f"Ask {manager}.")
 
     def _judge(
         self, shard: ShardKey, record: ShardRecord, owner: ManagerProcess | None, *, unlocked: bool

@@ -97,6 +97,9 @@ class Directory:
         """By the name of the queue."""
         self.shards: dict[ShardKey, tuple[ShardRecord, int]] = {}
         """With the record's mod_revision."""
+        self.shards_revision = 0
+        """The greatest of these mod_revisions since the last snapshot."""
+        self.snapshot_revision = 0
         self.replica_counts = Counter[str]()
         """By node: how many of these records have it in their replica set."""
         self.access_keys: dict[str, AccessKeyRecord] = {}
@@ -168,7 +171,8 @@ class Directory:
         If one of our own transactions has read a newer value than the snapshot has, the watch brings it again.
         """
         self._hints = {shard: hint for shard, hint in self._hints.items() if hint[0] == 0}
-        self._removal_revision = 0
+        self._removal_revision = self.shards_revision = 0
+        self.snapshot_revision = snapshot.revision
         present = {item.key for item in snapshot.items}
         for key in [key for key in self._revisions if key not in present]:
             self._forget(key, self._revisions[key])
@@ -230,6 +234,7 @@ class Directory:
             # change its record when a successor serves already
             if name not in self.shards or self.shards[name][0].token != record.token:
                 self._hints.pop(name, None)
+            self.shards_revision = max(self.shards_revision, item.mod_revision)
             self._uncount(name)
             for replica in record.replicas:
                 self.replica_counts[replica.node] += 1

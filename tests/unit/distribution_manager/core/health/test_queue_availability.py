@@ -144,3 +144,17 @@ def test_no_release_gets_a_quorum_from_disks_that_hang(world: World) -> None:
     for node in "ab":
         core.env.links.nodes[node].faults = Faults(write_stalled=True)
     assert core.judge().shard(SHARD).cause == "no-quorum"
+
+
+@pytest.mark.parametrize(("missed", "cause"), [(True, "stale-view"), (False, "no-quorum")])
+def test_without_etcd_an_outage_is_judged_by_the_newest_records(world: World, cause: str, *, missed: bool) -> None:
+    world.managers["m2"].etcd.watch.interrupted = missed
+    world.replace_store("b")
+    world.run(5_000)
+    for manager in world.managers.values():
+        manager.directory.age_ms = 1
+    for node in "c" if missed else "bc":
+        world.crash(node)
+    world.run(3_000)
+    assert (world.managers["m1"].core.judge().shard(SHARD) == AVAILABLE) == missed
+    assert world.managers["m2"].core.judge().shard(SHARD).cause == cause
