@@ -126,6 +126,8 @@ class Takeover:
         """The manager that has outbid our present lock at a replica; when; and how many locks were outbid."""
         self._outbid_ms = 0
         self._outbids = 0
+        self._tied: set[str] = set()
+        """The replicas that have promised the epoch of our present lock to another."""
         if granted:
             self._begin_fence()
         elif claim is not None:
@@ -140,7 +142,7 @@ class Takeover:
         elif isinstance(message, Log):
             self.on_log(node, message)
         elif isinstance(message, Stale):
-            self.on_stale(message)
+            self.on_stale(node, message)
         elif isinstance(message, Unsettled) and self.predecessor is not None and message.token == self.record.token:
             self._unsettled.add(node)
             if len(self.record.replicas) - len(self._unsettled) < quorum(len(self.record.replicas)):
@@ -201,7 +203,7 @@ class Takeover:
             return
         if outcome is not None and outcome.succeeded:
             self.record, self.revision, self._value = wanted, outcome.revision, encode_record(wanted)
-            self._fence_asked_ms, self._absent_keys, self._rival = {}, [], None
+            self._fence_asked_ms, self._absent_keys, self._rival, self._tied = {}, [], None, set()
             self._begin_fence()
             return
         if outcome is not None and any(key in outcome.found for key in self._absent_keys):
@@ -251,11 +253,17 @@ class Takeover:
             self._begin_lock()
 
     def _yields(self) -> bool:
-        """Whether the next lock has to wait. It would depose a rival that runs, which is useless without a quorum."""
+        """Whether the next lock has to wait. It would depose a rival that runs, which is useless without a quorum.
+
+        A rival with the epoch of our lock resigns as soon as it reads the record, so nobody would serve while we wait.
+        Then a quorum's refusals are proof enough of new links.
+        """
         links, now_ms = self._env.links, self._env.now.monotonic_ms
         if self._rival is None or self._rival == self._env.me or not links.is_seen_running(self._rival):
             return False
-        if links.hears_quorum(self.record, self._env.me, now_ms):
+        if len(self._tied) >= quorum(len(self.record.replicas)) or links.hears_quorum(
+            self.record, self._env.me, now_ms
+        ):
             return self._outbids > 1 and now_ms - self._outbid_ms < SUCCESSOR_STAGGER_MS
         return now_ms - self._outbid_ms < OUTBID_WITHOUT_QUORUM_MS << self._outbids - 1
 
@@ -382,7 +390,7 @@ class Takeover:
             if incarnations.get(node) == answer.incarnation and not answer.retired
         }
 
-    def on_stale(self, message: Stale) -> None:
+    def on_stale(self, node: str, message: Stale) -> None:
         """A replica refuses our token.
 
         If it has promised this epoch or a later one, the record is read again. It will name another owner, or a
@@ -395,6 +403,8 @@ class Takeover:
             self._claim_refused(message)
         elif message.promised.epoch >= self.record.epoch:
             self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
+            if message.promised.epoch == self.record.epoch:
+                self._tied.add(node)
             if self.step is not Step.LOCK or not self._outbids:
                 self._outbid_ms, self._outbids = self._env.now.monotonic_ms, self._outbids + 1
             self.step, self._rival = Step.LOCK, holder_of(message) or self._rival

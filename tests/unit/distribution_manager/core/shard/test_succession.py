@@ -124,6 +124,17 @@ def test_a_restarted_owner_leaves_the_shard_to_a_successor_that_etcd_does_not_na
     assert world.managers["m2"].core.ownership.losses == 0
 
 
+def test_a_restarted_owner_whose_lock_ties_with_a_claim_does_not_leave_the_shard_unserved():
+    world = busy()
+    world.delays["m2", "etcd"] = 300
+    world.crash("m1")
+    assert world.ask(send("x"), manager="m2") == DONE
+    world.start("m1")
+    answers = world.submit(send("y"), manager="m1")
+    world.run(QUICKLY_MS)
+    assert (answers, owners(world)) == ([DONE], ["m1"])
+
+
 def test_a_late_first_request_goes_to_the_first_successor_though_the_scan_has_met_the_shard():
     world = busy()
     world.delays["m2", "etcd"] = 4_000
