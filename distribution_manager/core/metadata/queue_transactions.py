@@ -88,7 +88,8 @@ def create_queue(
     record = ShardRecord(epoch=1, attempt=attempt, owner=owner, primary=replicas[0].node, replicas=replicas)
     records = zip(wanted.shard_keys, [record, *others], strict=True)
     outcome = yield Transaction(
-        [Compare(name_key, ABSENT), Compare(meta_key(wanted.queue_id), ABSENT)],
+        # an attempt with an unknown outcome may arrive when its retry's queue has been deleted again
+        [Compare(key, ABSENT) for key in (name_key, meta_key(wanted.queue_id), tombstone_key(wanted.queue_id))],
         [
             Put(name_key, wanted.queue_id.encode()),
             Put(meta_key(wanted.queue_id), encode_record(wanted)),

@@ -70,6 +70,14 @@ def test_whoever_creates_or_finds_a_queue_learns_the_owners_of_all_its_shards(cl
         assert [directory.epoch_and_owner(shard) for shard in queue.shard_keys] == [(1, ME)] * 3
 
 
+def test_a_delayed_attempt_does_not_bring_a_deleted_queue_back(cluster: MemoryCluster) -> None:
+    delayed = next(queue_transactions.create_queue(QUEUE, REPLICAS, ME, 1))
+    run(cluster, queue_transactions.create_queue(QUEUE, REPLICAS, ME, 1))
+    run(cluster, queue_transactions.delete_queue(QUEUE, 1))
+    assert not cluster.transact(delayed).succeeded
+    assert run(cluster, queue_transactions.look_up("orders")) is None
+
+
 def test_a_differing_attribute_is_named(cluster: MemoryCluster) -> None:
     run(cluster, queue_transactions.create_queue(QUEUE, REPLICAS, ME, 1))
     other = QueueMetadata(queue_id=f"{6:016x}", name="orders", attributes={"VisibilityTimeout": "41"})
