@@ -30,8 +30,8 @@ from shadowq.runtime.open_files import allow_open_files
 from shadowq_tools.drills.history import THROTTLED
 
 BATCH_MESSAGES: Final = 10
-STARTS_PER_ROUND_MAX: Final = 250
-"""Of the event loop. If all connected at once, a manager would close the connections before their first requests."""
+SENDS_PER_ROUND_MAX: Final = 100
+"""Of the event loop. With long rounds, a manager would close new connections before their first requests."""
 BACKOFF_S_MAX: Final = 8.0
 """With short pauses, refusals would saturate this program and not the cluster."""
 CALL_S_MAX: Final = 60.0
@@ -95,17 +95,18 @@ async def _send_until_input_ends(order: Order) -> None:
 
     async def keep_sending(number: int) -> None:
         while not ended.done():
+            async with turns:
+                await asyncio.sleep(0)
             if not await send(order.endpoints[number % len(order.endpoints)]):
                 await asyncio.wait([ended], timeout=random.uniform(0, BACKOFF_S_MAX))
 
+    turns = asyncio.Semaphore(SENDS_PER_ROUND_MAX)
     connector = aiohttp.TCPConnector(limit=0, ssl=ssl.create_default_context(cafile=order.ca or None))
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(CALL_S_MAX)) as session:
-        senders = []
-        for number in range(peak.senders):
-            senders.append(asyncio.create_task(keep_sending(number)))
-            if number % STARTS_PER_ROUND_MAX == 0:
-                await asyncio.sleep(0)
-        print(flush=True)
+        senders = [asyncio.create_task(keep_sending(number)) for number in range(peak.senders)]
+        await asyncio.sleep(0)
+        async with turns:  # after each sender's first
+            print(flush=True)
         await asyncio.gather(*senders)
 
 
