@@ -75,8 +75,9 @@ class Verdicts:
             if manager.paused or verdict.state in {"unknown", "unavailable"}:
                 self._excused_us[me, queue_id] = now_us
             self.log.append((now_us, manager.name, verdict))
-            for shard in () if is_asynchronous(queue) else queue.shard_keys:  # their sends do not wait for a commit
-                self._check_unavailable(me, shard, None if manager.paused else judge.shard(shard))
+            is_exempt = manager.paused or is_asynchronous(queue)  # its sends do not wait for a commit
+            for shard in queue.shard_keys:
+                self._check_unavailable(me, shard, None if is_exempt else judge.shard(shard))
         for ticket, (process, queue_id, began_us) in list(self._waiting.items()):
             if process == me and queue_id not in manager.directory.queues:
                 self._excused_us[me, queue_id] = now_us
