@@ -88,7 +88,7 @@ from shadowq.protocol.errors import ConfigError, OutcomeUnknownError, RejectedEr
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.runtime.background_tasks import BackgroundTasks
 from shadowq.runtime.gc_pauses import GcPauses
-from shadowq.runtime.open_files import allow_open_files, connections_that_fit
+from shadowq.runtime.open_files import allow_open_files, connections_that_fit, preallocate_descriptors
 from shadowq.version import VERSION
 
 if TYPE_CHECKING:
@@ -344,6 +344,7 @@ class Manager:
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
         self.driver.core.shedding.waiting_calls.connections_max = bounds.connections_max
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
+        preallocate_descriptors(bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import fcntl
 import logging
+import os
 import resource
 from contextlib import suppress
 
@@ -23,6 +25,12 @@ def allow_open_files() -> None:
         with suppress(OSError, ValueError):
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
             return
+
+
+def preallocate_descriptors(count: int) -> None:
+    """Each time that Linux doubles the table of a process with threads, it blocks for some 10 ms."""
+    with suppress(OSError), open(os.devnull, "rb") as file:
+        os.close(fcntl.fcntl(file, fcntl.F_DUPFD, count))
 
 
 def connections_that_fit(wanted: int, ports: int) -> int:

@@ -46,7 +46,8 @@ class RequestReader:
         self.complete: list[HttpRequest] = []
         self.partial: HttpRequest | None = None
         self._body_bytes_max = body_bytes_max
-        self._parser = httptools.HttpRequestParser(self)
+        self._parser = _NO_PARSER
+        """Until it is needed: most connections' requests have a known shape."""
         self._target = b""
         self._fields: list[tuple[bytes, bytes]] = []
         self.more_body = bytearray()
@@ -75,6 +76,8 @@ class RequestReader:
 
         Raises BadRequestError. Requests that were complete before stay in ``complete``.
         """
+        if self._parser is _NO_PARSER:
+            self._parser = httptools.HttpRequestParser(self)
         rest: bytes | memoryview | None = data
         while rest is not None and not self._ended:
             rest = self._feed(rest)
