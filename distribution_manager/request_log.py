@@ -99,14 +99,14 @@ class RequestLog:
                 log.info("request", extra=record.fields())
             return
         if record.counted_code == OVERLOADED:
-            self._add_overload(record)
+            self.add_overload(record)
             return
         (self.failures if record.our_fault else self.mistakes).append(record)
         if self._writes_errors:
             level = logging.WARNING if record.our_fault else logging.INFO
             log.log(level, "request failed: %s", record.text, extra=record.fields())
 
-    def _add_overload(self, record: RequestRecord) -> None:
+    def add_overload(self, record: RequestRecord) -> None:
         """One line a second, except in an access log. Even a line that is dropped later costs scarce CPU time."""
         self.overloads.append(record)
         if int(record.unix_s) == self._overload_line_s and not self._writes_successes:

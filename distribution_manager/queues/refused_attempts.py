@@ -27,10 +27,14 @@ class RefusedAttempts:
 
     def refuse(self, error: OverloadedError, headers: Mapping[str, str], access_key_id: str) -> OverloadedError:
         """Returns the error for this call. The calls of a bundle share the given one."""
+        return OverloadedError(error.bottleneck, self.refuse_if_new(headers, access_key_id, error.is_certain))
+
+    def refuse_if_new(self, headers: Mapping[str, str], access_key_id: str, is_known_new: bool = False) -> bool:
+        """Whether no earlier attempt can have been executed. If so, the caller must refuse this one."""
         call, attempt = invocation_of(headers, access_key_id, "")
-        is_certain = error.is_certain or self._is_new(call, attempt)
-        if call and is_certain and attempt >= FIRST_ATTEMPT:
+        is_new = is_known_new or self._is_new(call, attempt)
+        if call and is_new and attempt >= FIRST_ATTEMPT:
             self._last[call] = attempt
             if len(self._last) > CALLS_MAX:
                 self._last.popitem(last=False)
-        return OverloadedError(error.bottleneck, is_certain)
+        return is_new

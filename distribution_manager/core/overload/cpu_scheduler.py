@@ -72,12 +72,15 @@ class CpuScheduler:
     def enqueue(self, ticket: Ticket, flow: FlowId, cost: int, now_ms: int, is_new: Callable[[], bool]) -> None:
         """``is_new``: no earlier attempt can have been executed. Other calls should get as far as their lookup."""
         shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms)
-        early = shedding.refused_early.get(flow)
-        if early is not None and now_ms < early[0] and is_new():
-            self._refuse(waiter, early[1])
+        if (bottleneck := shedding.refuses_early(flow)) is not None and is_new():
+            self._refuse(waiter, bottleneck)
         elif self._overtakes(flow, cost, now_ms):
             ticket.on_turn(None)
-        elif shedding.must_refuse(self.queue, waiter) or not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
+        elif shedding.must_refuse(self.queue, waiter):
+            if flow in self.queue.flows and is_new():  # or retries would keep first attempts out
+                shedding.refuse_early(flow, shedding.cpu)
+            self._refuse(waiter, shedding.cpu)
+        elif not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
             self._refuse(waiter, shedding.cpu if self.queue.flows else shedding.memory)
         else:
             ticket.waiter = waiter
@@ -134,6 +137,9 @@ class CpuScheduler:
         return ticket
 
     def _refuse(self, waiter: Waiter[Ticket], bottleneck: Bottleneck) -> None:
-        self._refused_cost += waiter.cost
-        self._shedding.count_refusal(bottleneck)
+        self.count_refusals(bottleneck, 1, waiter.cost)
         waiter.item.on_turn(bottleneck)
+
+    def count_refusals(self, bottleneck: Bottleneck, calls: int, cost: int) -> None:
+        self._refused_cost += cost
+        self._shedding.count_refusal(bottleneck, calls)

@@ -25,7 +25,7 @@ from shadowq.protocol.saturation import (
 )
 
 REFUSED_EARLY_MS = 50
-"""For so long after a path has refused a flow, front ends refuse its calls before they validate or look up anything."""
+"""For so long after a fair queue has refused a flow, front ends refuse its calls before they decode them."""
 SATURATED_AFTER_MS = 1_000
 """A resource is reported when calls have waited for it this long, and until none has for as long."""
 
@@ -56,6 +56,13 @@ class LoadShedding:
         if not waiter.refusable:
             return False
         return queue.is_too_long(waiter.flow, waiter.cost, waiter.since_ms) or not queue.has_room(waiter.flow)
+
+    def refuse_early(self, flow: FlowId, bottleneck: Bottleneck) -> None:
+        self.refused_early[flow] = self._env.now.monotonic_ms + REFUSED_EARLY_MS, bottleneck
+
+    def refuses_early(self, flow: FlowId) -> Bottleneck | None:
+        early = self.refused_early.get(flow)
+        return early[1] if early is not None and self._env.now.monotonic_ms < early[0] else None
 
     def count_refusal(self, bottleneck: Bottleneck, calls: int = 1) -> None:
         self._env.refusals[bottleneck.resource] += calls

@@ -16,7 +16,7 @@ from distribution_manager.core.environment import Environment
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.overload.congestion_window import BURST_MS, CongestionWindow
 from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQueue, FlowId, Waiter
-from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS, LoadShedding
+from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.routing.request import Request
@@ -165,7 +165,7 @@ class FlowControl:
             path = self._path_of(request)
             bottleneck = path.bottleneck if path.queue.is_moving(now_ms) else self._shedding.memory
         if queue is not None and queue.shards == 1:
-            self._shedding.refused_early[self._flow_of(request)] = now_ms + REFUSED_EARLY_MS, bottleneck
+            self._shedding.refuse_early(self._flow_of(request), bottleneck)
         self._shedding.count_refusal(bottleneck, 1 + len(request.origin.bundled))
         request.bottleneck = bottleneck
         request.finish(Verdict.DONE, OVERLOADED)

@@ -8,7 +8,7 @@ from distribution_manager.frontends.sqs import models
 from distribution_manager.frontends.sqs.call import Call, name_in
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, QUEUE_NAME_CHARACTERS_MAX, RECEIVE_MESSAGES_MAX
 
-_PRIORITIES = {
+PRIORITIES = {
     "SendMessage": SENDS,
     "ReceiveMessage": RECEIVES,
     "DeleteMessage": DELETES,
@@ -19,7 +19,7 @@ _PRIORITIES = {
 def cost_of(call: Call) -> int:
     """For a call that joins no bundle."""
     asked = call.asked
-    if call.action not in _PRIORITIES:
+    if call.action not in PRIORITIES:
         return SLOW_CALL_COST + call.body_bytes
     if type(asked) is models.ReceiveMessageRequest:
         entries = min(max(asked.max_number_of_messages or 1, 1), RECEIVE_MESSAGES_MAX)
@@ -31,4 +31,4 @@ def cost_of(call: Call) -> int:
 def flow_of(call: Call) -> FlowId:
     """The queue may not exist. A key that makes up names only divides its own share."""
     name = name_in(getattr(call.asked, "queue_url", None) or "")[:QUEUE_NAME_CHARACTERS_MAX]
-    return call.principal.access_key_id, name, _PRIORITIES.get(call.action, OTHERS)
+    return call.principal.access_key_id, name, PRIORITIES.get(call.action, OTHERS)

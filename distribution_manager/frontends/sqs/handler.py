@@ -28,6 +28,7 @@ from distribution_manager.frontends.sqs.authenticator import SignatureAuthentica
 from distribution_manager.frontends.sqs.call import Call, Shared
 from distribution_manager.frontends.sqs.config import SqsConfig
 from distribution_manager.frontends.sqs.decompression import Inflater
+from distribution_manager.frontends.sqs.early_refusals import EarlyRefusals
 from distribution_manager.frontends.sqs.errors import SqsError
 from distribution_manager.frontends.sqs.operation_table import OPERATIONS, ApiOperation
 from distribution_manager.frontends.sqs.request_bundling import Bundles, Bundling, Outcome
@@ -83,6 +84,8 @@ class SqsEndpoint:
         self.body_seconds_max = config.body_seconds_max
         self._queues = queues
         self._scheduler = queues.driver.core.cpu_scheduler
+        self._shedding = queues.driver.core.shedding
+        self._early_refusals = EarlyRefusals(queues, observe, request_log)
         self._shared = Shared(queues, config, now_ms, request_log)
         self._authenticator = authenticator
         self._everyone = Principal(config.account)
@@ -113,6 +116,8 @@ class SqsEndpoint:
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
+            if self._shedding.refused_early and not query and self._early_refusals.takes(request, record, respond):
+                return None
             body = self._inflater.body_of(request)
             operation, asked = self._decode(request, body, record, query=query)
             call = Call(

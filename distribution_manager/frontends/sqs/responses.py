@@ -113,7 +113,7 @@ class Responses:
         if call.query:
             response = error_response(request, error, record)
         else:
-            like, logged = _json_refusal(error.bottleneck, error.is_certain)
+            like, logged = json_refusal(error.bottleneck, error.is_certain)
             response = HttpResponse(like.body, {**like.headers, "x-amzn-RequestId": record.request_id}, like.status)
             record.status, record.code, record.text, record.our_fault = (
                 like.status,
@@ -189,7 +189,7 @@ def error_response(request: HttpRequest | None, error: Exception, record: Reques
 
 
 @lru_cache
-def _json_refusal(bottleneck: Bottleneck, is_certain: bool) -> tuple[HttpResponse, RequestRecord]:
+def json_refusal(bottleneck: Bottleneck, is_certain: bool) -> tuple[HttpResponse, RequestRecord]:
     request, record = (
         HttpRequest("POST", "/", Headers({"content-type": json_codec.CONTENT_TYPE})),
         RequestRecord("", ""),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from math import inf
 from unittest.mock import Mock
 
 import pytest
@@ -14,7 +15,9 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload import waiting_limits
 from distribution_manager.core.overload.congestion_window import SIZE_BYTES_INITIAL
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST
+from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.frontends.sqs import json_codec
 from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import CONFIG, Endpoint, statuses
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
@@ -89,6 +92,37 @@ async def test_only_a_call_whose_attempts_were_all_refused_is_throttled(sqs, mon
 
     assert [await attempt("one", number) for number in (1, 2, 3, 5, 6)] == 3 * [(403, None)] + 2 * [(503, "1")]
     assert await attempt("another", 2) == (503, "1")
+
+
+@pytest.fixture
+def refusing(sqs):
+    """The sends of key ``a`` to ``q``."""
+    shedding = sqs.manager.core.shedding
+    shedding.refused_early["a", "q", SENDS] = inf, shedding.cpu
+
+
+@pytest.mark.usefixtures("refusing")
+@pytest.mark.parametrize("url", ["q", "http://localhost/000000000000/q"])
+async def test_a_refused_flow_is_not_decoded(sqs, monkeypatch, url):
+    monkeypatch.setattr(json_codec, "decode_request", None)
+    responses = await asyncio.gather(sqs.send(QueueUrl=url), sqs.send(LARGE, QueueUrl=url))
+    assert {one.headers["x-amzn-query-error"] for one in responses} == {"RequestThrottled;Sender"}
+    logged = [(one.request_id, one.operation, one.queue, one.key) for one in sqs.log.overloads]
+    assert logged == [(one.headers["x-amzn-RequestId"], "SendMessage", "q", "a") for one in responses]
+    assert sqs.manager.core.env.refusals.total() == 2
+    assert await stored(sqs) == 0
+
+
+@pytest.mark.usefixtures("refusing")
+async def test_other_calls_than_those_of_a_refused_flow_pass(sqs):
+    retry = {"amz-sdk-invocation-id": "seen elsewhere", "amz-sdk-request": "attempt=2; max=3"}
+    calls = (
+        sqs.send('{"QueueUrl": "q"}', QueueUrl="quiet"),
+        sqs.call("SendMessage", {"MessageBody": "x"}, key="b"),
+        sqs.call("SendMessage", {"MessageBody": "x"}, **retry),
+        sqs.call("ReceiveMessage", {}),
+    )
+    assert set(await statuses(*calls)) == {200}
 
 
 async def test_a_call_whose_client_has_gone_does_not_get_the_event_loop(sqs):
