@@ -325,14 +325,14 @@ class Ownership:
         self._env.timers.forget(shard)
         self._env.sealed.discard(shard)
         self.losses += 1
-        if (winner := self.claimant(shard) or self._suspected_owner(shard)) is not None and winner != self._env.me:
+        if (winner := self.claimant(shard) or self._suspected_winner(owner)) is not None and winner != self._env.me:
             self._env.links.won_ms[winner.manager] = self._env.now.monotonic_ms
         return owner
 
-    def _suspected_owner(self, shard: ShardKey) -> ManagerProcess | None:
+    def _suspected_winner(self, loser: ShardOwner) -> ManagerProcess | None:
         """An idle owner hears of a rival's claim only from etcd."""
-        env, known = self._env, self._env.directory.shards.get(shard)
-        if known is None or (holder := known[0].owner) is None:
+        env, known = self._env, self._env.directory.shards.get(loser.shard)
+        if known is None or known[1] == loser.first_revision or (holder := known[0].owner) is None:
             return None
         return holder if env.links.suspected(known[0], holder, env.now.monotonic_ms) else None
 

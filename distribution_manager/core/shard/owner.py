@@ -36,6 +36,8 @@ class ShardOwner:
 
     def __init__(self, env: Environment, takeover: Takeover, cause: str) -> None:
         """``cause``: why the shard is taken (see change_reasons.py)."""
+        self.first_revision = takeover.revision
+        """Of the shard's record when the takeover began."""
         self.shard = shard = takeover.shard
         self.traffic = Traffic(env.now.monotonic_ms)
         self.state: Takeover | Leader | Lost = takeover

@@ -456,3 +456,12 @@ def test_before_the_upgrade_is_finished_nothing_new_is_sent():
     assert world.ask(send("x"), manager="m2") == DONE
     assert not sent(world, Pulse | Claim)
     assert not world.nodes["b"].core.replicas[SHARD].machine.replica_set.settled
+
+
+def test_an_abandoned_takeover_does_not_shield_the_suspected_owner(monkeypatch):
+    core = busy().managers["m2"].core
+    monkeypatch.setattr(core.env.links, "suspected", lambda _, process, __: process.manager == "m1")
+    core.ownership.take(SHARD)
+    core.ownership.owners[SHARD].lose()
+    assert core.ownership.dismiss(SHARD)
+    assert core.ownership.take_if_due(SHARD, stagger_ms=0)
