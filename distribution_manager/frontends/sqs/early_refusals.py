@@ -1,6 +1,6 @@
 """Refuses the JSON calls of a flow that is being refused anyway, without decoding them.
 
-Model: a saturated manager refuses about as many calls as it serves, so their cost decides its throughput. The refusals
+Model: a saturated manager may refuse more calls than it serves, so their cost decides its throughput. The refusals
 of one round of the event loop are answered back to back, and counted together.
 Invariant: only an authenticated call is refused here, and only if no earlier attempt of it can have been executed.
 """

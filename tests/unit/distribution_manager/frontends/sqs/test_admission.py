@@ -16,6 +16,7 @@ from distribution_manager.core.overload import waiting_limits
 from distribution_manager.core.overload.congestion_window import SIZE_BYTES_INITIAL
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_COST
 from distribution_manager.core.overload.fair_queue import SENDS
+from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.sqs import json_codec
 from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import CONFIG, Endpoint, statuses
@@ -92,6 +93,17 @@ async def test_only_a_call_whose_attempts_were_all_refused_is_throttled(sqs, mon
 
     assert [await attempt("one", number) for number in (1, 2, 3, 5, 6)] == 3 * [(403, None)] + 2 * [(503, "1")]
     assert await attempt("another", 2) == (503, "1")
+
+
+async def test_a_refusal_for_the_cpu_holds_for_its_flow_and_ends(sqs):
+    core = sqs.manager.core
+    core.shedding.waiting_calls.connections_max = 100
+    flood = [sqs.send() for _ in range(3 * ROUND)]
+    assert core.shedding.refuses_early(("a", "q", SENDS)) == core.shedding.cpu
+    await asyncio.gather(*flood)
+    sqs.manager.now_ms += REFUSED_EARLY_MS
+    sqs.manager.enter()
+    assert await statuses(sqs.send()) == [200]
 
 
 @pytest.fixture
