@@ -196,8 +196,12 @@ test-deployment: $(READY) chart-programs postgresql ## terraform/ on local test 
 	$(CHART_PATH) $(BIN)/pytest -m "terraform or (chart and long)" -rs tests/deployment $(ARGS)
 
 # Part of test-long. Skipped without root on Debian. It installs packages only inside its machines.
-test-production: $(READY) ## follow docs/production.md on local test machines; 15 minutes
-	$(BIN)/pytest -rs tests/deployment/test_production.py $(ARGS)
+test-production: $(READY) ## follow docs/production.md and docs/init.md on local test machines; 25 minutes
+	$(BIN)/pytest -rs tests/deployment/test_production.py tests/deployment/test_maintenance.py $(ARGS)
+
+test-image: $(READY) ## build the container image, and run a manager and a node from it; needs root
+	@$(INSTALL) buildah mmdebstrap podman runc
+	$(BIN)/pytest -rs tests/deployment/test_image.py $(ARGS)
 
 ## Benchmarks
 
@@ -231,6 +235,9 @@ bench-failover: $(BENCH_READY) ## worst latency when a region fails, against NAT
 bench-overload: $(BENCH_READY) ## goodput and latency beyond capacity, against NATS and RabbitMQ; needs root (ARGS=--help)
 	@$(INSTALL) ip
 	$(BENCH_BIN)/python -m benchmarks.overload $(ARGS)
+
+bench-soak: $(READY) ## whether a region's memory levels off within 2 GiB; two hours (ARGS=--help)
+	$(BIN)/python -m benchmarks.soak $(ARGS)
 
 bench-placement: $(READY) ## whether new queues are placed for the lowest client latency; 5 minutes
 	$(BIN)/python -m benchmarks.placement $(ARGS)

@@ -210,7 +210,7 @@ class ManagerConfig(ConsoleSettings, TelemetrySettings):
         ),
     )
     key_encryption_file: Path | None = field(
-        default=None, metadata=about("file with the key that encrypts the secrets of access keys in etcd", Path)
+        default=None, metadata=about("file with the key that encrypts access keys and schedules in etcd", Path)
     )
     signing_regions: tuple[str, ...] = field(
         default=(), metadata=about("regions allowed in signatures, comma-separated (default: any)", _parse_names)

@@ -20,6 +20,7 @@ from functools import partial
 import msgspec
 
 from distribution_manager.coordination.interface import Coordination, key_prefix
+from distribution_manager.coordination.write_fences import transact_fenced
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Greeting, ManagerMessage, Origin, Verdict
 from distribution_manager.core.cluster.transactions import Change, Outcome, Snapshot, Transaction
 from distribution_manager.core.environment import Work
@@ -57,6 +58,9 @@ RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
 pauses until RETURN_SHARE of the recent calls have come. The pause ends RETURN_MS_MAX after the answers, or after half
 the time that the last answered call took, if that is less."""
+ITERATIONS_PER_ROUND = 4
+"""Of the event loop, at least, while quiet calls compete with a backlog. Such a call needs several on its way in, and
+should not wait for the backlog's calls in each of them."""
 
 log = logging.getLogger(__name__)
 
@@ -98,6 +102,7 @@ class ManagerDriver:
                 node_up=self._node_up,
                 node_messages=self._node_messages,
                 node_down=self._node_down,
+                node_packet_limit=self._node_packet_limit,
                 manager_up=self._manager_up,
                 manager_messages=self._manager_messages,
                 manager_down=self._manager_down,
@@ -162,10 +167,10 @@ class ManagerDriver:
             self.on_fatal()
 
     async def _tick(self) -> None:
-        cpu = CpuMeter()
+        cpu, running = CpuMeter(), CpuMeter(counts_waiting=False)
         while True:
             self.enter()
-            self.core.env.cpu = cpu.share()
+            self.core.env.cpu, self.core.env.cpu_running = cpu.share(), running.share()
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
             if self._has_next_round:  # apart from this task: a bug in a front end must not end the manager
@@ -363,9 +368,15 @@ class ManagerDriver:
         finally:
             self._has_next_round = bool(scheduler.queue.flows)
             if self._has_next_round and due_ms > now_ms:
-                self._loop.call_at(began_s + (due_ms - now_ms) / 1000, self._next_round)
+                self._after_iterations(ITERATIONS_PER_ROUND, began_s + (due_ms - now_ms) / 1000)
             elif self._has_next_round:
                 self._loop.call_soon(self._next_round)
+
+    def _after_iterations(self, left: int, due_s: float) -> None:
+        if left > 1:
+            self._loop.call_soon(self._after_iterations, left - 1, due_s)
+        else:
+            self._loop.call_at(due_s, self._next_round)
 
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
@@ -435,6 +446,11 @@ class ManagerDriver:
         self.enter()
         self.core.node_down(node)
 
+    def _node_packet_limit(self, node: str, limit_bytes: int) -> None:
+        self.enter()
+        env = self.core.env
+        env.links.node_probes[node].handshake_limited(limit_bytes, env.now.monotonic_ms)
+
     def _node_messages(self, node: str, messages: list[ToManager]) -> None:
         self.enter()
         self.core.node_messages(node, messages)
@@ -469,7 +485,7 @@ class ManagerDriver:
     async def _transact(self, transaction: Transaction, done: Callable[[Outcome | None], None]) -> None:
         outcome: Outcome | None = None
         try:
-            outcome = await self.coordination.transact(transaction)
+            outcome = await transact_fenced(self.coordination, self.core.directory, transaction)
         except (OutcomeUnknownError, RejectedError) as error:
             log.warning("etcd: %s", error)
         self.enter()

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from distribution_manager.access.access_control import AccessControl
+from distribution_manager.access.encrypted_etcd import EncryptedEtcd
 from distribution_manager.access.key_cache import KeyRing
 from distribution_manager.access.key_sources import make_key_ring, open_keys_file, read_cipher
 from distribution_manager.access.oidc_issuers import Issuers
@@ -24,7 +25,10 @@ from distribution_manager.access.roles import read_roles_file
 from distribution_manager.access.temporary_credentials import RoleSessions
 from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.api import AdminApi
+from distribution_manager.admin.cluster.encryption_api import EncryptionApi
+from distribution_manager.admin.cluster.incomplete_stores import IncompleteStores
 from distribution_manager.admin.cluster.node_registry import Nodes
+from distribution_manager.admin.cluster.storage_api import StorageApi
 from distribution_manager.admin.disasters.backup_api import BackupApi
 from distribution_manager.admin.disasters.recovery import RecoveryApi
 from distribution_manager.admin.disasters.restore import RestoreApi
@@ -102,6 +106,7 @@ REGISTRATION_LOOK_SECONDS = 2.0
 """How often this manager checks that it is still in the registry."""
 SHUTDOWN_SECONDS_MAX = LONG_POLL_SLICE_MS / 1000 + 1.0
 """Enough for long polls to end by themselves."""
+KEY_CHECK_SECONDS_MAX = 2.0
 RELEASE_POLL_SECONDS = 0.01
 RELEASE_POLLS_MAX = 100
 COMMIT_POLLS_MAX = 500
@@ -130,6 +135,7 @@ class Manager:
             lambda: self.driver.core.env.idleness.is_idle,
             lambda: bool(self.driver.core.recoveries.outdated_etcd),
         )
+        self.records = EncryptedEtcd(self.coordination, read_cipher(config))
         self._watch_etcd_credentials()
         self._tracing = _tracing(config)
         self._request_log = RequestLog(config.log_requests)
@@ -145,16 +151,17 @@ class Manager:
                 config.balance_after_s * 1000,
             ),
             config.cluster,
-            self.coordination,
+            self.records,
             self.links,
         )
+        self.records.env = self.driver.core.env
         self.driver.core.env.default_shard_bytes_max = config.default_max_bytes_per_shard
         self.driver.core.etcd_split.has_foreign_endpoint = lambda: bool(self.coordination.foreign_endpoints)
         self.peers = PeerHttp(resolver, secret, link_settings.client_tls)
         heard_peers = HeardPeers(self.driver.core, resolver, secret, link_settings.client_tls)
-        self.nodes = Nodes(self.driver, self.coordination, self.peers, config.cluster)
+        self.nodes = Nodes(self.driver, self.records, self.peers, config.cluster)
         access = AccessControl(config.arn_region, config.account_id, enforced=config.require_auth)
-        self.queues = QueueService(self.driver, self.coordination, access)
+        self.queues = QueueService(self.driver, self.records, access)
         self.metrics = Metrics(self.driver)
         stale_names = lambda: resolver.stale + self.coordination.resolver.stale  # noqa: E731 - as short as it can be
         self.metrics.add_gauge("shadowq_dns_stale", "DNS records in use past their TTL", stale_names)
@@ -173,18 +180,35 @@ class Manager:
         await self._listen_for_health()
         await self._listen_for_console(await self._listen_for_links(context), secret)
         await self._listen_for_clients(self._web_identity(secret))
+        await self._join_cluster()
+
+    async def _join_cluster(self) -> None:
+        config = self.config
         await self.coordination.start()
+        await self._check_keys()
         self.coordination.on_session(lambda lease: self._tasks.start(self._register(lease)))
         self.driver.on_event = partial(self._note_event, self.driver.on_event)
         self.driver.start()
         self._tasks.start(self._stay_registered())
         self._tasks.start(self.files.watch())
+        self._tasks.start(IncompleteStores(self.driver.core.env, self.peers, config.cluster).run())
         self._tasks.start(RedriveRunner(self.driver, self.queues).run())
         self._tasks.start(DeletionRecovery(self.driver, self.queues).run())
         for address in config.nodes:
             self._tasks.start(self.nodes.introduce(str(address)))
         if config.share_port:
             self._tasks.start(self._take_clients_when_ready())
+
+    async def _check_keys(self) -> None:
+        """Raises ConfigError. Without etcd the start goes on, and the check comes with etcd's first answer."""
+        try:
+            async with asyncio.timeout(KEY_CHECK_SECONDS_MAX):
+                await self.records.check_keys()
+        except (RejectedError, TimeoutError):
+            log.info("etcd has not answered yet: key-encryption-file is checked when it does")
+        except ConfigError:
+            await self.coordination.close()
+            raise
 
     def _note_event(self, log_event: Callable[[Event], None], event: Event) -> None:
         log_event(event)
@@ -264,7 +288,7 @@ class Manager:
         app.router.add_get("/link", self.links.listener.handle)
         activity = ActivityApi(context, self.usage.meter, self.admin.node_rows)
         patient = context._replace(peers=self.peers)  # waits for a peer even without its heartbeats
-        cipher = read_cipher(self.config)
+        cipher = self.records.cipher
         self.admin.mount(
             app,
             activity,
@@ -283,6 +307,8 @@ class Manager:
             ),
             BackupApi(patient),
             RecoveryApi(context),
+            StorageApi(context),
+            EncryptionApi(self.records),
             SalvageApi(patient, self.nodes),
             RestoreApi(patient, cipher),
         )
@@ -423,6 +449,7 @@ class Manager:
 
     async def _register(self, lease: int) -> None:
         """Writes this manager's record to etcd under its new lease."""
+        await self.records.has_keys.wait()  # the others encrypt only with keys that all registered managers have
         config = self.config
         record = ManagerRecord(
             manager=config.name,
@@ -432,6 +459,7 @@ class Manager:
             endpoint=config.endpoint,
             pid=os.getpid(),
             version=VERSION,
+            keys=tuple(self.records.cipher.ids if self.records.cipher else ()),
         )
         put = Transaction([], [Put(manager_key(config.name), encode_record(record), leased=True)])
         while self.coordination.session == lease:
@@ -571,4 +599,6 @@ async def run_manager(config: ManagerConfig) -> bool:
         await manager.health.announce_stop(config.stop_delay_s, hurry=stopping)
     log.info("stopping")
     await manager.stop()
+    if manager.records.refusal:
+        raise manager.records.refusal
     return not failed.is_set()

@@ -17,12 +17,14 @@ from shadow_nodes.capacity.memory_limits import MemoryLimit, MemoryLimits
 from shadow_nodes.capacity.memory_pressure import watch_loading
 from shadow_nodes.config import NodeSettings, parse_arguments, with_its_source
 from shadow_nodes.copied_data_detector import RunningMark, refuse_live_copy
+from shadow_nodes.core.store_interface import Store
+from shadow_nodes.incomplete_store import obstacle_to_rebuilding
 from shadow_nodes.node_name import settle_name
 from shadow_nodes.server import NodeServer
-from shadow_nodes.storage.data_directory import DirectoryInUseError
+from shadow_nodes.storage.data_directory import DirectoryInUseError, condemn
 from shadow_nodes.store_choice import move_store, open_store
 from shadowq.net.watched_files import WatchedFiles
-from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError
+from shadowq.protocol.errors import ConfigError, CorruptError, IncompleteError, NoRoomError
 from shadowq.runtime.gc_pauses import GcPauses
 from shadowq.runtime.open_files import allow_open_files
 from shadowq.telemetry.logs import printable_lines
@@ -72,9 +74,9 @@ async def _serve(settings: NodeSettings) -> None:
     gc_pauses = GcPauses()
     gc_pauses.start()
     loaded = watch_loading(MemoryLimits(settings.memory_max), lambda limit: _end_without_memory(settings.data, limit))
-    store, replaced = _with_store(open_store, settings)
+    store, replaced = await _open(settings)
     if replaced:
-        log.error("the store was damaged and is replaced by an empty one, with a new incarnation: %s", replaced)
+        log.error("the store was damaged and is replaced: %s", replaced)
     try:
         server = NodeServer(settings, files, store, _die, replaced or "")
     except ConfigError:
@@ -106,8 +108,27 @@ async def _serve(settings: NodeSettings) -> None:
     log.info("listening on %s, port %d, incarnation %s", settings.listen.host, server.port, store.identity.incarnation)
     await stopping.wait()
     log.info("stopping")
+    await server.scrubber.save_messages()
     await stop()
     log.info("stopped")
+
+
+async def _open(settings: NodeSettings) -> tuple[Store, str | None]:
+    """Raises ConfigError, _CannotStartError."""
+    try:
+        return _with_store(open_store, settings)
+    except _CannotStartError as refusal:
+        if not isinstance(found := refusal.__cause__, IncompleteError) or settings.store is not None:
+            raise
+        log.error("%s: waiting for a manager to confirm that the other replicas can refill this store", found)
+        try:
+            obstacle = await obstacle_to_rebuilding(settings)
+        except OSError as error:
+            obstacle = f"it cannot listen: {error}"
+        if obstacle:
+            raise _CannotStartError(f"{refusal}; it has not done that by itself, because {obstacle}") from found
+    condemn(settings.data, str(found))
+    return _with_store(open_store, settings)
 
 
 def _end_without_memory(data: Path, limit: MemoryLimit) -> NoReturn:

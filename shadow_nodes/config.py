@@ -7,6 +7,7 @@ Invariant: every NodeSettings object is valid. Otherwise a ConfigError says why,
 from __future__ import annotations
 
 import argparse
+import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -32,6 +33,10 @@ MEMORY_MAX_MIN: Final = 256 * MIB
 """A node takes some 70 MiB itself, and keeps a reserve that can hold a large frame: see memory_pressure.py."""
 STORE_BYTES_MAX_MIN: Final = 64 * MIB
 """Room for the log between two checkpoints, and for the checkpoint."""
+DAY_S: Final = 86_400
+LOG_RETAINED_S_DEFAULT: Final = 14 * DAY_S
+"""The longest retention of a message. With less, a backlog that outlives its log is written a second time."""
+PERIOD_S_MAX: Final = 36_500 * DAY_S
 MOVES: Final = ("to-postgresql", "to-embedded")
 SIZE_UNITS: Final = {"": 1, "KiB": KIB, "MiB": MIB, "GiB": 1024 * MIB}
 
@@ -117,6 +122,15 @@ class NodeSettings(TelemetrySettings):
             "log retention per shard: bytes of applied entries kept for catch-up, audit and replay", parse=int
         ),
     )
+    log_retained_s: int = field(
+        default=LOG_RETAINED_S_DEFAULT,
+        metadata=about(
+            "log retention by age: each scrub removes older entries, with their deleted messages", parse=int
+        ),
+    )
+    scrub_period_s: int = field(
+        default=DAY_S, metadata=about("how often the node reads its whole store, to find and repair damage", parse=int)
+    )
     copy_bytes_per_second: int = field(
         default=COPY_BYTES_PER_SECOND_DEFAULT,
         metadata=about("total bandwidth limit for copying replicas from other nodes", parse=int),
@@ -134,6 +148,14 @@ class NodeSettings(TelemetrySettings):
         metadata=about(
             "file with the cluster secret that managers and nodes share; reloaded when it changes. While you rotate "
             "the secret, a second line holds the other one",
+            parse=Path,
+        ),
+    )
+    encryption_key_file: Path | None = field(
+        default=None,
+        metadata=about(
+            "file with the keys that encrypt messages at rest, one a line: the first encrypts, and all decrypt. Keep "
+            "it off the data disk; reloaded when it changes",
             parse=Path,
         ),
     )
@@ -179,6 +201,8 @@ class NodeSettings(TelemetrySettings):
             "memory-max",
             f"it is less than {MEMORY_MAX_MIN // MIB}MiB, so no queue would fit",
         )
+        for name in ("log_retained_s", "scrub_period_s"):
+            _require(0 < getattr(self, name) <= PERIOD_S_MAX, option_name(name), f"must be from 1 to {PERIOD_S_MAX}")
         for name in ("store_password_file", "store_bytes_max", "store_is_durable", "move_store"):
             _require(bool(self.store) or not getattr(self, name), option_name(name), f"needs store = {URL_FORM}")
         _require(self.move_store in ("", *MOVES), "move-store", f"must be {' or '.join(MOVES)}")
@@ -186,6 +210,12 @@ class NodeSettings(TelemetrySettings):
             self.store_bytes_max is None or self.store_bytes_max >= STORE_BYTES_MAX_MIN,
             "store-bytes-max",
             f"it is less than {STORE_BYTES_MAX_MIN // MIB}MiB, so no queue would fit",
+        )
+        _require(
+            self.encryption_key_file is None
+            or not Path(os.path.realpath(self.encryption_key_file)).is_relative_to(os.path.realpath(self.data)),
+            "encryption-key-file",
+            "is in the data directory, where it protects nothing",
         )
         _require((self.tls_cert is None) == (self.tls_key is None), "tls-cert", "requires tls-key: give both or none")
         _require(self.tls_client_ca is None or self.tls_cert is not None, "tls-client-ca", "needs tls-cert and tls-key")

@@ -32,6 +32,7 @@ import msgspec
 
 from shadow_nodes.storage.copying import read_store
 from shadow_nodes.storage.data_directory import (
+    CONDEMNED,
     DATABASE,
     MARK,
     RUNNING,
@@ -49,7 +50,7 @@ from shadow_nodes.storage.database.tables import FORMAT_VERSION
 from shadow_nodes.storage.database.wal_mark import LogState, read_mark
 from shadow_nodes.storage.last_write_marker import WITNESSED, Witness, renew_witness, witnesses
 from shadowq.protocol.answers import DECODING_ERRORS
-from shadowq.protocol.errors import ConfigError, CorruptError, UnreadableError
+from shadowq.protocol.errors import ConfigError, CorruptError, IncompleteError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.runtime import disk
 from shadowq.runtime.private_files import private_opener
@@ -225,6 +226,9 @@ def check_whole_store(data: Path) -> None:
             with store.guarding("checking all files"):
                 refuse_broken_structure(data, UnreadableError("the files are inconsistent"))
             read_store(store)
+    except IncompleteError:
+        if not (data / CONDEMNED).exists():
+            raise
     except CorruptError as error:
         condemn(data, str(error))
 

@@ -16,8 +16,8 @@ import asyncio
 import logging
 import random
 import time
-from collections import Counter
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol, TypeVar
 
@@ -28,7 +28,7 @@ from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import ShardWrite
 from shadow_nodes.serial_executor import WriterThread
 from shadowq.now import Now, utc_text
-from shadowq.protocol.errors import NoRoomError, ProtocolError
+from shadowq.protocol.errors import DamagedError, NoRoomError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import FormerStore, Hello, ToManager, ToNode
 from shadowq.runtime.clock import Clock
@@ -57,6 +57,7 @@ ROOM_RETRY_SECONDS = 0.25
 assert INLINE_AGAIN_SECONDS < INLINE_WRITE_SECONDS_MAX
 assert INLINE_WRITE_SECONDS_MAX * 1000 * 10 < HEARTBEAT_INTERVAL_MS
 
+_NO_STEP = object()
 
 log = logging.getLogger(__name__)
 
@@ -92,8 +93,8 @@ class WriteScheduler:
 
 
 class NodeDriver:
-    """All methods are called in the event loop's thread. Only ``store.write``, ``store.reclaim_space`` and
-    ``SnapshotLoad.read`` run in other threads.
+    """All methods are called in the event loop's thread. Only ``store.write``, ``store.reclaim_space``,
+    the steps of ``between_writes`` and ``SnapshotLoad.read`` run in other threads.
     """
 
     def __init__(
@@ -125,6 +126,8 @@ class NodeDriver:
         """The time of such a write says nothing about the disk."""
         self._idle_from_s = self._next_reclaim_s = 0.0
         self._reclaim_is_due = False
+        self._steps: deque[tuple[Iterator[object], asyncio.Future[float | None]]] = deque()
+        self._batch_is_next = False
         self._reclaim_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
         self.stopped = False
@@ -161,6 +164,26 @@ class NodeDriver:
         except Exception as error:
             self.fail(error)
             return None
+
+    def query(self, function: Callable[..., T], *args: object) -> T | None:
+        """As ``guard``, for a call that only reads. It raises DamagedError: another replica has to answer."""
+        try:
+            return None if self.stopped else function(*args)
+        except DamagedError as error:
+            self.guard(self.core.repairs.met, error)
+            raise
+        except Exception as error:
+            self.fail(error)
+            return None
+
+    def between_writes(self, steps: Iterator[object]) -> asyncio.Future[float | None]:
+        """Runs the next step in the writer's thread. The result is how many seconds it took; None after the last one.
+
+        The future may raise NoRoomError or DamagedError. Other errors are fatal.
+        """
+        self._steps.append((steps, self._loop.create_future()))
+        self.wake()
+        return self._steps[-1][1]
 
     def guard_input(self, function: Callable[..., object], *args: object) -> None:
         """As ``guard``, for input of a peer. A ProtocolError is the peer's fault, so it is raised instead."""
@@ -207,8 +230,27 @@ class NodeDriver:
             self._on_pull(pull)
         if self._reclaim_is_due:
             self._reclaim_space()
+        elif self._steps and not self._batch_is_next:
+            steps, result = self._steps.popleft()
+            self._begin_write(next, steps, _NO_STEP).add_done_callback(lambda done: self._stepped(done, result))
         else:
+            self._batch_is_next = False
             self._write(self.core.take_batch())
+            if self._steps:
+                self.wake()
+
+    def _stepped(self, done: asyncio.Future[object], result: asyncio.Future[float | None]) -> None:
+        seconds, self._write_in_progress, self._batch_is_next = self.writing_seconds, None, True
+        self.wake()
+        error = done.exception()
+        if error is not None and not isinstance(error, NoRoomError | DamagedError):
+            self.fail(error)
+        elif result.cancelled():
+            return
+        elif error is not None:
+            result.set_exception(error)
+        else:
+            result.set_result(None if done.result() is _NO_STEP else seconds)
 
     def _write(self, batch: NodeBatch) -> None:
         self._retry_timer = None
@@ -314,7 +356,7 @@ class NodeDriver:
         done = self._loop.run_in_executor(self._reader, reading.read)
         done.add_done_callback(lambda done: self._snapshot_read(reading, done))
 
-    def _snapshot_read(self, reading: SnapshotLoad, done: asyncio.Future[Machine]) -> None:
+    def _snapshot_read(self, reading: SnapshotLoad, done: asyncio.Future[Machine | None]) -> None:
         error = None if done.cancelled() else done.exception()
         if self.stopped or not self.core.copies.awaited(reading):
             return

@@ -10,11 +10,9 @@ import asyncio
 import itertools
 import logging
 import secrets
-import ssl
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from functools import partial
 
 import msgspec
 from aiohttp import web
@@ -35,31 +33,32 @@ from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.pending_output import LinkId
 from shadow_nodes.core.replica_catch_up import Pull
 from shadow_nodes.core.store_interface import Store
+from shadow_nodes.credentials import Credentials
 from shadow_nodes.deprecated import deprecated_gauges
 from shadow_nodes.group_commit_driver import NodeDriver
 from shadow_nodes.health import NodeHealth
 from shadow_nodes.joining import Joining
 from shadow_nodes.metrics import InDatabase, NodeMetrics
+from shadow_nodes.scrubber import Scrubber
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.opening import allow_new_format, in_new_format
+from shadow_nodes.store_choice import with_encryption
 from shadow_nodes.transfer.catch_up_download import CatchUp
 from shadow_nodes.transfer.catch_up_routes import ReplicaRoutes
+from shadow_nodes.transfer.record_repair import RecordRepair
 from shadow_nodes.transfer.recovery_routes import RecoveryRoutes
 from shadow_nodes.transfer.restore_routes import RestoreRoutes
-from shadowq.net.certificates import Certificates, client_tls, server_tls
-from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.frame_writer import FrameWriter
 from shadowq.net.health import HealthListener, health_answer
 from shadowq.net.link_listener import BoundedRunner
 from shadowq.net.link_socket import LinkSocket, accept_link
 from shadowq.net.name_resolution import Resolver
-from shadowq.net.optional_tls import ALLOW
 from shadowq.net.peer_http import PeerHttp
 from shadowq.net.watched_files import WatchedFiles
 from shadowq.now import utc_text
 from shadowq.protocol import versions
 from shadowq.protocol.addresses import Address
-from shadowq.protocol.errors import ConfigError, ProtocolError
+from shadowq.protocol.errors import ConfigError, DamagedError, ProtocolError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.joining import IDENTITY_PATH, Announcement, Identity
 from shadowq.protocol.limits import SILENCE_BOUND_MS
@@ -70,8 +69,9 @@ from shadowq.version import VERSION
 OPEN_PATHS = frozenset({"/healthz", "/readyz", "/metrics"})
 PROBE_SECONDS = 5.0
 """A link that was idle for this long is probed. It is closed if there is no answer in half that time."""
-JOBS_VIEW_SECONDS = 5.0
-"""In PostgreSQL, shards that have changed get a checkpoint so often: the view ``jobs`` shows their rows."""
+CHECKPOINT_SECONDS, CHECKPOINT_SHARDS_MAX = 5.0, 5
+"""So often, so many shards that have changed get a checkpoint: it gives each message a checksum of its own.
+In PostgreSQL all of them do, since the view ``jobs`` shows their rows."""
 
 assert PROBE_SECONDS * 1000 > SILENCE_BOUND_MS, "a frozen manager must be reported as silent before its link is closed"
 
@@ -81,7 +81,7 @@ log = logging.getLogger(__name__)
 class NodeServer:
     """``files``: those of secrets and certificates are added, and read again when they change.
 
-    ``replaced``: why a damaged store was replaced by an empty one; "" if it was not.
+    ``replaced``: why a damaged store was replaced; "" if it was not.
 
     ``on_fatal`` must end the process.
     """
@@ -100,15 +100,12 @@ class NodeServer:
         self.metrics.database = store if isinstance(store, InDatabase) else None
         self._replaced = replaced
         self.files = files
-        self._certificates = Certificates(files)
-        self._secret = ClusterSecret()
-        if settings.secret_file is not None:
-            files.add("secret-file", partial(self._secret.load, settings.secret_file), settings.secret_file)
-        self._client_tls, self._server_tls = self._tls()
-        self.metrics.registry.register(self._certificates)
+        self._credentials = Credentials(settings, files)
+        self.metrics.registry.register(self._credentials.certificates)
         self.metrics.registry.register(files)
         self._on_fatal = on_fatal
         self.memory = MemoryMeter(MemoryLimits(settings.memory_max))
+        self._encrypted = with_encryption(store, settings.encryption_key_file, files)
         self.core = NodeCore(
             NodeConfig(
                 settings.node,
@@ -117,7 +114,7 @@ class NodeServer:
                 settings.log_retained_bytes,
                 VERSION,
             ),
-            store,
+            self._encrypted or store,
         )
         self._running = AsyncExitStack()
         """What ``stop`` ends before the listeners and the store, last first."""
@@ -146,12 +143,15 @@ class NodeServer:
             self.driver,
             self.metrics,
             copy_room,
-            secret=self._secret,
-            tls=self._client_tls,
+            secret=self._credentials.secret,
+            tls=self._credentials.client_tls,
             resolver=self._resolver,
             rate_limit=RateLimit(self.settings.copy_bytes_per_second),
         )
         self._running.push_async_callback(self._catch_up.close)
+        peers = PeerHttp(self._resolver, self._credentials.secret, self._credentials.client_tls)
+        self._repair = RecordRepair(self.driver, peers)
+        self._running.push_async_callback(self._repair.close)
         self._running.callback(self._stop_measuring)
         self._set_gauges()
         self._measure()
@@ -163,17 +163,20 @@ class NodeServer:
         app.router.add_get("/inspect", self._inspect)
         app.router.add_get(IDENTITY_PATH, self._identity_page)
         ReplicaRoutes(self.driver).add_to(app)
+        self._repair.add_to(app)
+        self.scrubber = Scrubber(self.driver, self.settings, self._encrypted, self.files)
+        self.scrubber.add_to(app, self.metrics)
+        self._running.push_async_callback(_cancel, asyncio.create_task(self.scrubber.run(), name="scrubber"))
         RecoveryRoutes(self.driver).add_to(app)
         RestoreRoutes(self.driver, copy_room).add_to(app)
-        self._listener = BoundedRunner(app, self._is_member)
+        self._listener = BoundedRunner(app, self._credentials.is_member)
         host, port = self.settings.listen
-        self.port = await self._listener.start(host, port, self._server_tls, self.settings.tls_mode)
+        self.port = await self._listener.start(host, port, self._credentials.server_tls, self.settings.tls_mode)
         await self._listen_for_health()
         self.health.serving = True
         self._running.push_async_callback(_cancel, asyncio.create_task(self.files.watch(), name="watched files"))
         if self.settings.join:
             managers = tuple(map(str, self.settings.join))
-            peers = PeerHttp(self._resolver, self._secret, self._client_tls)
             self.joining = Joining(self._announcement, managers, peers)
             self._running.push_async_callback(_cancel, asyncio.create_task(self.joining.run(), name="joining"))
         self._running.callback(setattr, self.health, "serving", False)
@@ -203,19 +206,6 @@ class NodeServer:
             self.health_port = await self._health_listener.start(address)
         except OSError as error:
             raise ConfigError(f"health-listen: cannot listen on {address}: {error.strerror or error}") from error
-
-    def _tls(self) -> tuple[ssl.SSLContext | None, ssl.SSLContext | None]:
-        """The contexts for connecting to peers and for listening; None for plain TCP. Raises ConfigError."""
-        settings = self.settings
-        cert, key, ca, client_ca = settings.tls_cert, settings.tls_key, settings.tls_ca, settings.tls_client_ca
-        if cert is None or key is None or ca is None:
-            return None, None
-        connect = partial(client_tls, str(ca), str(cert), str(key))
-        listen = partial(server_tls, str(cert), str(key), str(client_ca or ""))
-        return (
-            None if settings.tls_mode == ALLOW else self._certificates.add("tls-cert", connect, cert, key, ca),
-            self._certificates.add("tls-cert", listen, cert, key, client_ca),
-        )
 
     # --- links -----------------------------------------------------------------------------------------------------
 
@@ -254,13 +244,13 @@ class NodeServer:
     async def _authorize(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        if request.path not in OPEN_PATHS and not self._is_member(request):
+        if request.path not in OPEN_PATHS and not self._credentials.is_member(request):
             log.info("a request lacks the cluster's secret: %.200s", request.path, extra={"client": request.remote})
             raise web.HTTPUnauthorized(text="this node needs the cluster's secret, which the request lacks\n")
-        return await handler(request)
-
-    def _is_member(self, request: web.Request) -> bool:
-        return self._secret.accepts(request.headers.get("Authorization", ""))
+        try:
+            return await handler(request)
+        except DamagedError as error:
+            raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
 
     async def _healthz(self, _: web.Request) -> web.Response:
         problem = self.health.not_alive()
@@ -351,6 +341,8 @@ class NodeServer:
 
     def _take_frame(self, link: LinkId, frame: bytes) -> None:
         self.driver.step(link, decode_to_node(frame))
+        if self.core.checked.damage:  # managers ping several times a second
+            self._repair.start_rounds()
         self._unmeasured_bytes += len(frame)
         if self.core.room.memory.may_have_ended(self._unmeasured_bytes):
             self._measure()
@@ -385,9 +377,10 @@ class NodeServer:
             )
             log.warning("%s; the limit is %s", state, self.memory.limit)
         self.core.measured(load if memory.has_room else short_of_memory(load), memory)
-        if self.settings.store is not None and time.monotonic() - self._rows_saved_s >= JOBS_VIEW_SECONDS:
+        if time.monotonic() - self._rows_saved_s >= CHECKPOINT_SECONDS:
             self._rows_saved_s = time.monotonic()
-            self.core.room.checkpoint_all()
+            is_embedded = self.settings.store is None
+            self.core.room.checkpoint_changed(CHECKPOINT_SHARDS_MAX if is_embedded else len(self.core.replicas))
         self.driver.wake()
 
     def _log_losses(self) -> None:
@@ -414,13 +407,16 @@ class NodeServer:
 
     def _learn_version(self, cluster_version: int) -> None:
         """Lets the store have its new format, at once or from the next start, when no older release will use it."""
+        if self._encrypted is not None and cluster_version >= versions.ENCRYPTION:
+            self._encrypted.may_encrypt = True
         if self._may_change_format or cluster_version < versions.SEGMENT_LOG:
             return
         self._may_change_format = True
         allow_new_format(self.settings.data)
-        store = self.core.store
+        holder = self._encrypted or self.core.checked
+        store = holder.store
         if isinstance(store, SqliteStore) and not self.core.replicas and not self.driver.is_writing:
-            self.core.store = in_new_format(store)
+            holder.store = in_new_format(store)
             self.core.store.start_writing()
 
     def _pull(self, pull: Pull) -> None:

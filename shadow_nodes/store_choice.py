@@ -6,13 +6,20 @@ Invariant: a changed setting never leaves a store behind. A node whose store is 
 from __future__ import annotations
 
 import importlib
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from shadow_nodes.config import NodeSettings
 from shadow_nodes.core.store_interface import Store
 from shadow_nodes.storage.opening import open_or_replace
 from shadow_nodes.storage.postgres.location import Location, NodeName
 from shadow_nodes.storage.postgres.mark import MARK_FILE
+from shadowq.net.watched_files import WatchedFiles
 from shadowq.protocol.errors import ConfigError
+
+if TYPE_CHECKING:
+    from shadow_nodes.storage.encrypted_store import EncryptedStore
 
 
 def open_store(settings: NodeSettings) -> tuple[Store, str | None]:
@@ -28,6 +35,19 @@ def open_store(settings: NodeSettings) -> tuple[Store, str | None]:
     from shadow_nodes.storage.postgres import opening  # noqa: PLC0415 - needs the extra
 
     return opening.open_or_replace(location, NodeName(settings.cluster, settings.node), settings.data)
+
+
+def with_encryption(store: Store, key_file: Path | None, files: WatchedFiles) -> EncryptedStore | None:
+    """None without a key file. Raises ConfigError if a key of the store is missing."""
+    if key_file is None:
+        if store.identity.keys:
+            raise ConfigError("encryption-key-file: the store is encrypted: give its key file; no data was changed")
+        return None
+    from shadow_nodes.storage.encrypted_store import EncryptedStore  # noqa: PLC0415 - cryptography takes memory
+
+    encrypted = EncryptedStore(store)
+    files.add("encryption-key-file", partial(encrypted.load_keys, key_file), key_file)
+    return encrypted
 
 
 def move_store(settings: NodeSettings) -> str:

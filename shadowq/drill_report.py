@@ -13,8 +13,9 @@ from typing import Literal
 
 import msgspec
 
-FaultKind = Literal["kill", "freeze", "dark"]
-"""``dark``: the processes run on, but nothing passes between their region and the others."""
+FaultKind = Literal["kill", "freeze", "dark", "gray"]
+"""``dark``: the processes run on, but nothing passes between their region and the others.
+``gray``: only small packets do."""
 Target = Literal["region", "primary", "owner"]
 """All nodes and managers of a region, or the one that has this role for the region's canary queue."""
 Verdict = Literal["passed", "failed", "inconclusive"]

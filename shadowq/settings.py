@@ -109,20 +109,31 @@ def parse_settings(kind: type[T], values: Mapping[str, str | bool | None]) -> T:
     """``values``: by field name. None: the setting is not given. Raises ConfigError."""
     settings: dict[str, Any] = {}
     for setting in fields(kind):  # type: ignore[arg-type]
-        given, option = values.get(setting.name), option_name(setting.name)
-        if given is None:
-            if setting.default is MISSING:
-                raise ConfigError(f"{option}: is required: {setting.metadata['doc']}")
-        elif _is_switch(setting):
-            settings[setting.name] = _switch(option, given)
-        else:
-            try:
-                settings[setting.name] = setting.metadata["parse"](given)
-            except ConfigError:  # it names the setting
-                raise
-            except ValueError as error:
-                raise ConfigError(f"{option}: {error}") from error
+        if (given := values.get(setting.name)) is not None:
+            settings[setting.name] = _parse(setting, given)
+        elif setting.default is MISSING:
+            raise ConfigError(f"{option_name(setting.name)}: is required: {setting.metadata['doc']}")
     return kind(**settings)
+
+
+def check_settings_file(kind: type[Any], path: Path) -> None:
+    """For a file that has only some settings, or is for another machine: checks each alone. Raises ConfigError."""
+    settings = {setting.name: setting for setting in fields(kind)}
+    for name, text in _read_file(path, settings).items():
+        try:
+            _parse(settings[name], text)
+        except ConfigError as error:
+            raise ConfigError(f"{error} (set by {path})") from error
+
+
+def _parse(setting: Field[Any], given: str | bool) -> object:
+    option = option_name(setting.name)
+    try:
+        return _switch(option, given) if _is_switch(setting) else setting.metadata["parse"](given)
+    except ConfigError:  # it names the setting
+        raise
+    except ValueError as error:
+        raise ConfigError(f"{option}: {error}") from error
 
 
 def check_choice(option: str, value: str, choices: tuple[str, ...]) -> None:

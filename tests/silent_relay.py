@@ -8,6 +8,8 @@ import threading
 from collections.abc import Callable
 from typing import Self
 
+SEGMENT_BYTES_MAX = 1_400
+
 
 class SilentRelay:
     """Bytes pass while ``requests`` and ``answers`` are set. ``heard``: all that clients have sent."""
@@ -20,6 +22,8 @@ class SilentRelay:
         self._threads: list[threading.Thread] = []
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.requests, self.answers, self.heard = threading.Event(), threading.Event(), bytearray()
+        self.drops_large: threading.Event | None = None
+        """``requests`` or ``answers``: in this direction, a connection stalls at its first large segment."""
 
     def go_dark(self) -> None:
         self.requests.clear()
@@ -63,6 +67,8 @@ class SilentRelay:
             while data := source.recv(65536):
                 if passing is self.requests:
                     self.heard += data
+                if passing is self.drops_large and len(data) > SEGMENT_BYTES_MAX:
+                    return
                 passing.wait()
                 sink.sendall(data)
         passing.wait()

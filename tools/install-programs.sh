@@ -35,7 +35,7 @@ lists_updated=
 for name in "$@"; do
     case $name in
         chromium | curl | faketime | haproxy | keepalived | nginx | npm | prometheus | prometheus-alertmanager | \
-            redis-server | wrk) debian "$name" "$name" ;;
+            buildah | mmdebstrap | podman | redis-server | runc | wrk) debian "$name" "$name" ;;
         ip) debian ip iproute2 ;;
         mkfs.xfs) debian mkfs.xfs xfsprogs ;;
         promtool) debian promtool prometheus ;;

@@ -94,6 +94,19 @@ groups:
         annotations:
           summary: '{{ $labels.node }} does not keep up with replication'
           runbook: docs/alerts.md#shadowqreplicalags
+      - alert: ShadowQLinkImpaired
+        expr: count by (peer, cause) (max_over_time(shadowq_link_impaired{cause!="silent"}[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Links to {{ $labels.peer }} are impaired: {{ $labels.cause }}'
+          runbook: docs/alerts.md#shadowqlinkimpaired
+      - alert: ShadowQFailover
+        expr: sum by (cause) (increase(shadowq_failovers_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'Queues have failed over: {{ $labels.cause }}'
+          runbook: docs/alerts.md#shadowqfailover
       - alert: ShadowQOwnersChange
         expr: >-
           max by (queue) (last_over_time(shadowq_queue_epoch[2m]))
@@ -208,6 +221,26 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: {{ $value }} replicas or etcd keys are not usable'
           runbook: docs/alerts.md#shadowqdatadamaged
+      - alert: ShadowQUnrepairedDamage
+        expr: shadowq_node_unrepairable_messages > 0 or shadowq_node_damaged_records > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} has damaged data that no replica has repaired'
+          runbook: docs/alerts.md#shadowqunrepaireddamage
+      - alert: ShadowQDamageRepaired
+        expr: increase(shadowq_node_repairs_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has repaired damaged data'
+          runbook: docs/alerts.md#shadowqdamagerepaired
+      - alert: ShadowQScrubOverdue
+        expr: shadowq_node_scrub_overdue > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} has not finished a scrub for two periods'
+          runbook: docs/alerts.md#shadowqscruboverdue
       - alert: ShadowQRestored
         expr: >-
           shadowq_queues_unlisted > 0

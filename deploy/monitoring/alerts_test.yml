@@ -241,6 +241,12 @@ tests:
         values: 0x15 1x15
       - series: shadowq_files_refused{instance="m1"}
         values: 1x15 0x15
+      - series: shadowq_node_damaged_records{instance="n1"}
+        values: 2x15 0x15
+      - series: shadowq_node_repairs_total{instance="n1"}
+        values: 0x4 3x26
+      - series: shadowq_node_scrub_overdue{instance="n1"}
+        values: 1x15 0x15
       - series: shadowq_node_quarantined{instance="n1"}
         values: 3x15 0x15
       - series: shadowq_queues_unlisted{instance="m1"}
@@ -312,6 +318,30 @@ tests:
               summary: 'n1: 3 replicas or etcd keys are not usable'
               runbook: docs/alerts.md#shadowqdatadamaged
       - {alertname: ShadowQDataDamaged, eval_time: 25m}
+      - alertname: ShadowQScrubOverdue
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: 'n1 has not finished a scrub for two periods'
+              runbook: docs/alerts.md#shadowqscruboverdue
+      - {alertname: ShadowQScrubOverdue, eval_time: 25m}
+      - alertname: ShadowQDamageRepaired
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: n1}
+            exp_annotations:
+              summary: 'n1 has repaired damaged data'
+              runbook: docs/alerts.md#shadowqdamagerepaired
+      - {alertname: ShadowQDamageRepaired, eval_time: 25m}
+      - alertname: ShadowQUnrepairedDamage
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: n1}
+            exp_annotations:
+              summary: 'n1 has damaged data that no replica has repaired'
+              runbook: docs/alerts.md#shadowqunrepaireddamage
+      - {alertname: ShadowQUnrepairedDamage, eval_time: 25m}
       - alertname: ShadowQRestored
         eval_time: 12m
         exp_alerts:
@@ -400,3 +430,26 @@ tests:
               summary: 'n1: asynchronous queues have lost up to 9 messages'
               runbook: docs/alerts.md#shadowqmessageslost
       - {alertname: ShadowQMessagesLost, eval_time: 75m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'shadowq_link_impaired{instance="m1", peer="n2", cause="packet-size"}', values: _x10 1x10}
+      - {series: 'shadowq_link_impaired{instance="m1", peer="n3", cause="silent"}', values: 1x40}
+      - {series: 'shadowq_failovers_total{instance="m1", cause="owner slow"}', values: 0x10 3x30}
+    alert_rule_test:
+      - {alertname: ShadowQLinkImpaired, eval_time: 12m}
+      - alertname: ShadowQLinkImpaired
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: {severity: warning, peer: n2, cause: packet-size}
+            exp_annotations:
+              summary: 'Links to n2 are impaired: packet-size'
+              runbook: docs/alerts.md#shadowqlinkimpaired
+      - alertname: ShadowQFailover
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, cause: owner slow}
+            exp_annotations:
+              summary: 'Queues have failed over: owner slow'
+              runbook: docs/alerts.md#shadowqfailover
+      - {alertname: ShadowQFailover, eval_time: 30m}

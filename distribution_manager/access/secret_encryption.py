@@ -3,6 +3,7 @@
 Model: each line of the file is a passphrase of at least KEY_CHARACTERS_MIN characters (``openssl rand -hex 32`` makes
 one). The first line encrypts, and all lines decrypt. So a new passphrase is put on top, and old records stay readable.
 Invariant: an encrypted secret can be decrypted only for the access key id that it was encrypted for.
+Up to release 0.3, a comment was a passphrase. So it still decrypts, and it encrypts if the file has nothing else.
 Up to release 0.2, a byte order mark was part of the passphrase behind it. So each passphrase also decrypts with one.
 
 AES-GCM comes from the package ``cryptography``: the standard library has no cipher.
@@ -12,7 +13,9 @@ from __future__ import annotations
 
 import base64
 import binascii
+import logging
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
@@ -25,7 +28,10 @@ from shadowq.text.text_files import BYTE_ORDER_MARK, TextFileError, clean_text, 
 
 KEY_CHARACTERS_MIN = 32
 NONCE_BYTES = 12
+ID_BYTES = 4
 _PURPOSE = b"shadowq access key secrets 1"
+
+log = logging.getLogger(__name__)
 
 
 class SecretCipherError(ValueError):
@@ -33,15 +39,23 @@ class SecretCipherError(ValueError):
 
 
 class SecretCipher:
-    def __init__(self, passphrases: list[str]) -> None:
-        """A passphrase may begin with the byte order mark that it has in its file. Raises SecretCipherError."""
+    def __init__(self, lines: list[str]) -> None:
+        """A line may begin with the byte order mark that it has in its file. Raises SecretCipherError."""
+        comments = [line for line in lines if _is_comment(line) and len(line) >= KEY_CHARACTERS_MIN]
+        passphrases = [line for line in lines if not _is_comment(line)] or comments
         if not passphrases or any(len(phrase) < KEY_CHARACTERS_MIN for phrase in passphrases):
             raise SecretCipherError(
                 f"needs lines of at least {KEY_CHARACTERS_MIN} random characters: make one with openssl rand -hex 32"
             )
-        plain = [phrase.removeprefix(BYTE_ORDER_MARK).strip() for phrase in passphrases]
-        spellings = dict.fromkeys([*plain, *passphrases, *(BYTE_ORDER_MARK + phrase for phrase in plain)])
+        if passphrases == comments:
+            log.warning("key-encryption-file: it has only comments, so the first one is the key: add a random key")
+        decrypting = [*passphrases, *comments]
+        plain = list(map(_plain, decrypting))
+        spellings = dict.fromkeys([*plain, *decrypting, *(BYTE_ORDER_MARK + phrase for phrase in plain)])
         self._ciphers = [AESGCM(_derived(phrase.encode())) for phrase in spellings]
+        self.ids = list(map(_id_of, passphrases))
+        """Of the lines that may encrypt. They reveal nothing."""
+        self._lines = {_id_of(phrase): AESGCM(_derived(phrase.encode())) for phrase in plain}
         self._former = AESGCM(_derived(passphrases[0].encode()))
 
     @classmethod
@@ -60,12 +74,24 @@ class SecretCipher:
         except SecretCipherError as error:
             raise SecretCipherError(f"{path} {error}") from None
 
-    def seal(self, access_key_id: str, secret: str, version: int = versions.OLDEST) -> str:
-        """``version``: the cluster's, if known. Below 3, a manager of an earlier release may have to decrypt it."""
+    def seal(self, access_key_id: str, secret: str, version: int = versions.OLDEST, key_id: str = "") -> str:
+        """``version``: the cluster's, if known. Below 3, a manager of an earlier release may have to decrypt it.
+
+        ``key_id``: of the line to use, if not the first.
+        """
         nonce = os.urandom(NONCE_BYTES)
         cipher = self._ciphers[0] if version >= versions.PASSPHRASE_WITHOUT_BOM else self._former
-        sealed = cipher.encrypt(nonce, secret.encode(), access_key_id.encode())
+        sealed = self._lines.get(key_id, cipher).encrypt(nonce, secret.encode(), access_key_id.encode())
         return base64.b64encode(nonce + sealed).decode()
+
+    def key_of(self, access_key_id: str, sealed: str) -> str:
+        """The id of the line that has encrypted it; "unknown" if none has, or one with a byte order mark."""
+        for key_id, cipher in self._lines.items():
+            with suppress(InvalidTag, ValueError):
+                blob = base64.b64decode(sealed)
+                cipher.decrypt(blob[:NONCE_BYTES], blob[NONCE_BYTES:], access_key_id.encode())
+                return key_id
+        return "unknown"
 
     def open(self, access_key_id: str, sealed: str) -> str:
         """Raises SecretCipherError."""
@@ -79,6 +105,18 @@ class SecretCipher:
             except (InvalidTag, ValueError):
                 continue
         raise SecretCipherError(f"the secret of {access_key_id} is encrypted under another key file")
+
+
+def _plain(line: str) -> str:
+    return line.removeprefix(BYTE_ORDER_MARK).strip()
+
+
+def _is_comment(line: str) -> bool:
+    return _plain(line).startswith("#")
+
+
+def _id_of(line: str) -> str:
+    return _derived(b"id " + _plain(line).encode())[:ID_BYTES].hex()
 
 
 def _derived(passphrase: bytes) -> bytes:

@@ -18,6 +18,7 @@ from distribution_manager.admin.cluster.upgrade_api import UpgradeApi
 from distribution_manager.admin.disasters.rollbacks import RestoredApi, UnlistedApi
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.availability_counts import Tally, shown_verdict
+from distribution_manager.admin.monitoring.impairment_report import impairment_rows
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.monitoring.readiness import ManagerHealth
 from distribution_manager.admin.monitoring.regions import RegionsApi
@@ -158,6 +159,7 @@ class AdminApi(Handlers):
             "answered_by": self._core.config.manager,
             "verdicts": tally.rows(),
             "saturations": saturation_rows(self._core.judge().views),
+            "impairments": list(impairment_rows(self._core.env)),
             "queues": shown,
             "queues_left_out": alike.total() - len(shown),
         }

@@ -21,6 +21,7 @@ from aiohttp import web
 from distribution_manager.queues.errors import OverloadedError
 from shadowq.admin import routes
 from shadowq.admin.route import A, Q, Route
+from shadowq.net.hang_ups import has_hung_up
 from shadowq.text.quoting import ERROR_CHARACTERS_MAX, abridged
 
 SPACE_SECONDS = 1.0
@@ -90,6 +91,8 @@ async def _serve(
 ) -> web.StreamResponse:
     try:
         body = b"" if route.types.body is None else await request.read()
+        if route.method != "GET" and has_hung_up(request.transport):  # it could undo what its client has done since
+            raise RefusalError(HTTPStatus.REQUEST_TIMEOUT, "the client has disconnected")
         answer = await handler(Call(_decode_query(route, request.query), body, request))
     except RefusalError as error:
         return refusal(error.status, str(error))

@@ -10,13 +10,15 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from math import inf
+from typing import NamedTuple
 
 from distribution_manager.core.cluster.clock_offset import CLOCKS_MIN, OffsetRange, PeerClock, agreed_offset
 from distribution_manager.core.cluster.failure_detector import FailureDetector
 from distribution_manager.core.cluster.link_events import LinkEventLog
-from distribution_manager.core.cluster.manager_messages import ManagerMessage
+from distribution_manager.core.cluster.manager_messages import ManagerMessage, encode_manager_frame
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
+from distribution_manager.core.cluster.takeover_backoff import TakeoverBackoff
 from distribution_manager.core.cluster.transactions import Outcome, Transaction
 from distribution_manager.core.commit_notices import CommitNotices
 from distribution_manager.core.events import Event, OwnerEvent
@@ -29,10 +31,20 @@ from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.etcd_reports import EtcdReport
-from shadowq.protocol.node_messages import Ping, Token, ToNode
+from shadowq.protocol.node_messages import Ping, Relay, Token, ToNode
 from shadowq.protocol.saturation import Saturation
 
+
+class NodeRoute(NamedTuple):
+    """The way to another manager through a node: see failover/detours.py."""
+
+    node: str
+    manager: str
+    process_id: int
+
+
 ConnectionId = int
+ReplyTo = ConnectionId | NodeRoute
 UNIX_TIME_KEPT_MS = 1_000
 """How often the clocks of all nodes are compared."""
 
@@ -73,6 +85,7 @@ class Environment:
         self.version = versions.OLDEST
         """The version at which the cluster works, as far as this manager knows: see upgrade.py."""
         self.links = FailureDetector()
+        self.backoff = TakeoverBackoff()
         self.etcd_report: EtcdReport | None = None
         """That of the last heartbeat. Every Ping has to repeat it."""
         self.link_events = LinkEventLog()
@@ -86,6 +99,8 @@ class Environment:
         """What all owners keep of their logs for replicas that lag: see shard/replication_and_commit.py."""
         self.cpu = 0.0
         """The share of about the last second in which the event loop has run, or has waited for a processor."""
+        self.cpu_running = 1.0
+        """The same without the waiting; 1 if that is not measured."""
         self.saturations: tuple[Saturation, ...] = ()
         """What this manager's clients have been waiting for since at least a second, the longest wait first."""
         self.refusals = Counter[str]()
@@ -116,11 +131,20 @@ class Environment:
     def log(self, event: Event) -> None:
         self.work.events.append(event)
 
-    def send_to_manager(self, manager: str, message: ManagerMessage) -> None:
-        self.work.to_managers.setdefault(manager, []).append(message)
+    def send_to_manager(self, way: str | NodeRoute, message: ManagerMessage) -> None:
+        if isinstance(way, str):
+            self.work.to_managers.setdefault(way, []).append(message)
+        else:
+            self._relay(way, message, is_answer=False)
 
-    def reply(self, connection: ConnectionId, message: ManagerMessage) -> None:
-        self.work.replies.setdefault(connection, []).append(message)
+    def reply(self, connection: ReplyTo, message: ManagerMessage) -> None:
+        if isinstance(connection, int):
+            self.work.replies.setdefault(connection, []).append(message)
+        else:
+            self._relay(connection, message, is_answer=True)
+
+    def _relay(self, route: NodeRoute, message: ManagerMessage, *, is_answer: bool) -> None:
+        self.send(route.node, Relay(route.manager, route.process_id, is_answer, encode_manager_frame([message])))
 
     @property
     def speaks_for_all(self) -> bool:
@@ -163,11 +187,15 @@ class Environment:
         return record is not None and record.process_id == self.me.process_id
 
     def distance_ms(self, node: str) -> float:
-        """Smoothed round-trip time; infinite for a node that is not linked, 0 within this region."""
+        """Smoothed round-trip time; infinite for a node that is not linked, 0 within this region.
+
+        A node that lags (link_probe.py) counts as so much farther away.
+        """
         link = self.links.nodes.get(node)
         if link is None:
             return inf
-        return 0.0 if link.welcome.region == self.region else link.round_trip.smoothed_ms
+        distance_ms = 0.0 if link.welcome.region == self.region else link.round_trip.smoothed_ms
+        return distance_ms + self.links.node_probes[node].slowness_ms
 
     def timeout_ms(self, node: str, base_ms: int) -> int:
         """How long to wait for a node's answer: ``base_ms`` and a few of its round trips."""

@@ -30,9 +30,10 @@ from distribution_manager.core.cluster.manager_messages import (
     Reply,
     WhoOwns,
     Withdraw,
+    decode_manager_frame,
 )
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, shard_record_key, shards_of
-from distribution_manager.core.environment import ConnectionId, Environment, Work
+from distribution_manager.core.environment import Environment, NodeRoute, ReplyTo, Work
 from distribution_manager.core.events import (
     OutboxRead,
     OwnerEvent,
@@ -46,11 +47,13 @@ from distribution_manager.core.events import (
     ShardLost,
     TombstoneMet,
 )
+from distribution_manager.core.failover.heartbeats import Heartbeats
+from distribution_manager.core.failover.link_trials import LinkTrials
+from distribution_manager.core.failover.partition_detector import PartitionDetector
+from distribution_manager.core.failover.succession import has_failed
 from distribution_manager.core.health.etcd_loss import EtcdLoss
 from distribution_manager.core.health.health_reports import HealthReports
-from distribution_manager.core.health.heartbeats import Heartbeats
 from distribution_manager.core.health.owner_search import OwnerSearch
-from distribution_manager.core.health.partition_detector import PartitionDetector
 from distribution_manager.core.health.queue_availability import Judge
 from distribution_manager.core.limits import BALANCE_AFTER_MS_DEFAULT, HEAL_AFTER_MS_DEFAULT, SWEEP_INTERVAL_MS
 from distribution_manager.core.metadata.etcd_cache import Directory
@@ -78,7 +81,6 @@ from distribution_manager.core.recovery.unlisted_queues import UnlistedQueues
 from distribution_manager.core.routing.router import OnAnswer, Router
 from distribution_manager.core.shard.owner import ShardOwner
 from distribution_manager.core.shard.read_index_rounds import ReadIndexRounds
-from distribution_manager.core.shard.succession import has_failed
 from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
 from distribution_manager.core.sharding.queue_poll import QueuePoll
 from distribution_manager.core.sharding.receive_dispatcher import Dispatchers
@@ -88,15 +90,19 @@ from distribution_manager.core.upgrade import Upgrade
 from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import UNNUMBERED, Command, Receive, Send, ShardKey, Submit
+from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
     Appended,
     Applied,
     Confirmed,
+    Echo,
     FromReplica,
     Inspected,
     LinkState,
+    Peers,
     Pong,
+    Relay,
     Shards,
     Sightings,
     Sources,
@@ -106,6 +112,8 @@ from shadowq.protocol.node_messages import (
 
 FROM_REPLICA = (Appended, Applied, *get_args(FromReplica))
 """The most frequent first."""
+UNASKED = frozenset({Sightings, Relay})
+"""These do not show that the node hears this manager."""
 
 
 class CoreConfig(msgspec.Struct, frozen=True):
@@ -137,7 +145,8 @@ class ManagerCore:
             env, ownership.own, ownership.disowned, ownership.unreached, ownership.next_owner, shedding=self.shedding
         )
         self.router.refuses = self.reach.refuses
-        self._heartbeats = Heartbeats(env, self.router.go_around)
+        self._heartbeats = Heartbeats(env, self.router.review_ways)
+        self._trials = LinkTrials(env, self._heartbeats)
         self._owner_search = OwnerSearch(env, self.router, self.ownership)
         self.topology = Topology(env)
         self.handoffs = Handoffs(env, self.ownership)
@@ -201,6 +210,8 @@ class ManagerCore:
         """Ends the turn: flushes every shard that has changed, then begins a read-index round."""
         timers, owners = self.env.timers, self.ownership.owners
         env, flow = self.env, self.router.flow
+        if self.router.is_busy:
+            self._heartbeats.quicken()
         while timers.changed or flow.opened or env.reported or self.directory.changed or self._managers_in_question:
             changed, self.directory.changed = self.directory.changed, []
             if changed:
@@ -224,8 +235,6 @@ class ManagerCore:
                     if owner.flush(sets_alarm):
                         self._read_index.want(shard)
         self._read_index.begin()
-        if self.router.is_busy:
-            self._heartbeats.quicken()
 
     def take_work(self) -> Work:
         """Returns what is to be done now: messages, transactions, events for the log."""
@@ -260,11 +269,12 @@ class ManagerCore:
             if late:
                 link.heard_ms = max(link.heard_ms, now_ms - SILENCE_BOUND_MS // 2)
             elif now_ms - link.heard_ms > SILENCE_BOUND_MS:
-                self.node_down(node)
-                self.env.work.silent_nodes.append(node)
+                self._drop_link(node)
                 continue
             link.round_trip.under_way += 1
             self.env.ping(node, is_heartbeat=True, congested=link.region in congested)
+        for node in self._trials.failed():
+            self._drop_link(node)
         for manager, other in links.managers.items():
             other.round_trip.under_way += 1
             self.env.send_to_manager(manager, ManagerPing(now_ms))
@@ -272,6 +282,7 @@ class ManagerCore:
         self.views.tick()
         self.etcd_loss.tick()
         self._heartbeats.tick()
+        self._managers_in_question.update(links.impaired_managers())  # our own links may be good enough by now
         self.env.idleness.tick(has_requests=self._heartbeats.are_quick)
         self.topology.refresh()
         self._latency_report.tick()
@@ -322,7 +333,19 @@ class ManagerCore:
         self._follow_recovery()
         if not fits or not self.rollback_detector.accepts(node, welcome):
             return
+        self._heartbeats.node_up(node, is_needed=self.reach.needs(node))
+        if self.env.links.node_probes[node].has_failed_proof:
+            self._trials.begin(node, welcome)
+        else:
+            self._use_link(node, welcome)
+
+    def _drop_link(self, node: str) -> None:
+        self.node_down(node)
+        self.env.work.silent_nodes.append(node)
+
+    def _use_link(self, node: str, welcome: Welcome) -> None:
         self.env.links.node_up(node, welcome, self.env.now.monotonic_ms)
+        self.reach.node_up()
         self._inventory.node_up(node)
         self.unlisted.node_up(node)
         self.upgrade.learn(welcome.shards_version)
@@ -334,15 +357,17 @@ class ManagerCore:
         """No link and no owner outlives a recovery, or the fence of a split. Their requests are retried."""
         if self.recoveries.has_changed():
             self.reach.refuses_all = bool(self.recoveries.outdated_etcd)
-            for node in [*self.env.links.nodes, *self.recoveries.parked]:
-                self.node_down(node)
-                self.env.work.silent_nodes.append(node)
+            for node in [*self.env.links.nodes, *self.recoveries.parked, *self._trials.nodes]:
+                self._drop_link(node)
             for shard in self.ownership.owners:
                 self.ownership.forget(shard)
 
     def node_down(self, node: str) -> None:
         self.recoveries.parked.pop(node, None)
+        self._trials.nodes.pop(node, None)
+        self._heartbeats.link_ended(self.env.links.node_probes[node])
         if self.env.links.node_down(node):
+            self.router.askers_gone(lambda way: isinstance(way, NodeRoute) and way.node == node)
             self.env.link_events.link_down(node)
             self._spread_link_events()
 
@@ -355,10 +380,10 @@ class ManagerCore:
         env = self.env
         link = env.links.nodes.get(node)
         if link is None:
-            self.recoveries.hear(node, messages)
-            self._greeted_again(node, messages)
+            self._from_unused_link(node, messages)
             return
-        link.heard_ms = env.now.monotonic_ms
+        if not messages or not UNASKED.issuperset(map(type, messages)):
+            link.heard_ms = env.now.monotonic_ms
         owners = self.ownership.owners
         for message in messages:
             if isinstance(message, FROM_REPLICA):
@@ -375,15 +400,41 @@ class ManagerCore:
                     self.node_down(node)
                     return
                 self._share_credit(node)
+                self._name_peers(node, message.damaged)
+            elif isinstance(message, Echo):
+                self._heartbeats.node_answered(node, message)
             elif isinstance(message, Confirmed):
                 self._read_index.confirmed(node, message)
-            elif isinstance(message, Sightings):
-                self._sighted(link, message)
             elif isinstance(message, Welcome):
                 self._greeted_again(node, messages)
                 return
             else:
                 self._reported(node, message)
+
+    def _name_peers(self, node: str, shards: tuple[ShardKey, ...]) -> None:
+        for shard in shards:
+            if known := self.directory.shards.get(shard):
+                others = [replica.node for replica in known[0].replicas if replica.node != node]
+                self.env.send(node, Peers(shard, {other: self.env.address(other) or "" for other in others}))
+
+    def _from_unused_link(self, node: str, messages: list[ToManager]) -> None:
+        if node in self._trials.nodes and (passed := self._trials.hear(node, messages)):
+            self._use_link(node, passed.welcome)
+            self._reported(node, Sightings(list(passed.sightings.values())))
+        self.recoveries.hear(node, messages)
+        self._greeted_again(node, messages)
+
+    def _relayed(self, node: str, relay: Relay) -> None:
+        try:
+            messages = decode_manager_frame(relay.frame)
+        except ProtocolError:
+            self.env.work.silent_nodes.append(node)
+            return
+        if relay.is_answer:
+            for message in messages:
+                self._answered(message)
+        else:
+            self.manager_asks(NodeRoute(node, relay.manager, relay.process_id), messages)
 
     def _share_credit(self, node: str) -> None:
         env, credit = self.env, self.env.links.credits[node]
@@ -396,8 +447,12 @@ class ManagerCore:
             env.later(DISK_POLL_MS, lambda: env.ping(node) if credit.is_stuck else None)
 
     def _reported(self, node: str, message: ToManager) -> None:
-        """The node says what it holds."""
-        if isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
+        """The node says what it holds, or what it has heard of other managers."""
+        if isinstance(message, Sightings):
+            self._sighted(self.env.links.nodes[node], message)
+        elif isinstance(message, Relay):
+            self._relayed(node, message)
+        elif isinstance(message, Inspected) and message.request == INSPECT_REQUEST:
             self._queue_records.hear(message)
         elif isinstance(message, Inspected) and message.request == ORPHANS_REQUEST:
             self._orphans.inspected(message)
@@ -423,6 +478,9 @@ class ManagerCore:
             self._manager_changed(sighting.manager)
             if sighting.state in {LinkState.SILENT, LinkState.CLOSED}:
                 self.env.idleness.note_change()
+            if sighting.state is LinkState.CLOSED:
+                self.manager_hung_up(NodeRoute(link.welcome.node, sighting.manager, sighting.process_id))
+        self.router.review_ways()
 
     # --- managers --------------------------------------------------------------------------------------------------
 
@@ -434,6 +492,7 @@ class ManagerCore:
 
     def manager_down(self, manager: str) -> None:
         if self.env.links.manager_down(manager):
+            self._heartbeats.link_ended(self.env.links.manager_probes[manager])
             self.router.recall(manager)
 
     def manager_messages(self, manager: str, messages: list[ManagerMessage]) -> None:
@@ -443,16 +502,22 @@ class ManagerCore:
             return
         link.heard_ms, link.lapsed = self.env.now.monotonic_ms, False
         for message in messages:
-            if isinstance(message, Reply):
-                self.router.replied(message)
-            elif isinstance(message, Owners):
-                self._owner_search.answered(message)
+            if isinstance(message, ManagerPulse):
+                self._heartbeats.manager_answered(manager, message)
             elif isinstance(message, ManagerPong):
                 link.load, link.view = message.load, message.view
                 self.reach.hear(manager, None if message.view is None else message.view.nodes)
                 link.round_trip.add(self.env.now.monotonic_ms - message.sent_at)
+            else:
+                self._answered(message)
 
-    def manager_asks(self, connection: ConnectionId, messages: list[ManagerMessage]) -> None:
+    def _answered(self, message: ManagerMessage) -> None:
+        if isinstance(message, Reply):
+            self.router.replied(message)
+        elif isinstance(message, Owners):
+            self._owner_search.answered(message)
+
+    def manager_asks(self, connection: ReplyTo, messages: list[ManagerMessage]) -> None:
         """Questions of a manager that has dialled us. No messages: a part of a large frame has come."""
         if not messages and self.env.version >= versions.CLAIMS:
             self.env.reply(connection, ManagerPulse())
@@ -471,9 +536,9 @@ class ManagerCore:
                 load = ManagerLoad(self._owner_balancer.load, dict(self.node_balance.rates.own))
                 self.env.reply(connection, ManagerPong(message.sent_at, load, self.views.own()))
 
-    def manager_hung_up(self, connection: ConnectionId) -> None:
+    def manager_hung_up(self, connection: ReplyTo) -> None:
         """A connection has ended over which another manager asked."""
-        self.router.asker_gone(connection)
+        self.router.askers_gone(lambda way: way == connection)
 
     # --- clients ---------------------------------------------------------------------------------------------------
 

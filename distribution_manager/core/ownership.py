@@ -1,7 +1,7 @@
 """Which shards this process owns, and which it takes over.
 
-Model: a shard is taken if a quorum of its nodes finds that its owner has failed. A request for the shard leads to this
-check, or a regular scan of all shards. Managers try one after the other: see shard/succession.py.
+Model: a shard is taken if its owner has failed, as failover/decision.py defines. A request for the shard leads to this
+check, or a regular scan of all shards. Managers try one after the other: see failover/succession.py.
 An owner that runs loses a shard, too, if its lease has ended and it turns requests down or cannot be reached.
 Invariant: whoever holds the lock in etcd owns the shard, or a successor until it has written the lock or met a later
 one. A wrong guess here costs time, never safety.
@@ -14,26 +14,34 @@ from itertools import islice
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.decision import Failure
+from distribution_manager.core.failover.detours import has_detour
+from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.succession import (
+    can_be_claimed,
+    failure_of,
+    has_failed,
+    may_be_taken_in_doubt,
+    may_have_successor,
+    running_managers,
+    stands_aside,
+    successors,
+)
 from distribution_manager.core.limits import (
     ADOPTION_SLOT_MS,
     ADOPTION_STAGGER_MS,
     ADOPTIONS_MAX,
+    CLAIM_RECORDED_AFTER_MS,
     CLAIMS_RECORDED_MAX,
     IDLE_OWNERS_TOLD_MAX,
     SUCCESSOR_STAGGER_MS,
     TAKEOVER_STAGGER_MS,
+    TIMEOUT_ROUND_TRIPS,
 )
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.leader import Leader
 from distribution_manager.core.shard.owner import ShardOwner
-from distribution_manager.core.shard.succession import (
-    can_be_claimed,
-    has_failed,
-    may_be_taken_in_doubt,
-    may_have_successor,
-    successors,
-)
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard_scan import ShardScan
 from shadowq.protocol.commands import ShardKey
@@ -51,6 +59,8 @@ class Ownership:
         """The shards whose stuck takeovers have sent a request elsewhere. health_reports.py empties it."""
         self.takeovers = 0
         self.losses = 0
+        """Neither counts the creation or the deletion of a shard."""
+        self.failovers = {failure.value: 0 for failure in Failure}
         self._env = env
         self._reconsider = reconsider
         self._granted: dict[ShardKey, Token] = {}
@@ -58,8 +68,10 @@ class Ownership:
         """The epoch of an owner that is gone, since when we wait for our turn, and how long each before us gets."""
         self._given_up: dict[ShardKey, int] = {}
         """The epoch of a hinted owner that does not serve the shard. Nodes would name it again: a claim goes above."""
-        self._claimed: dict[ShardKey, None] = {}
-        """The claimed shards whose records are not written yet, the oldest first."""
+        self._claimed: dict[ShardKey, int] = {}
+        """The claimed shards whose records are not written yet, the oldest first, and from when they may be."""
+        self._opening: set[ShardKey] = set()
+        """The shards whose owners do not serve yet."""
         self._scan = ShardScan()
         self._adopting: dict[ShardKey, int] = {}
         """When each takeover of an orphan began, until its owner serves."""
@@ -122,19 +134,21 @@ class Ownership:
         holder = record.owner
         ours = holder is not None and holder.manager == env.me.manager
         is_others = holder is not None and not ours
-        had_successor = ours and directory.epoch_and_owner(shard)[0] > record.epoch
+        epoch, latest = directory.epoch_and_owner(shard)
+        had_successor = ours and epoch > record.epoch
         if self._follows_hint(shard, record) or (is_others and holder and not has_failed(env, shard, record, holder)):
             self._orphaned_since.pop(shard, None)
             return None
-        if is_others and not self._my_turn(shard, record, stagger_ms):
+        if (is_others and not self._my_turn(shard, record, stagger_ms)) or stands_aside(env, shard, record):
             return None
+        failure = (latest and latest != env.me and failure_of(env, shard, record, latest)) or Failure.GONE
         replaces_one = is_others or had_successor or (ours and shard in self._given_up)
         if replaces_one and can_be_claimed(env, record) and env.registered:
             claim = max(record.epoch, self._given_up.get(shard, 0)), successors(env, record).index(env.me.manager)
-            return self._take(Takeover(env, shard, record, revision, granted=False, claim=claim), change_reasons.GONE)
+            return self._take(Takeover(env, shard, record, revision, granted=False, claim=claim), failure.value)
         granted = self._granted.pop(shard, None) == record.token and holder == env.me
-        is_new = granted or (holder == env.me and record.token == Token(1, 0))  # see Planner.first_record
-        cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else change_reasons.GONE
+        is_new = granted or (holder == env.me and record.epoch == 1 and not replaces_one)  # another has created it
+        cause = change_reasons.CREATED if is_new else change_reasons.RESTARTED if ours else failure.value
         return self._take(Takeover(env, shard, record, revision, granted=granted), cause)
 
     def _follows_hint(self, shard: ShardKey, record: ShardRecord) -> bool:
@@ -185,7 +199,8 @@ class Ownership:
             return
         if not env.links.hears_quorum(known[0], env.me, env.now.monotonic_ms):
             return
-        if epoch > known[0].epoch and env.registered and may_be_taken_in_doubt(env, shard, known[0]):
+        is_unconfirmed = epoch > known[0].epoch and not has_detour(env, holder)
+        if is_unconfirmed and env.registered and may_be_taken_in_doubt(env, shard, known[0]):
             self._given_up[shard] = epoch
             env.directory.refute_hint(shard, holder)
             return
@@ -206,16 +221,21 @@ class Ownership:
         shard = takeover.shard
         self._orphaned_since.pop(shard, None)
         self._given_up.pop(shard, None)
-        self.takeovers += 1
+        self.takeovers += cause != change_reasons.CREATED
         owner = self.owners[shard] = ShardOwner(self._env, takeover, cause)
         self.active[shard] = owner
+        self._opening.add(shard)
         return owner
 
     def serving(self, shard: ShardKey) -> None:
-        leader = self.leader(shard)
+        leader, cause = self.leader(shard), self.owners[shard].cause
+        self._opening.discard(shard)
+        if cause in self.failovers:
+            self.failovers[cause] += 1
         if leader is not None and not leader.membership.recorded:
-            self._claimed[shard] = None
-            if len(self._claimed) <= CLAIMS_RECORDED_MAX:
+            wait_ms = CLAIM_RECORDED_AFTER_MS if len(self._opening) > CLAIMS_RECORDED_MAX else 0
+            self._claimed[shard] = self._env.now.monotonic_ms + wait_ms
+            if not wait_ms and len(self._claimed) <= CLAIMS_RECORDED_MAX:
                 leader.record_claim()
 
     def record_claims(self) -> None:
@@ -224,8 +244,8 @@ class Ownership:
             leader = self.leader(shard)
             if leader is None or leader.membership.recorded:
                 del self._claimed[shard]
-        for leader in map(self.leader, islice(self._claimed, CLAIMS_RECORDED_MAX)):
-            if leader is not None:
+        for shard, due_ms in islice(self._claimed.items(), CLAIMS_RECORDED_MAX):
+            if due_ms <= self._env.now.monotonic_ms and (leader := self.leader(shard)):
                 leader.record_claim()
 
     def record_changed(self, shard: ShardKey) -> None:
@@ -257,15 +277,15 @@ class Ownership:
         scan = self._scan.take(shards, self._env.idleness.shards_per_tick)
         while under_way < ADOPTIONS_MAX and (shard := next(scan, None)) is not None:
             known = shards.get(shard)
-            if known is None or shard in self.owners or self._leaves_alone(known[0]):
+            if known is None or shard in self.owners or self._leaves_alone(shard, known[0]):
                 continue
             is_wanted = known[0].owner != self._env.me or needs_owner(shard, known[0])
             if is_wanted and self.take_if_due(shard, ADOPTION_STAGGER_MS):
                 self._adopting[shard] = now_ms
                 under_way += 1
 
-    def _leaves_alone(self, record: ShardRecord) -> bool:
-        """Whether the shard's manager runs, perhaps after a restart, or a takeover would only join many that wait.
+    def _leaves_alone(self, shard: ShardKey, record: ShardRecord) -> bool:
+        """Whether the shard's manager has a quorum, perhaps after a restart, or a takeover would only join many others.
 
         Or this process has just started: it lacks its first links, or has not heard whether a successor of its former
         process serves already (owner_search.py).
@@ -278,7 +298,7 @@ class Ownership:
             if any(env.links.expects_answer(manager, env.now.monotonic_ms) for manager in others):
                 return True
         link = None if record.owner is None else env.links.managers.get(record.owner.manager)
-        if link is not None and not env.links.owner_gone(record, link.process, env.now.monotonic_ms):
+        if link is not None and health_of(env, shard, record, link.process).has_quorum:
             return True
         return len(self._adopting) >= ADOPTIONS_MAX and not env.reaches_quorum(record)
 
@@ -288,7 +308,10 @@ class Ownership:
         """Competing managers try one after the other. A request's wait begins anew if only the scan has waited so far:
         an earlier successor may serve the shard already, and has not been asked."""
         env, now_ms = self._env, self._env.now.monotonic_ms
-        turn_ms = len(self._before_us(record)) * (stagger_ms if can_be_claimed(env, record) else TAKEOVER_STAGGER_MS)
+        each_ms = stagger_ms if can_be_claimed(env, record) else TAKEOVER_STAGGER_MS
+        # over slow links, their takeovers are likely to be slow, too
+        each_ms += TIMEOUT_ROUND_TRIPS * min(health_of(env, shard, record, env.me).delay_ms, SUCCESSOR_STAGGER_MS)
+        turn_ms = len(self._before_us(shard, record)) * each_ms
         epoch, since_ms, former_stagger_ms = self._orphaned_since.get(shard, (0, now_ms, stagger_ms))
         if epoch != record.epoch or (stagger_ms < former_stagger_ms and can_be_claimed(env, record)):
             since_ms = now_ms
@@ -297,21 +320,24 @@ class Ownership:
                 env.later(turn_ms, lambda: self._reconsider(shard))
         return now_ms - since_ms >= turn_ms
 
-    def _before_us(self, record: ShardRecord) -> list[ManagerProcess]:
-        """The living managers that try first."""
+    def _before_us(self, shard: ShardKey, record: ShardRecord) -> list[ManagerProcess]:
+        """The managers in reach that try first: the healthy before the impaired, in the order of succession."""
         env, names = self._env, successors(self._env, record)
-        links = map(env.links.managers.get, names[: names.index(env.me.manager)])
-        processes = [link.process for link in links if link]
         if not can_be_claimed(env, record):
-            return processes
-        return [one for one in processes if not env.links.suspected(record, one, env.now.monotonic_ms)]
+            return [link.process for link in map(env.links.managers.get, names[: names.index(env.me.manager)]) if link]
+        in_reach = [one for one in running_managers(env) if env.links.reachable(one) or has_detour(env, one)]
+        health = {one: health_of(env, shard, record, one) for one in (env.me, *in_reach) if one.manager in names}
+        order = sorted(
+            health, key=lambda one: (not health[one].has_quorum, health[one].delay_ms > 0, names.index(one.manager))
+        )
+        return [one for one in order[: order.index(env.me)] if not health[one].suspected]
 
     def next_owner(self, shard: ShardKey) -> ManagerProcess | None:
         """The manager that is about to claim the shard, if ``own`` has just found that another's turn comes first."""
         known = self._env.directory.shards.get(shard) if shard in self._orphaned_since else None
         if known is None or not can_be_claimed(self._env, known[0]):
             return None
-        return next(iter(self._before_us(known[0])), None)
+        return next(iter(self._before_us(shard, known[0])), None)
 
     # --- losing ----------------------------------------------------------------------------------------------------
 
@@ -321,18 +347,21 @@ class Ownership:
         if owner is None or not owner.lost:
             return None
         del self.owners[shard]
+        self._opening.discard(shard)
         self.active.pop(shard, None)
         self._env.timers.forget(shard)
         self._env.sealed.discard(shard)
-        self.losses += 1
+        self.losses += owner.has_led and not owner.state.sealed and shard in self._env.directory.shards
         if (winner := self.claimant(shard) or self._suspected_winner(owner)) is not None and winner != self._env.me:
-            self._env.links.won_ms[winner.manager] = self._env.now.monotonic_ms
+            self._env.backoff.lost_to(winner.manager, self._env.now.monotonic_ms)
+        if shard in self._env.directory.shards and health_of(self._env, shard, owner.record, self._env.me).delay_ms:
+            self._env.backoff.begin_probation(shard, self._env.now.monotonic_ms)
         return owner
 
     def _suspected_winner(self, loser: ShardOwner) -> ManagerProcess | None:
         """An idle owner hears of a rival's claim only from etcd."""
         env, known = self._env, self._env.directory.shards.get(loser.shard)
-        if known is None or known[1] == loser.first_revision or (holder := known[0].owner) is None:
+        if known is None or known[0].token == loser.first_token or (holder := known[0].owner) is None:
             return None
         return holder if env.links.suspected(known[0], holder, env.now.monotonic_ms) else None
 
@@ -349,3 +378,4 @@ class Ownership:
         self._orphaned_since.pop(shard, None)
         self._given_up.pop(shard, None)
         self._granted.pop(shard, None)
+        self._env.backoff.forget(shard)

@@ -19,6 +19,7 @@ from typing import Generic, TypeVar
 
 import aiohttp
 
+from distribution_manager.links.packet_size import packet_limit
 from distribution_manager.links.settings import (
     BACKOFF,
     BACKOFF_MAX_S,
@@ -108,10 +109,13 @@ class Dialler(Generic[Out, In, Own, Welcome]):
     on_messages: Callable[[str, list[In]], None]
     on_down: Callable[[str], None]
     cluster_version: Callable[[], int] = lambda: OLDEST
+    on_packet_limit: Callable[[str, int], None] | None = None
+    """A peer's TLS handshake fails because packets over so many bytes are lost."""
 
     def __post_init__(self) -> None:
         self._targets: dict[str, str] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._size_probes: dict[str, asyncio.Task[None]] = {}
         self._ending: set[asyncio.Task[None]] = set()
         self._links: dict[str, FrameWriter[Out]] = {}
         self._last_warnings: dict[str, str] = {}
@@ -137,10 +141,10 @@ class Dialler(Generic[Out, In, Own, Welcome]):
             del self._targets[peer]
             self._links.pop(peer, None)
             self.wrong_releases.pop(peer, None)
-            task = self._tasks.pop(peer)
-            task.cancel()
-            self._ending.add(task)
-            task.add_done_callback(self._ending.discard)
+            for task in filter(None, (self._tasks.pop(peer), self._size_probes.pop(peer, None))):
+                task.cancel()
+                self._ending.add(task)
+                task.add_done_callback(self._ending.discard)
         for peer, address in targets.items():
             if peer not in self._targets:
                 self._targets[peer] = address
@@ -274,6 +278,9 @@ class Dialler(Generic[Out, In, Own, Welcome]):
             except _DIAL_ERRORS as error:
                 errors.append(error)
                 self.resolver.failed(endpoint)
+                probe = self._size_probes.get(peer)
+                if isinstance(error, TimeoutError) and (probe is None or probe.done()):
+                    self._size_probes[peer] = asyncio.create_task(self._probe_size(peer, endpoint))
             else:
                 self.resolver.answered(endpoint)
                 return dialled
@@ -281,6 +288,11 @@ class Dialler(Generic[Out, In, Own, Welcome]):
         if not errors:
             raise ProtocolError(f"{address} has no address in DNS")
         raise max(errors, key=lambda error: isinstance(error, _REFUSALS))
+
+    async def _probe_size(self, peer: str, endpoint: Endpoint) -> None:
+        tls = self.settings.client_tls
+        if tls and self.on_packet_limit and (limit_bytes := await packet_limit(endpoint, tls)):
+            self.on_packet_limit(peer, limit_bytes)
 
     async def _greet(self, peer: str, endpoint: Endpoint) -> _Dialled[In, Welcome]:
         if self._session is None:

@@ -24,6 +24,7 @@ class LinkEvents:
     node_up: Callable[[str, Welcome], None]
     node_messages: Callable[[str, list[ToManager]], None]
     node_down: Callable[[str], None]
+    node_packet_limit: Callable[[str, int], None]
     manager_up: Callable[[str, Greeting], None]
     manager_messages: Callable[[str, list[ManagerMessage]], None]
     manager_down: Callable[[str], None]

@@ -31,6 +31,7 @@ class WebSocketLinks:
             on_up=events.node_up,
             on_messages=events.node_messages,
             on_down=events.node_down,
+            on_packet_limit=events.node_packet_limit,
             cluster_version=events.cluster_version,
         )
         self.managers = ManagerLinks(

@@ -33,6 +33,7 @@ from shadowq.net.peer_http import PeerHttp
 from shadowq.protocol import versions
 from shadowq.protocol.browsing import Browse, Browsed, Cursor, Filter, Found, decode_browsed
 from shadowq.protocol.commands import Act, Items, OutboxMessage, Refusal, Repair, encode
+from shadowq.protocol.damage import WITHHELD_MS, is_lost
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, MIB
 from shadowq.protocol.tasks import Phase, failures_bytes
 
@@ -146,16 +147,18 @@ class MessageBrowser:
     async def _outcomes(self, queue: QueueMetadata, job: Job, target: str, found: list[Found]) -> list[Refusal | None]:
         if job.dry_run:
             takes = job.verb not in {"copy", "release"}
-            return [Refusal.NOT_WAITING if takes and one.phase is Phase.IN_FLIGHT else None for one in found]
+            return [Refusal.NOT_WAITING if takes and _has_consumer(one) else None for one in found]
         messages, shard = [one.message for one in found], queue.shard(found[0].shard)
         if job.verb == "copy":
             assert job.target is not None
             copies = [
                 OutboxMessage(one.key, one.message_id, replace(one.content, task=None), 0, target, redriven=True)
                 for one in messages
+                if not is_lost(one.content)
             ]
-            await self._queues.accept(job.target, f"copy/{shard}/{job.id}", copies)
-            return [None] * len(copies)
+            if copies:
+                await self._queues.accept(job.target, f"copy/{shard}/{job.id}", copies)
+            return [Refusal.UNKNOWN_MESSAGE if is_lost(one.content) else None for one in messages]
         handles = [(one.key, one.delivery) for one in messages]
         command = Repair(_ACTS[job.verb], handles, target, job.id if job.verb == "release" else "")
         _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
@@ -199,3 +202,7 @@ def _shards_to_visit(cursor: Cursor, shards: dict[int, int]) -> list[int]:
     if not cursor.ends:
         return list(shards)
     return [number for number, end_key in enumerate(cursor.ends) if end_key and number in shards]
+
+
+def _has_consumer(found: Found) -> bool:
+    return found.phase is Phase.IN_FLIGHT and found.until_unix_ms - found.message.sent_ms < WITHHELD_MS // 2

@@ -18,7 +18,10 @@ class RefusalReason(enum.Enum):
         "The queue cannot grow now: the disk or the memory of too many of its nodes is nearly full. Receive and "
         "delete messages, or add capacity to the nodes; then send again."
     )
-    FULL = "The queue is full. Receive and delete messages, or raise MaxMessagesPerShard or MaxBytesPerShard."
+    FULL = (
+        "The queue is full. Receive and delete messages, or raise MaxMessagesPerShard or MaxBytesPerShard."
+        " The cluster may have a default for the latter."
+    )
     GROUP_ID_MISSING = "A message of a FIFO queue needs a group id."
     DEDUPLICATION_ID_MISSING = (
         "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided explicitly"

@@ -259,8 +259,10 @@ class QueueService(MessageCalls):
                 check=check,
             )
 
+        # without an id, our own retry after a lost reply would overwrite a later change
+        call = self._recorded((invocation[0] or self.driver.random_bits().to_bytes(8, "little"), FIRST_ATTEMPT))
         try:
-            after = await self._etcd.run(lambda: idempotent_changes.once(self._recorded(invocation), change()))
+            after = await self._etcd.run(lambda: idempotent_changes.once(call, change()))
         except DoneAlreadyError:  # that attempt may not have reached the shards
             after = await self._read_again(queue)
         if changes or factor is not None:

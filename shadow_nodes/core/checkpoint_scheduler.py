@@ -45,9 +45,9 @@ class SpaceReclaimer:
         self._to_trim: dict[ShardKey, Replica] = {}
         """Replicas to checkpoint only to free disk space or memory. They come after ``_checkpoints_due``."""
         self._to_show: dict[ShardKey, Replica] = {}
-        """Replicas to checkpoint only because people or other nodes read their rows. They come last."""
-        self._not_shown: dict[ShardKey, Replica] | None = None
-        """Replicas that have changed since ``checkpoint_all``; None before its first call."""
+        """Replicas to checkpoint only to keep their rows current. They come last."""
+        self._changed: dict[ShardKey, Replica] | None = None
+        """Replicas that have changed since their turn in ``checkpoint_changed``; None before its first call."""
         self._with_garbage: dict[ShardKey, Replica] = {}
         """While memory is scarce: replicas in which a purge may have left something."""
         self._limited: dict[ShardKey, Replica] = {}
@@ -61,8 +61,8 @@ class SpaceReclaimer:
         So the space of deleted messages is freed soon, even if clients send nothing more.
         """
         changed = self._census.take_changed()
-        if self._not_shown is not None:
-            self._not_shown |= changed
+        if self._changed is not None:
+            self._changed |= changed
         if load.disk_has_room:
             self._to_trim.clear()
         else:
@@ -82,16 +82,22 @@ class SpaceReclaimer:
         self._to_show.pop(shard, None)
         self._with_garbage.pop(shard, None)
         self._limited.pop(shard, None)
-        if self._not_shown is not None:
-            self._not_shown.pop(shard, None)
+        if self._changed is not None:
+            self._changed.pop(shard, None)
         self._reserved.pop(shard, None)
 
     # --- checkpoints -----------------------------------------------------------------------------------------------
 
-    def checkpoint_all(self) -> None:
-        """Every shard that has applied entries since its checkpoint gets another one. Call ``measured`` first."""
-        found, self._not_shown = self._replicas if self._not_shown is None else self._not_shown, {}
-        self._to_show |= {shard: replica for shard, replica in found.items() if _rows_are_behind(replica)}
+    def checkpoint_changed(self, shards_max: int) -> None:
+        """Shards that have applied entries since their checkpoint get another, in turns. Call ``measured`` first.
+
+        Those with new messages come first. On a nearly full disk, ``measured`` sees to all of them.
+        """
+        found = self._replicas if self._changed is None else self._changed
+        self._changed = {shard: replica for shard, replica in found.items() if _rows_are_behind(replica)}
+        ready = [one for one in self._changed.values() if self.load.disk_has_room and not one.delivers_first]
+        for replica in sorted(ready, key=lambda one: not one.has_unsaved_messages)[:shards_max]:
+            self._to_show[replica.shard] = self._changed.pop(replica.shard)
 
     def checkpoint_soon(self, shard: ShardKey) -> None:
         """The shard gets a checkpoint if it has applied entries since its last one."""

@@ -1,17 +1,20 @@
 """A node's links to managers, and what it reports to each of them about the others.
 
 Model: a manager's link is up, suspect, silent or closed. The node tells all managers when that changes. Managers decide
-from the reports of a quorum of nodes whether a shard's owner has failed.
+from the reports of a quorum of nodes whether a shard's owner has failed. The node also passes on each manager's
+LinkReport, and frames between managers.
 Invariant: a node that may have stalled, or that hears nobody, suspects nobody. It looks when a pulse comes.
 """
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.pending_output import LinkId, Pending
 from shadowq.now import Now
 from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
-from shadowq.protocol.node_messages import Echo, Hello, LinkState, Sighting, Sightings, Welcome
+from shadowq.protocol.node_messages import Echo, Hello, LinkState, Pulse, Relay, Sighting, Sightings, Welcome
 from shadowq.protocol.versions import check_peer
 
 AFTER_STALL_MS = 400
@@ -49,7 +52,9 @@ class ManagerLinks:
             other.superseded |= other.manager == hello.manager and other.process_id == hello.process_id
         self._links[link] = _Link(hello, now)
         self._pending.sends.append((link, welcome))
-        self._report(Sighting(hello.manager, hello.process_id, LinkState.UP))
+        before = self._sightings.get(hello.manager)
+        if before is None or before.process_id != hello.process_id or before.report is None:
+            self._report(Sighting(hello.manager, hello.process_id, LinkState.UP))  # or else its first frame will
         self._pending.sends.append((link, Sightings(list(self._sightings.values()))))
 
     def welcome_again(self, welcome: Welcome) -> None:
@@ -70,7 +75,7 @@ class ManagerLinks:
         known.heard_ms = now.monotonic_ms
         sighting = self._sightings[known.manager]
         if sighting.state != LinkState.UP and sighting.process_id == known.process_id and known.bound_ms != 0:
-            self._report(Sighting(known.manager, known.process_id, LinkState.UP))
+            self._report(replace(sighting, state=LinkState.UP))
         return True
 
     def process(self, link: LinkId) -> tuple[str, int]:
@@ -88,10 +93,18 @@ class ManagerLinks:
         if self._links[link].bound_ms is not None:
             self._pending.sends.append((link, Echo()))
 
-    def pulsed(self, link: LinkId, bound_ms: int, now: Now) -> None:
-        self._links[link].bound_ms = bound_ms
+    def relay(self, link: LinkId, message: Relay) -> None:
+        for other, known in self._links.items():
+            if self.process(other) == (message.manager, message.process_id) and not known.superseded:
+                self._pending.sends.append((other, Relay(*self.process(link), message.is_answer, message.frame)))
+
+    def pulsed(self, link: LinkId, pulse: Pulse, write_ms: int, now: Now) -> None:
+        sender = self._links[link]
+        sender.bound_ms, sighting = pulse.bound_ms, self._sightings[sender.manager]
+        if pulse.report is not None and sighting.process_id == sender.process_id:
+            self._report(replace(sighting, report=pulse.report, link=link))
         self.heard(link, now)
-        self.echo(link)
+        self._pending.sends.append((link, Echo(pulse.sent_at, pulse.padding, write_ms)))
         now_ms = now.monotonic_ms
         if now_ms - self._pulsed_ms > STALLED_MS:
             self._watchful_from_ms = now_ms + AFTER_STALL_MS
@@ -110,7 +123,7 @@ class ManagerLinks:
         )
         sighting = self._sightings.get(closed.manager)
         if not still_linked and sighting is not None and sighting.process_id == closed.process_id:
-            self._report(Sighting(closed.manager, closed.process_id, LinkState.CLOSED))
+            self._report(replace(sighting, state=LinkState.CLOSED))
 
     def tick(self, now: Now) -> None:
         """Detects silent managers. If this node itself was paused, its links get some time before they are reported."""
@@ -126,7 +139,7 @@ class ManagerLinks:
         sighting = self._sightings[known.manager]
         is_current = sighting.process_id == known.process_id and not known.superseded
         if is_current and sighting.state in {LinkState.UP, LinkState.SUSPECT}:
-            self._report(Sighting(known.manager, known.process_id, state))
+            self._report(replace(sighting, state=state))
 
     def _report(self, sighting: Sighting) -> None:
         if self._sightings.get(sighting.manager) != sighting:

@@ -16,6 +16,8 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
+from shadow_nodes.core.integrity.checked_store import CheckedStore
+from shadow_nodes.core.integrity.repairs import Repairs
 from shadow_nodes.core.live_traffic import LiveTraffic
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.manager_links import ManagerLinks
@@ -34,10 +36,11 @@ from shadow_nodes.core.replica_stats import ReplicaStats
 from shadow_nodes.core.response_size import result_bytes
 from shadow_nodes.core.store_generation import StoreGeneration
 from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, ShardWrite, Store, StoreIdentity
+from shadow_nodes.core.write_times import WriteTimes
 from shadowq.now import Now
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey, weight_bytes
-from shadowq.protocol.errors import ProtocolError
+from shadowq.protocol.errors import DamagedError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, NO_PROGRESS_MS, RESULTS_BYTES_MAX, TROUBLED_SHARDS_MAX
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import (
@@ -63,12 +66,14 @@ from shadowq.protocol.node_messages import (
     Load,
     Log,
     NoRoom,
+    Peers,
     Ping,
     Pong,
     Position,
     Pulse,
     Quarantined,
     Recovered,
+    Relay,
     RememberAges,
     Retire,
     Retired,
@@ -119,7 +124,7 @@ class NodeCore:
         self.out_of_room = False
         """The disk is full, and a batch waits to be written. Until then, messages that need another write are
         refused."""
-        self.store = store
+        self.checked = CheckedStore(store)
         self._aging = StoreGeneration(store.identity)
         self.replicas: dict[ShardKey, Replica] = {}
         self._pending = Pending()
@@ -129,18 +134,27 @@ class NodeCore:
         self.traffic = LiveTraffic()
         self.losses = Losses(config.node)
         self.room = SpaceReclaimer(self.replicas, self._pending, self.census)
+        self.repairs = Repairs(
+            config.node, self.checked, self.replicas, self._pending, copies=self.copies, room=self.room
+        )
         self._to_list: dict[LinkId, list[ShardKey]] = {}
         """For each ListShards that is being answered: the shards of its further pages."""
         self._outbox_reads: dict[tuple[LinkId, ShardKey], Ask] = {}
         """Those that found no room in their turn, the oldest first. So stuck outboxes cannot keep others waiting."""
         for record in store.read_records():
-            self.replicas[record.shard] = Replica(record, store, config.log_retained_bytes, self.losses)
+            self.replicas[record.shard] = Replica(record, self.checked, config.log_retained_bytes, self.losses)
         self._pending.touched |= self.replicas
         store.start_writing()
         self._now = Now(0, 0)
         """At the last tick or frame."""
         self._writing_ms: int | None = None
         """For how long the present batch is being written, counted in ticks."""
+        self._write_times = WriteTimes()
+
+    @property
+    def store(self) -> Store:
+        """Read records through ``checked``."""
+        return self.checked.store
 
     # --- links -----------------------------------------------------------------------------------------------------
 
@@ -184,6 +198,7 @@ class NodeCore:
             self._writing_ms += HEARTBEAT_INTERVAL_MS
         self._links.tick(now)
         self.traffic.tick()
+        self.repairs.tick(now)
         self.copies.tick(now.monotonic_ms)
         for link in list(self._to_list):
             self._list_page(link, first=False)
@@ -207,10 +222,13 @@ class NodeCore:
         if self._outbox_reads:
             self._read_outboxes(now)
         for message in messages:
-            if isinstance(message, Append):
-                self._append(link, message, now)
-            else:
-                self._handlers[type(message)](self, link, message, now)
+            try:
+                if isinstance(message, Append):
+                    self._append(link, message, now)
+                else:
+                    self._handlers[type(message)](self, link, message, now)
+            except DamagedError as error:  # the manager asks again, or asks another replica
+                self.repairs.met(error)
 
     def _append(self, link: LinkId, message: Append, now: Now) -> None:
         replica = self.replicas.get(message.shard)
@@ -218,7 +236,8 @@ class NodeCore:
             self._pending.sends.append((link, Stale(message.shard, message.token, NO_TOKEN)))
             return
         size_bytes = sum(map(len, message.entries))
-        if self.out_of_room or not self.room.memory.has_room_for_entries(size_bytes, self._pending.unwritten_bytes):
+        has_memory = self.room.memory.has_room_for_entries(size_bytes, self._pending.unwritten_bytes)
+        if self.out_of_room or replica.suspended or not has_memory:
             self._refuse(link, message)
             return
         self._pending.unwritten_bytes += size_bytes
@@ -233,7 +252,7 @@ class NodeCore:
                 self.traffic.gathered[link] += size_bytes
                 if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
                     self.copies.forget(message.shard)
-            if results is not None and replica.committed.seq > before:
+            if results is not None and replica.committed.seq > before and not replica.suspended:
                 # if no client waits for it, it shares a frame with Appended
                 at_once = results.awaited or not message.entries
                 sends = self._pending.sends if at_once else self._pending.after_write
@@ -246,8 +265,8 @@ class NodeCore:
     def _results_room_bytes(self) -> int:
         return max(0, min(RESULTS_BYTES_MAX, self._pending.results_room_bytes))
 
-    def _refuse(self, link: LinkId, message: Append | Fence | Learn) -> None:
-        """The disk is full, or there is no memory for another replica or for more unwritten entries."""
+    def _refuse(self, link: LinkId, message: Append | Ask | Claim | Fence | Learn) -> None:
+        """The disk is full, the replica is suspended, or there is no memory for it or for more unwritten entries."""
         self._pending.sends.append((link, NoRoom(message.shard, message.token)))
 
     def _ping(self, link: LinkId, message: Ping, now: Now) -> None:
@@ -259,13 +278,24 @@ class NodeCore:
             self.traffic.hear_of_congestion()
         load, unwritten = self.room.load, self.traffic.unwritten_bytes(link)
         pong = Pong(message.sent_at, now.clock_ms, load, identity.age, identity.written_ms, faults, reports, unwritten)
+        if self.checked.damage:
+            pong = replace(pong, damaged=self.repairs.lacking_peers(now))
         self._pending.sends.append((link, pong))
 
+    def _peers(self, link: LinkId, message: Peers, now: Now) -> None:
+        self.repairs.hear_of_peers(message, now)
+
     def _pulse(self, link: LinkId, message: Pulse, now: Now) -> None:
-        self._links.pulsed(link, message.bound_ms, now)
+        self._links.pulsed(link, message, self._write_times.expected_ms(now.monotonic_ms), now)
+
+    def _relay(self, link: LinkId, message: Relay, now: Now) -> None:
+        self._links.relay(link, message)
 
     def _claim(self, link: LinkId, message: Claim, now: Now) -> None:
         replica = self.replicas.get(message.shard)
+        if replica is not None and replica.suspended:
+            self._refuse(link, message)
+            return
         refusal = Unsettled(message.shard, message.token) if replica is None else replica.refuse_claim(message)
         if refusal is None:
             self._fence(link, Fence(message.shard, message.token), now)
@@ -274,7 +304,8 @@ class NodeCore:
 
     def _fence(self, link: LinkId, message: Fence, now: Now) -> None:
         replica = self.replicas.get(message.shard)
-        if self.out_of_room:
+        is_suspended = replica is not None and replica.suspended
+        if self.out_of_room or is_suspended:
             self._refuse(link, message)
             return
         if replica is None:
@@ -289,7 +320,7 @@ class NodeCore:
         self._pending.after_write.append((link, answer))
 
     def _new_replica(self, shard: ShardKey) -> Replica:
-        replica = Replica(ReplicaRecord(shard), self.store, self.config.log_retained_bytes, self.losses)
+        replica = Replica(ReplicaRecord(shard), self.checked, self.config.log_retained_bytes, self.losses)
         self.replicas[shard] = replica
         return replica
 
@@ -297,6 +328,9 @@ class NodeCore:
         replica = self.replicas.get(message.shard)
         if replica is None:
             self._pending.sends.append((link, Stale(message.shard, message.token, NO_TOKEN)))
+            return
+        if replica.suspended:
+            self._refuse(link, message)
             return
         if message.outbox_max and self._pending.outbox_room_bytes <= 0:
             self._outbox_reads[link, message.shard] = replace(message, operations=[])
@@ -310,7 +344,10 @@ class NodeCore:
     def _read_outboxes(self, now: Now) -> None:
         while self._outbox_reads and self._pending.outbox_room_bytes > 0:
             link, _ = key = next(iter(self._outbox_reads))
-            self._ask(link, self._outbox_reads.pop(key), now)
+            try:
+                self._ask(link, self._outbox_reads.pop(key), now)
+            except DamagedError as error:
+                self.repairs.met(error)
 
     def _confirm(self, link: LinkId, message: Confirm, now: Now) -> None:
         refused = [
@@ -341,7 +378,7 @@ class NodeCore:
             promised = NO_TOKEN if replica is None else replica.promised
             self._pending.sends.append((link, Stale(message.shard, message.token, promised)))
             return
-        if self.out_of_room or (replica.blank and not self.room.memory.has_room):
+        if self.out_of_room or replica.suspended or (replica.blank and not self.room.memory.has_room):
             self._refuse(link, message)
             return
         if replica.diverged:
@@ -390,7 +427,7 @@ class NodeCore:
         replica = self.replicas.get(message.shard)
         if replica is not None and (replica.blank or not message.if_blank):
             del self.replicas[message.shard]
-            for part in (self._pending, self.copies, self.room, self.census):
+            for part in (self._pending, self.copies, self.room, self.census, self.repairs):
                 part.forget(message.shard)
             self._pending.erased.append(message.shard)
 
@@ -433,7 +470,9 @@ class NodeCore:
 
     _handlers: dict[type, Callable[..., None]] = {
         Ping: _ping,
+        Peers: _peers,
         Pulse: _pulse,
+        Relay: _relay,
         Fence: _fence,
         Claim: _claim,
         Ask: _ask,
@@ -464,6 +503,12 @@ class NodeCore:
         """A page of the operation log. None: there is no replica of the shard, or its log is being replaced."""
         replica = self.replicas.get(shard)
         return None if replica is None or replica.installing else replica.read_page(after_seq, since_ms)
+
+    def expire_log(self, shard: ShardKey, before_unix_ms: int) -> None:
+        """Raises DamagedError."""
+        if replica := self.replicas.get(shard):
+            replica.expire_log_before(before_unix_ms)
+            self._pending.changed(replica)
 
     def measured(self, load: Load, memory: MemoryBudget = PLENTY) -> None:
         """Takes over the node's latest load. Call it about once a second."""
@@ -500,6 +545,7 @@ class NodeCore:
         pending = self._pending
         writes = [ShardWrite(shard, erase=True) for shard in pending.erased]
         pending.erased = []
+        self.repairs.resume()
         self.room.make_checkpoint(self.store)
         for replica in pending.dirty.values():
             write = replica.take_write()
@@ -512,12 +558,15 @@ class NodeCore:
         needs_write, pending.needs_write = pending.needs_write, False
         batch = NodeBatch(writes, sends, self._aging.take(self._now, writes=bool(writes)), needs_write)
         self._writing_ms = 0 if batch.must_be_written else None
+        if batch.must_be_written:
+            self._write_times.begin(self._now.monotonic_ms)
         self.traffic.batch_taken(bool(writes))
         return batch
 
     def written(self, batch: NodeBatch) -> FormerStore | None:
         """The batch is durable. If the store was found to be set back, returns what it was before."""
         former = self._writing_ms = None
+        self._write_times.end(self._now.monotonic_ms)
         self.traffic.batch_written()
         if batch.identity is not None:
             has_new_standing = batch.identity.standing != self._aging.identity.standing
@@ -536,8 +585,9 @@ class NodeCore:
                 self.copies.installed(replica, write.install)
         return former
 
-    def loaded(self, load: SnapshotLoad, machine: Machine) -> None:
+    def loaded(self, load: SnapshotLoad, machine: Machine | None) -> None:
         """The driver has read an installed snapshot."""
         if self.copies.awaited(load):
+            self.repairs.replaced(load.replica.shard)
             self.copies.loaded(load, machine)
             self.room.reserve_memory(load.replica.shard, 0)

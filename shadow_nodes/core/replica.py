@@ -8,11 +8,13 @@ Invariants:
 - Only committed entries are applied.
 - If an owner has a different entry in the place of a committed one, this replica is quarantined and keeps its data.
   A disk or etcd was restored from a backup then, and no other replica may have these entries.
+- One that needs a damaged record is *suspended*: it keeps its log and its promise, and answers no owner.
 Sources: Ongaro & Ousterhout 2014, section 5.3 (log matching); the BookKeeper protocol document (fencing).
 """
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
@@ -21,6 +23,7 @@ from zlib import crc32
 import msgspec
 
 from shadow_nodes.core.async_losses import Losses
+from shadow_nodes.core.integrity.checked_store import DamagedRecordError
 from shadow_nodes.core.log_index import LogIndex
 from shadow_nodes.core.logged_outcomes import OUTCOME_BYTES_MAX, Outcomes, outcomes_between
 from shadow_nodes.core.machine import Machine
@@ -30,8 +33,18 @@ from shadow_nodes.core.shard_clock import ShardClock
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, ShardWrite, Store
 from shadowq.now import Now
 from shadowq.protocol import versions
-from shadowq.protocol.commands import ANSWERED_BY_COMMIT, Entry, Note, Open, ReplicaSet, Result, Upgrade, decode_entry
-from shadowq.protocol.errors import CorruptError, ProtocolError, UnreadableError
+from shadowq.protocol.commands import (
+    ANSWERED_BY_COMMIT,
+    Entry,
+    Note,
+    Open,
+    ReplicaSet,
+    Result,
+    Upgrade,
+    decode_entry,
+    encode,
+)
+from shadowq.protocol.errors import CorruptError, DamagedError, ProtocolError, UnreadableError
 from shadowq.protocol.limits import (
     APPEND_BYTES_MAX,
     CHECKPOINT_COPIED_BYTES_MAX,
@@ -73,6 +86,8 @@ COPY_BYTES_MAX = 256 * KIB
 BACKLOG_CHECKPOINT_BYTES = CHECKPOINT_LOG_BYTES_MAX // 4
 """A checkpoint encodes all new contents while other shards wait. Behind a backlog, none of them would be deleted before
 a later checkpoint, so small ones cost no more."""
+LOG_PIECES = 256
+"""The retained log is trimmed in about so many pieces at most, however often the shard has a checkpoint."""
 SHORT_LOG_BYTES_MAX = 64 * KIB
 """Log bytes that a shard may keep after a checkpoint while the disk is nearly full. A node may have many shards."""
 
@@ -83,6 +98,8 @@ would wait for its write, and most of those messages are delivered meanwhile."""
 SMALL_ENTRY_BYTES_MAX = 4 * KIB
 SMALL_ENTRIES_PER_CHECK = 8
 """See ``Replica.checkpoint_can_wait``."""
+
+SUSPENDED = "waiting for a repair from other nodes: "
 
 LOG_PER_COPIED_BYTE = 32
 """See ``Replica.waits_for_sessions``."""
@@ -96,7 +113,7 @@ class EntryResults(msgspec.Struct):
     awaited: bool = False
     """Whether a client may wait for them. The commit itself answers a standard queue's sends and deletes."""
     room_bytes: int = RESULTS_BYTES_MAX
-    """For further results. Negative: they do not fit, and none is kept."""
+    """For further results. Negative: they do not fit, or one is damaged, and none is kept."""
 
     def add(self, entry: Entry, results: list[Result | None], machine: Machine) -> None:
         """The machine has just applied the entry."""
@@ -108,6 +125,8 @@ class EntryResults(msgspec.Struct):
             return
         found = [(entry.seq, index, result) for index, result in enumerate(results) if result is not None]
         self.room_bytes -= sum(result_bytes(result) for _, _, result in found)
+        if machine.unread_seq == entry.seq:
+            self.room_bytes = -1
         if self.room_bytes < 0:
             self.results.clear()
         else:
@@ -144,6 +163,14 @@ class Replica:
         self.quarantined = ""
         self.diverged = False
         """It is quarantined because it has committed a history that differs from its owner's."""
+        self.suspended = False
+        """It is quarantined until damage is repaired: see integrity/repairs.py."""
+        self._to_load: ReplicaRecord | None = None
+        """What ``resume`` loads, if the state machine was dropped."""
+        self.checkpoint_waits = False
+        """For the repair of a content that it would copy."""
+        self._expired_seq = 0
+        """The log up to here goes as soon as a checkpoint covers it."""
         self._store = store
         self._losses = losses
         self._log_retained_bytes = log_retained_bytes
@@ -155,7 +182,7 @@ class Replica:
         there."""
         self._clock = ShardClock()
         self.install_number = 0
-        self.install_position = LOG_START
+        self.install_position = self._install_last = LOG_START
         self._load(record)
         self.contents_bytes_max = CONTENT_BYTES_MAX
         self.release_contents()
@@ -168,15 +195,26 @@ class Replica:
         self.log = LogIndex(record.log_start, record.last, firsts)
         self._note_checkpoint(record.checkpoint)
         self.installing = False
+        self.skips_damage = False
+        """No repair is in sight, so receives are answered without their damaged messages."""
         self._unapplied: dict[int, UnappliedEntry] = {}
         self._log_segments: deque[tuple[Position, int]] = deque()
         """(checkpoint, bytes of the log since the one before), for each checkpoint whose log is kept."""
         self._log_bytes = 0
         self._outcomes = Outcomes()
-        self.machine = self.read_machine(record.checkpoint) if machine is None else machine
-        self.release_contents()
         self.committed = record.checkpoint
         self.matched = 0
+        self.quarantined, self.suspended, self._to_load = "", False, None
+        try:
+            self._replay(record, machine)
+        except DamagedError as error:
+            self.suspend(str(error))
+        if self.suspended:
+            self.committed, self._to_load = self.log.at(record.commit_seq), record
+
+    def _replay(self, record: ReplicaRecord, machine: Machine | None) -> None:
+        self.machine = self.read_machine(record.checkpoint) if machine is None else machine
+        self.release_contents()
         after = record.checkpoint.seq
         while after < record.last.seq:
             chunk = self._store.read_log(self.shard, after, record.last.seq, APPEND_BYTES_MAX)
@@ -435,6 +473,9 @@ class Replica:
             unapplied = self._unapplied.pop(number)
             try:
                 outcomes = self.machine.apply(unapplied.entry, wants_results=results is not None)
+            except DamagedError as error:
+                self.suspend(str(error))
+                return
             except (MemoryError, OSError, UnreadableError, CorruptError):
                 raise  # not the entry's fault, and the state may be half changed: the process has to end
             except Exception as error:
@@ -471,12 +512,60 @@ class Replica:
         answers: list[tuple[int, int, AnswerState, Result | None]] = []
         may_read = not self.installing  # the rows that have its contents are being replaced
         for session, counter in message.operations:
-            known, result = self.machine.answer(session, counter) if may_read and room_bytes > 0 else (False, None)
+            known, result = (
+                self.machine.answer(session, counter, skips_damage=self.skips_damage)
+                if may_read and room_bytes > 0
+                else (False, None)
+            )
             room_bytes -= result_bytes(result)
             answers.append((session, counter, AnswerState.DONE if known else AnswerState.PENDING, result))
         waiting = first_that_fit(self.machine.read_outbox(0, message.outbox_max)) if may_read else []
         fenced = self.machine.fenced_calls() if message.wants_fences and may_read else None
         return Answered(self.shard, message.token, answers, self.machine.summary(self.shard_ms(now)), waiting, fenced)
+
+    # --- damage ----------------------------------------------------------------------------------------------------
+
+    def suspend(self, reason: str, *, keeps_machine: bool = False) -> None:
+        """``keeps_machine``: it has met no damage itself. Otherwise it may be half changed."""
+        if self.installing or (self.quarantined and not self.suspended):
+            return
+        self.suspended, self.quarantined = True, SUSPENDED + reason
+        if not keeps_machine:
+            log, self.machine = self.log, Machine()
+            self._to_load = ReplicaRecord(
+                self.shard, self.promised, self.committed.seq, self.checkpoint, log.start, log.last
+            )
+
+    @property
+    def has_machine(self) -> bool:
+        return self._to_load is None
+
+    def resume(self) -> None:
+        """As after a restart, so all its writes must have ended. It is suspended again if it meets more damage."""
+        if self._to_load is None:
+            self.suspended, self.quarantined = False, ""
+        else:
+            self._load(self._to_load)
+
+    def entry_in_memory(self, seq: int) -> bytes | None:
+        return encode(self._unapplied[seq].entry) if seq in self._unapplied else None
+
+    def tail_after(self, position: Position) -> list[LogEntry] | None:
+        """The entries that a suspended replica has to keep with a snapshot of ``position``: it may have confirmed them.
+
+        None: the snapshot is too old, is of another history, or would need a damaged entry.
+        """
+        last = self.log.last
+        if position.seq < max(self.log.start.seq, 1) or self._write is not None or self._writing_from is not None:
+            return None
+        if position.seq > last.seq or not self.log.holds(position):
+            return [] if position.seq > self.committed.seq else None
+        try:
+            limit_bytes = CHECKPOINT_LOG_BYTES_MAX if position.seq < self.committed.seq else sys.maxsize
+            tail = self._store.read_log(self.shard, position.seq, last.seq, limit_bytes)
+        except DamagedError:
+            return None
+        return tail if len(tail) == last.seq - position.seq else None
 
     # --- copying ---------------------------------------------------------------------------------------------------
 
@@ -573,24 +662,35 @@ class Replica:
             bool(self.quarantined) and position.seq < self.log.last.seq and self.log.holds(position)
         )
 
-    def begin_install(self, number: int, position: Position) -> None:
-        """A staged snapshot will replace log and rows.
+    def begin_install(self, number: int, position: Position, tail: Sequence[LogEntry] = ()) -> None:
+        """A staged snapshot will replace log and rows. ``tail``: the end of the log, which stays.
 
         Until it is written and loaded, appends are answered with Gap. The present messages leave the memory, which may
         have no room for both.
         """
-        self.doubt_tail(max(self.promised.epoch, position.epoch))
+        if not tail:
+            self.doubt_tail(max(self.promised.epoch, position.epoch))
         self.installing = True
         self.machine.forget_messages()
         self.install_number = number
         self.install_position = position
-        self._write = ShardWrite(self.shard, install=number, promised=self.promised, commit_seq=position.seq)
+        self._install_last = self.log.last if tail else position
+        self._write = ShardWrite(
+            self.shard, install=number, promised=self.promised, entries=list(tail), commit_seq=self._install_commit_seq
+        )
 
-    def finish_install(self, machine: Machine) -> None:
+    @property
+    def _install_commit_seq(self) -> int:
+        """A suspended replica may have committed a part of the tail."""
+        return max(self.install_position.seq, min(self.committed.seq, self._install_last.seq))
+
+    def finish_install(self, machine: Machine | None) -> None:
         """The snapshot is written and loaded. A promise made meanwhile stays."""
-        self.quarantined = ""
         position = self.install_position
-        self._load(ReplicaRecord(self.shard, self.promised, position.seq, position, position, position), machine)
+        self._load(
+            ReplicaRecord(self.shard, self.promised, self._install_commit_seq, position, position, self._install_last),
+            machine,
+        )
         self.matched = position.seq
 
     # --- writes ----------------------------------------------------------------------------------------------------
@@ -626,6 +726,7 @@ class Replica:
         from_memory, from_rows = machine.unwritten_outbox_bytes()
         is_due = (
             machine.upgraded
+            or self._expired_seq > self.checkpoint.seq
             or self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
             or (self._log_bytes >= BACKLOG_CHECKPOINT_BYTES and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
             or self._outcomes.size_bytes >= OUTCOME_BYTES_MAX
@@ -635,6 +736,11 @@ class Replica:
             many_rows = machine.changed_rows() >= CHECKPOINT_ROWS_MAX * self._checkpoint_share
             is_due = many_rows or from_rows >= CHECKPOINT_COPIED_BYTES_MAX
         return is_due and self._may_checkpoint and not self.waits_for_sessions
+
+    @property
+    def delivers_first(self) -> bool:
+        """Whether a checkpoint would copy so much for the outbox that it should wait for the delivery."""
+        return self.machine.unwritten_outbox_bytes()[1] >= DELIVERED_FIRST_BYTES
 
     @property
     def waits_for_sessions(self) -> bool:
@@ -651,13 +757,17 @@ class Replica:
         return self._may_checkpoint and self.log.start.seq < self.committed.seq
 
     @property
+    def has_unsaved_messages(self) -> bool:
+        return self._may_checkpoint and self.machine.has_arrivals
+
+    @property
     def has_contents_to_save(self) -> bool:
         """Whether a checkpoint would let more contents be released from memory."""
         return self._may_checkpoint and self._log_bytes > SHORT_LOG_BYTES_MAX
 
     @property
     def _may_checkpoint(self) -> bool:
-        return not (self.installing or self.quarantined)
+        return not (self.installing or self.quarantined or self.checkpoint_waits)
 
     def take_write(self) -> ShardWrite | None:
         """Returns what must be written now, in one transaction with the writes of the node's other replicas."""
@@ -677,10 +787,21 @@ class Replica:
         ``trim_log`` deletes the log up to the checkpoint, to free disk space. A short piece of log stays until the next
         checkpoint: otherwise a replica that is slightly behind would have to copy the whole queue.
         """
-        write = self._pending()
+        try:
+            self.checkpoint_waits = True
+            self.machine.read_copied()
+            self.checkpoint_waits = False
+            changes = self.machine.take_changes()
+        except DamagedError as error:
+            if not (self.checkpoint_waits and isinstance(error, DamagedRecordError)):
+                self.suspend(str(error))
+            return
         self._note_checkpoint(self.machine.applied)
-        write.checkpoint = Checkpoint(self.checkpoint, self.machine.take_changes(), self._outcomes.take())
-        self._log_segments.append((self.checkpoint, self._log_bytes))
+        self._pending().checkpoint = Checkpoint(self.checkpoint, changes, self._outcomes.take())
+        pieces = self._log_segments
+        if pieces and not trim_log and pieces[-1][1] + self._log_bytes < self._log_retained_bytes // LOG_PIECES:
+            self._log_bytes += pieces.pop()[1]
+        pieces.append((self.checkpoint, self._log_bytes))
         self._log_bytes = 0
         kept = 0 if trim_log and self._log_segments[-1][1] > SHORT_LOG_BYTES_MAX else 1
         self._trim(kept, forced=trim_log)
@@ -688,6 +809,17 @@ class Replica:
     def release_log(self) -> None:
         """No copy needs the log any more. Trims it to its usual size, since an idle queue makes no checkpoint."""
         self.log_needed_after = None
+        if self._may_checkpoint:
+            self._trim(1, forced=False)
+
+    def expire_log_before(self, unix_ms: int) -> None:
+        """Raises DamagedError."""
+        if self.has_log_to_trim and self.machine.version >= versions.LOG_AGE:
+            self.expire_log(self._seq_before(unix_ms, self._durable_seq()))
+
+    def expire_log(self, seq: int) -> None:
+        """Deletes the committed entries up to this one. Those after the checkpoint go with the next one."""
+        self._expired_seq = max(self._expired_seq, min(seq, self.committed.seq))
         if self._may_checkpoint:
             self._trim(1, forced=False)
 
@@ -702,6 +834,11 @@ class Replica:
             retained -= size
             self._pending().trim = position
             self.log.trim(position)
+        expired_seq = min(self._expired_seq, self.checkpoint.seq)
+        if expired_seq > self.log.start.seq and self.log_needed_after is None:
+            self._pending().trim = position = self.log.at(expired_seq)
+            self.log.trim(position)
+            self._log_segments = deque(piece for piece in self._log_segments if piece[0].seq > expired_seq)
 
     def _note_checkpoint(self, position: Position) -> None:
         """The next one comes after half to all of CHECKPOINT_ROWS_MAX, by chance.
@@ -727,6 +864,12 @@ class Replica:
     def release_contents(self) -> None:
         self.machine.release_contents(min(CONTENT_BYTES_MAX, self.contents_bytes_max))
 
+    def _digest(self) -> str:
+        try:
+            return self.machine.digest()
+        except DamagedError:
+            return ""
+
     def inspect(self, digest: bool, queue: bool = False, consumption_at: Now | None = None) -> Inspection:
         machine = self.machine
         logged = end = None
@@ -743,7 +886,7 @@ class Replica:
             self.machine.applied.seq,
             self.checkpoint.seq,
             self.machine.messages(),
-            self.machine.digest() if digest and not self.installing else "",
+            self._digest() if digest and self.has_machine and not self.installing else "",
             self.quarantined,
             self.machine.version,
             logged,

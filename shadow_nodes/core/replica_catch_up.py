@@ -16,7 +16,8 @@ from shadow_nodes.core.pending_output import LinkId, Pending
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.store_interface import LogEntry
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.node_messages import Appended, Learn, Position, Quarantined, Token
+from shadowq.protocol.errors import DamagedError
+from shadowq.protocol.node_messages import NO_TOKEN, Appended, Learn, Position, Quarantined, Token
 
 LOG_KEPT_MS = 60_000
 """After each read of a copy, the log that it still needs is kept for this long."""
@@ -32,6 +33,7 @@ class Pull(msgspec.Struct, frozen=True):
     source: str
     after_seq: int
     copy_number: int = 0
+    only_snapshot: bool = False
 
 
 class SnapshotLoad(msgspec.Struct, frozen=True):
@@ -41,9 +43,12 @@ class SnapshotLoad(msgspec.Struct, frozen=True):
     number: int
     position: Position
 
-    def read(self) -> Machine:
-        """May take a second. Raises CorruptError, UnreadableError, OSError."""
-        return self.replica.read_machine(self.position)
+    def read(self) -> Machine | None:
+        """May take a second. None: it is damaged already. Raises CorruptError, UnreadableError, OSError."""
+        try:
+            return self.replica.read_machine(self.position)
+        except DamagedError:
+            return None
 
 
 class _LearnRequest(msgspec.Struct):
@@ -86,6 +91,12 @@ class Copies:
         else:
             running.link, running.token = link, message.token  # the source stays: it keeps its log for this copy
 
+    def resync(self, shard: ShardKey, source: str) -> None:
+        """A suspended replica copies a snapshot. No owner has asked for that, or hears of it."""
+        self._started += 1
+        self._pulls.append(Pull(shard, source, 0, self._started, only_snapshot=True))
+        self.requests[shard] = _LearnRequest(0, NO_TOKEN, source, self._started)
+
     def forget(self, shard: ShardKey) -> None:
         """The shard's replica is gone, begins anew, or needs no copy any more."""
         self.requests.pop(shard, None)
@@ -113,7 +124,7 @@ class Copies:
             self._pulls.append(Pull(pull.shard, pull.source, replica.committed.seq, pull.copy_number))
         else:
             del self.requests[pull.shard]
-        if request.token != replica.promised or request.link not in self._links:
+        if request.token != replica.promised or request.link not in self._links or replica.suspended:
             return
         if replica.quarantined:
             # the replica took no entries: after an Appended, the owner would make it copy the same entries again
@@ -138,8 +149,8 @@ class Copies:
         if replica is None or self._current_request(pull) is None:
             return False
         self._pending.touch(replica)
-        if not replica.commit_held(position):
-            wanted = not replica.would_lose(position)
+        if replica.suspended or not replica.commit_held(position):
+            wanted = replica.tail_after(position) is not None if replica.suspended else not replica.would_lose(position)
             if not wanted:
                 del self.requests[pull.shard]
             return wanted
@@ -152,7 +163,11 @@ class Copies:
         if not self.snapshot_wanted(pull, position):
             return False
         replica = self._replicas[pull.shard]
-        replica.begin_install(number, position)
+        tail = replica.tail_after(position) if replica.suspended else []
+        if tail is None:  # the disk has failed between two reads
+            self.forget(pull.shard)
+            return False
+        replica.begin_install(number, position, tail)
         self._pending.changed(replica)
         return True
 
@@ -174,7 +189,7 @@ class Copies:
         current = self._replicas.get(replica.shard) is replica
         return current and replica.installing and replica.install_number == load.number
 
-    def loaded(self, load: SnapshotLoad, machine: Machine) -> None:
+    def loaded(self, load: SnapshotLoad, machine: Machine | None) -> None:
         """An ``awaited`` snapshot has been read: the replica continues from there."""
         replica = load.replica
         replica.finish_install(machine)

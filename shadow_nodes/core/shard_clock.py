@@ -60,7 +60,11 @@ class ShardClock:
             return max(shard_ms + now.monotonic_ms - heard_ms, newest_ms)
         if not newest_ms:
             return now.clock_ms
-        return newest_ms + min(max(now.clock_ms - unix_offset_ms - newest_ms, 0), UNCONFIRMED_MS_MAX)
+        shard_ms = now.clock_ms - unix_offset_ms
+        if self._awaits_time and self._promised is not None:  # a step of the Unix clock since then is no downtime
+            promised_ms, then = self._promised
+            shard_ms = min(shard_ms, promised_ms + now.monotonic_ms - then.monotonic_ms)
+        return newest_ms + min(max(shard_ms - newest_ms, 0), UNCONFIRMED_MS_MAX)
 
     def leeway_ms(self, newest_ms: int) -> int | None:
         """See Fenced. ``newest_ms``: the time of the newest entry."""

@@ -26,6 +26,13 @@ from shadowq.protocol.recovery import FIRST_STANDING, Standing
 RowKey = tuple[int, int]
 """(kind, key). Only the state machine knows what a row contains."""
 
+DAMAGED = b"\xc1damaged"
+"""What a store returns for a row's value or an entry's data that fails its checksum. No msgpack begins like this."""
+UNREAD = b"\xc1unread"
+"""The same if the disk does not deliver it: a read error, or a file that is short or missing. It may be intact."""
+NOT_INTACT = (DAMAGED, UNREAD)
+IN_NO_ENTRY = -1
+
 
 class ReplicaRecord(msgspec.Struct, frozen=True, gc=False):
     """All durable data of a shard except its log and rows.
@@ -47,6 +54,7 @@ class StoreIdentity(msgspec.Struct, frozen=True):
     """What a store knows of itself as a whole. ``age``, ``written_ms``: see StoreAge.
 
     ``former``: what it was before it was set back to an older state. ``seen``: other nodes' ages.
+    ``keys``: see storage/encrypted_store.py.
     """
 
     incarnation: str
@@ -55,18 +63,28 @@ class StoreIdentity(msgspec.Struct, frozen=True):
     former: tuple[FormerStore, ...] = ()
     seen: dict[str, StoreAge] = {}
     standing: Standing = FIRST_STANDING
+    keys: tuple[str, ...] = ()
 
 
 class RowsInLog(msgspec.Struct, frozen=True):
     """Rows whose values are probably parts of the log entry at ``seq``, in this order.
 
-    The store may refer to that entry, instead of writing the values again.
+    The store may refer to that entry, instead of writing the values again. IN_NO_ENTRY: they are as bulky, but new.
+    ``values_from``: if given, it makes the values from the entry as it is stored, or from b"".
     """
 
     seq: int
     kind: int
     keys: list[int]
     values: list[bytes]
+    values_from: Callable[[bytes], list[bytes]] | None = None
+
+
+class DamagedCopy(msgspec.Struct, frozen=True):
+    """What is left of a log entry. ``is_original`` tells by the stored checksums whether some data is that entry."""
+
+    data: bytes
+    is_original: Callable[[bytes], bool]
 
 
 class LateRow(msgspec.Struct, frozen=True):
@@ -106,7 +124,7 @@ class RowChanges(msgspec.Struct, frozen=True):
         """All but the late ones."""
         rows = list(self.puts)
         for some in self.in_log:
-            rows += zip(repeat(some.kind), some.keys, some.values)
+            rows += zip(repeat(some.kind), some.keys, some.values_from(b"") if some.values_from else some.values)
         return rows
 
 
@@ -149,6 +167,8 @@ class Store(Protocol):
     """Any method may raise OSError, UnreadableError or CorruptError. The node must then stop using the store.
 
     Methods that write may raise NoRoomError instead: nothing has changed, and the store can still be used.
+    So it can after damage to single records: reads return one of NOT_INTACT for each, or raise DamagedError if they
+    cannot tell which are affected. The core reads through ``integrity/checked_store.py``.
     """
 
     @property
@@ -191,6 +211,9 @@ class Store(Protocol):
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
         """Entries with after_seq < seq <= up_to_seq, in order, up to about limit_bytes; at least one if any exists."""
 
+    def damaged_entry(self, shard: ShardKey, seq: int) -> DamagedCopy | None:
+        """For an entry that reads as DAMAGED. None: the store cannot say more."""
+
     def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
         """Chunks of outcomes, in order, from the first with seq > after_seq to the first with seq >= up_to_seq."""
 
@@ -210,6 +233,24 @@ class Store(Protocol):
         """Several rows at once, by key. It stops after the value with which ``limit_bytes`` is reached.
 
         ``keys`` are sorted, and at most a few hundred. Only ``read_row`` can tell that a row does not exist.
+        """
+
+    def rows_after(self, shard: ShardKey, after: RowKey, rows_max: int, limit_bytes: int) -> list[Row]:
+        """The next rows in order, up to about those bounds; none at the end. Call it only between writes."""
+
+    def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
+        """Replaces entries and rows that exist. A crash may undo it. Call it only between writes."""
+
+    def begin_scrub(self) -> Iterator[None]:
+        """Steps, each between two writes. After them, reads come from the disk, as far as the store can see to that."""
+
+    def end_scrub(self) -> Iterator[int]:
+        """Steps that check and renew what only a start would read. Each yields how many faults it has removed."""
+
+    def expunge(self, before_ms: int | None) -> Iterator[bool]:
+        """Steps that remove from the files what is deleted or replaced, and was written before this Unix time.
+
+        None: before ``begin_scrub``. A step yields False if it has to leave something for the next time.
         """
 
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:

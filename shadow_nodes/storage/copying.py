@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import chain, zip_longest
 
+from shadow_nodes.core.integrity.checked_store import CheckedStore
 from shadow_nodes.core.logged_outcomes import outcomes_between
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, ReplicaRecord, RowChanges, ShardWrite, Store
 from shadow_nodes.storage.chunks import in_chunks
@@ -26,7 +27,7 @@ def copy_store(source: Store, copy: Store) -> None:
 
 
 def copy_and_compare(source: Store, copy: Store) -> None:
-    """Raises as the stores do, and UnreadableError if the copy differs."""
+    """Raises as the stores do, also for a damaged record, and UnreadableError if the copy differs."""
     copy_store(source, copy)
     if any(ours != theirs for ours, theirs in zip_longest(_everything(source), _everything(copy))):
         raise UnreadableError("the copy differs from the store")
@@ -68,6 +69,7 @@ def _outcomes(store: Store, record: ReplicaRecord) -> Iterator[tuple[int, bytes]
 
 
 def _everything(store: Store) -> Iterator[object]:
+    store = CheckedStore(store)
     yield store.identity
     for record in sorted(store.read_records(), key=lambda record: record.shard):
         yield record, store.log_epochs(record.shard)

@@ -11,7 +11,7 @@ Invariants:
 older checkpoint: segments go only after a fold.
 - A segment stays while a log has an entry in it, while a row in the database refers to it, and while somebody reads who
 began before. A mostly dead one is emptied: its entries are written to the newest segment, then its contents into the
-database, and then it goes. Each step is durable before the next one.
+database, and then it goes. Each step is durable before the next one. One with a damaged record waits for its repair.
 - Erased shards and installed snapshots are folded at once. If the database has no room for that, the commit is taken
 back. After a crash, a commit that has one and was not folded did not return. It is dropped as a whole.
 - A checkpoint with late rows is folded at once, too, or taken back. Its commit may survive a crash without it.
@@ -24,25 +24,40 @@ import threading
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from itertools import compress
+from functools import reduce
+from itertools import accumulate, chain, compress, islice
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from zlib_ng.zlib_ng import adler32
 
 from shadow_nodes.core.machine.checkpoints.rows import Kind
-from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, RowChanges, ShardWrite, StoreIdentity
+from shadow_nodes.core.store_interface import (
+    IN_NO_ENTRY,
+    NOT_INTACT,
+    Checkpoint,
+    DamagedCopy,
+    LogEntry,
+    ReplicaRecord,
+    Row,
+    RowChanges,
+    RowKey,
+    ShardWrite,
+    StoreIdentity,
+)
 from shadow_nodes.storage.chunks import RowsByKind, by_kind, first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.database.sqlite import SqliteStore
-from shadow_nodes.storage.log.entry_locations import LogPlaces, Run
-from shadow_nodes.storage.log.log_part import PART_BYTES_MIN, LogPart, Place, as_parts
+from shadow_nodes.storage.log.entry_locations import NOWHERE, LogPlaces, Run
+from shadow_nodes.storage.log.error_correction import corrected
+from shadow_nodes.storage.log.log_part import PART_BYTES_MIN, LogPart, Place, as_parts, parts_at, segment_of
 from shadow_nodes.storage.log.segment_use import SegmentUse
-from shadow_nodes.storage.log.segments import BLOCK_BYTES, SegmentLog, data_place, place_after
+from shadow_nodes.storage.log.segments import BLOCK_BYTES, Commit, SegmentLog, data_place, place_after
 from shadow_nodes.storage.transitions import after_write, check_erase
 from shadow_nodes.storage.write_buffer import Projection, Unfolded
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
+from shadowq.protocol.errors import CorruptError, DamagedError, IncompleteError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Position, Token
 
@@ -83,6 +98,8 @@ class _ShardHead(msgspec.Struct, array_like=True):
 class _CommitHead(msgspec.Struct, array_like=True):
     shards: list[_ShardHead]
     identity: StoreIdentity | None
+    adlers: list[int] = []
+    """A second checksum of each new entry: see ``damaged_entry``. Releases before 0.4 ignore it."""
 
 
 class _Shard:
@@ -110,9 +127,13 @@ class LogStore:
     can_be_taken_over = False
     reclaims_by_itself = False
 
-    def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None) -> None:
-        """Opens the store, or creates it if the directory has none. ``lock``: as for SqliteStore."""
-        self._database = SqliteStore(path_dir, lock, separate_log=True)
+    def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None, *, salvaging: bool = False) -> None:
+        """Opens the store, or creates it if the directory has none. ``lock``: as for SqliteStore.
+
+        ``salvaging``: it is only read, as far as that is possible. ``lost_end`` then says why last writes are missing.
+        """
+        self._database = SqliteStore(path_dir, lock, separate_log=True, salvaging=salvaging)
+        self._salvaging, self.lost_end = salvaging, ""
         self.reserve = self._database.reserve
         self._lock = threading.RLock()
         """Held while anything changes."""
@@ -128,6 +149,10 @@ class LogStore:
         self._more_to_remove = False
         """Whether another segment may go."""
         self._folded_segment = 0
+        self._scrubbed: list[int] = []
+        """The segments that were there before the last scrub began."""
+        self._unmovable: set[int] = set()
+        """Segments that could not be emptied since the last repair."""
         self.identity = self._database.identity
         try:
             with self._database.guarding("opening the log"):
@@ -146,8 +171,11 @@ class LogStore:
         folded, unfinished = self._database.meta.commit, 0
         for record in self._database.read_records():
             self._shards[record.shard] = _Shard(record)
-        for commit in self._log.commits(folded + 1, self._database.meta.log_segments):
+        unknown: list[_Shard] | None = None
+        for commit in self._commits():
             head = _decode(commit.head)
+            if commit.number > folded and unknown is None:
+                unknown = self._conform_logs()
             if commit.number > folded and any(item.change is _Change.BEGUN for item in head.shards):
                 unfinished = commit.number
                 self._log.drop_last()
@@ -155,12 +183,53 @@ class LogStore:
                 raise UnreadableError(f"the database lacks commit {unfinished} of the log")
             else:
                 self._replay(commit.place, head, is_new=commit.number > folded)
+        unknown = self._conform_logs() if unknown is None else unknown
         for shard in self._shards.values():
             shard.places.cut(shard.record.last.seq)
-            shard.places.trim(shard.record.log_start.seq)
-            shard.places.refuse_holes(shard.record)
+            if not shard.places.has_all(shard.record.log_start.seq, shard.record.last):
+                self._log.note_missing(self._database.meta.log_segments)  # otherwise they were emptied after the fold
+        for shard in unknown:
+            self._complete_log(shard)
         self._count_entries(self._shards)
-        self._log.refuse_missing(self._database.referred_bytes())
+
+    def _commits(self) -> Iterator[Commit]:
+        try:
+            yield from self._log.commits(self._database.meta.commit + 1, self._database.meta.log_segments)
+        except (CorruptError, IncompleteError) as error:
+            self._lose_end(error)
+
+    def _lose_end(self, error: Exception) -> None:
+        if not self._salvaging:
+            raise error
+        self.lost_end = str(error)
+
+    def _conform_logs(self) -> list[_Shard]:
+        """The replay has reached the last fold. Returns the shards whose tokens that has not recorded."""
+        unknown = []
+        for key, shard in self._shards.items():
+            if (epochs := self._database.folded_epochs(key)) is None:
+                unknown.append(shard)
+            else:
+                shard.places.conform(epochs, shard.record.last.seq)
+        return unknown
+
+    def _complete_log(self, shard: _Shard) -> None:
+        """If damage hides which entries the log had before the checkpoint, it begins there."""
+        record, faults = shard.record, self._log.faults
+        self._unfolded.setdefault(record.shard, Unfolded())  # the next fold records its tokens
+        if shard.places.complete(record.log_start, record.last, faults):
+            return
+        if not shard.places.complete(record.checkpoint, record.last, faults):
+            lacking = IncompleteError(f"shard {record.shard}: the log lacks entries up to {record.last}")
+            self._lose_end(next(iter(faults.values()), lacking))
+            record = msgspec.structs.replace(record, last=record.checkpoint, commit_seq=record.checkpoint.seq)
+            shard.places.runs = []
+        shard.record = msgspec.structs.replace(record, log_start=record.checkpoint)
+
+    @property
+    def _faulty_segments(self) -> set[int]:
+        """They may have the entries that are NOWHERE. So they stay, and the next start looks at them again."""
+        return set(map(segment_of, self._log.faults)) if NOWHERE in self._entries.size_bytes else set()
 
     def _count_entries(self, keys: Iterable[ShardKey]) -> None:
         for key in keys:
@@ -218,13 +287,15 @@ class LogStore:
             folds_at_once = begins_anew or any(write.has_late_rows for write in writes)
             if folds_at_once or self.next_write_is_long:
                 self._fold()
-            entries = [entry for write in writes for entry in write.entries]
-            head = _encode(_CommitHead(self._heads(writes, after), identity))
-            place = self._append(head, [entry.data for entry in entries])
+            data = [entry.data for write in writes for entry in write.entries]
+            extra = [one for write in writes if write.checkpoint for one in _in_no_entry(write.checkpoint.changes)]
+            head = _encode(_CommitHead(self._heads(writes, after), identity, list(map(adler32, data))))
+            place = self._append(head, [*data, b"".join(extra)] if extra else data)
+            extras = _places_after(place, data, extra) if extra else ()
             before = self._before(writes) if folds_at_once else None
             self.identity = identity or self.identity
             for write in writes:
-                place = self._adopt(write, after[write.shard], place)
+                place = self._adopt(write, after[write.shard], place, extras)
             if before is not None:
                 try:
                     self._fold()
@@ -294,13 +365,13 @@ class LogStore:
                     record.last,
                     record.retired,
                     _Change.BEGUN if write.erase or write.install is not None else _Change.ADDED,
-                    [(entry.epoch, entry.seq, entry.attempt, len(entry.data)) for entry in write.entries],
+                    _described(write.entries),
                 )
             )
         return heads
 
-    def _adopt(self, write: ShardWrite, record: ReplicaRecord | None, place: Place) -> Place:
-        """The write is durable. Returns the place after its entries."""
+    def _adopt(self, write: ShardWrite, record: ReplicaRecord | None, place: Place, extras: Iterable[Place]) -> Place:
+        """The write is durable. Returns the place after its entries. ``extras``: those of ``_in_no_entry``."""
         if write.erase:
             self._shards.pop(write.shard, None)
             self._unfolded[write.shard] = Unfolded(erased=True)
@@ -321,23 +392,31 @@ class LogStore:
         if write.checkpoint is not None:
             changes = write.checkpoint.changes
             with self._database.guarding("reading the log"):
-                self._unfolded_bytes += unfolded.add(write.checkpoint, self._referring(shard, changes))
-            self._fold_soon |= bool(changes.deletes or changes.drop)
+                self._unfolded_bytes += unfolded.add(write.checkpoint, self._referring(shard, changes, extras))
+            self._fold_soon = True
         if write.trim is not None:
             shard.places.trim(record.log_start.seq)
             self._fold_soon = True
         shard.record = record
         return place
 
-    def _referring(self, shard: _Shard, changes: RowChanges) -> RowsByKind:
+    def _referring(self, shard: _Shard, changes: RowChanges, extras: Iterable[Place]) -> RowsByKind:
         """The rows to put. If a value is in the log, the row says where, and the value is not written again."""
         puts = by_kind(changes.puts)
         for some in changes.in_log:
+            places = shard.places.entries(some.seq - 1, some.seq)  # none if the log lacks it
+            if some.values_from is not None:
+                data, place = next(((self._log.read(place), place) for _, place in places), (b"", NOWHERE))
+                values = as_parts(some.values_from(data), data, data_place(place))
+                puts.setdefault(some.kind, {}).update(zip(some.keys, values, strict=True))
+                continue
             rows, (keys, values) = puts.setdefault(some.kind, {}), _long_ones(some.keys, some.values)
             if len(keys) < len(some.keys):
                 rows.update(zip(some.keys, some.values, strict=True))
-            for _, place in shard.places.entries(some.seq - 1, some.seq) if keys else ():  # none if the log lacks it
+            for _, place in places if keys else ():
                 values = as_parts(values, self._log.read(place), data_place(place))
+            if some.seq == IN_NO_ENTRY:
+                values = parts_at(values, extras)
             rows.update(zip(keys, values, strict=True))
         return puts
 
@@ -352,11 +431,11 @@ class LogStore:
         Raises NoRoomError. Then nothing has changed.
         """
         self._count_entries(self._unfolded)
-        log_segments = sorted({*self._entries.size_bytes, self._log.newest_segment})
+        log_segments = sorted({*self._entries.size_bytes, *self._faulty_segments, self._log.newest_segment})
         changes = []
         for key, unfolded in self._unfolded.items():
             shard = self._shards.get(key)
-            changes.append(Projection(key, None if shard is None else shard.record, unfolded))
+            changes.append(Projection(key, None if shard is None else shard.record, unfolded, self.log_epochs(key)))
         self._database.project(changes, self.identity, self._log.last_commit, log_segments)
         self._unfolded, self._unfolded_bytes, self._fold_soon = {}, 0, False
         self._remove_segments()
@@ -370,7 +449,8 @@ class LogStore:
         """
         with self._database.guarding("removing segments"):
             live = self._live_bytes()
-            full = self._log.keep_only(live)
+            staying = self._unmovable | self._faulty_segments
+            full = {number: size for number, size in self._log.keep_only(live).items() if number not in staying}
             live = {number: min(live.get(number, 0), size_bytes) for number, size_bytes in full.items()}
             live_bytes = sum(live.values())
             dead_max = live_bytes + DEAD_BYTES_MAX if self._log.has_room else 0
@@ -381,47 +461,65 @@ class LogStore:
 
     def _live_bytes(self) -> dict[int, int]:
         """By segment: the bytes of entries that belong to a log, and of values that rows have there."""
-        live = self._database.referred_bytes()
+        live = dict.fromkeys(self._faulty_segments, 0) | self._database.referred_bytes()
         for segment, size_bytes in self._entries.size_bytes.items():
             live[segment] = live.get(segment, 0) + size_bytes
         return live
 
     def _empty(self, segment: int) -> bool:
-        """Gives up a mostly dead segment. Returns False if the disk has no room for what still lives in it.
+        """Gives up a mostly dead segment. Returns False if what still lives in it is damaged, or finds no room.
 
         First its entries are written to the newest segment, then its contents into the database.
         """
         try:
             self._move_entries(segment)
-            self._database.take_in(segment, self._log.read_part)
+            self._database.take_in(segment, lambda part: _intact(self._log.read_part(part)))
+        except DamagedError:
+            self._unmovable.add(segment)
+            return False
         except NoRoomError:
             return False  # the segment stays
         self._log.keep_only(self._live_bytes())
         return True
 
     def _move_entries(self, segment: int) -> None:
+        """Raises NoRoomError, DamagedError."""
+        moved: dict[ShardKey, list[LogEntry]] = {}
+        for key in self._entries.shards_in(segment):
+            shard = self._shards[key]
+            runs = (run.part(shard.record.log_start.seq + 1, run.end_seq) for run in shard.places.runs)
+            shard.places.runs = [run for run in runs if run is not None]  # the first may begin with trimmed entries
+            moved[key] = [
+                LogEntry(run.epoch, seq, _intact(self._log.read(place)), run.attempt)
+                for run in shard.places.runs
+                if run.segment == segment
+                for seq, place in enumerate(run.places, run.first_seq)
+            ]
+        if moved:
+            self._append_again(moved)
+
+    def _append_again(self, moved: dict[ShardKey, list[LogEntry]]) -> None:
         """Raises NoRoomError."""
-        keys = self._entries.shards_in(segment)
-        moved = [(key, run) for key in keys for run in self._shards[key].places.runs if run.segment == segment]
-        if not moved:
-            return
-        data = [self._log.read(place) for _, run in moved for place in run.places]
-        sizes = iter(map(len, data))
         heads = [
-            _ShardHead(
-                key,
-                NO_TOKEN,
-                0,
-                LOG_START,
-                False,
-                _Change.MOVED,
-                [(run.epoch, run.first_seq + i, run.attempt, next(sizes)) for i in range(len(run.places))],
-            )
-            for key, run in moved
+            _ShardHead(key, NO_TOKEN, 0, LOG_START, False, _Change.MOVED, _described(entries))
+            for key, entries in moved.items()
         ]
-        head = _CommitHead(heads, None)
+        head, data = _CommitHead(heads, None), [entry.data for entries in moved.values() for entry in entries]
         self._replay(self._log.append(_encode(head), data), head, is_new=False)
-        self._count_entries(keys)
+        self._count_entries(moved)
+
+    def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
+        with self._lock:
+            self._database.check_usable()
+            self.start_writing()
+            if entries:
+                with self._database.guarding("writing the log"):
+                    self._append_again({shard: sorted(entries, key=lambda entry: entry.seq)})
+            puts = by_kind(self._with_contents_in_log(rows))
+            same = Checkpoint(self._shards[shard].record.checkpoint, RowChanges())
+            self._unfolded_bytes += self._unfolded.setdefault(shard, Unfolded()).add(same, puts)
+            self._unmovable.clear()
+            self._fold()
 
     @property
     def has_space_to_reclaim(self) -> bool:
@@ -469,12 +567,13 @@ class LogStore:
 
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
         self._database.check_usable()
-        try:
+        with suppress(OSError, IndexError):
+            entries = self._read_log(shard, after_seq, up_to_seq, limit_bytes)
+            if not any(entry.data in NOT_INTACT for entry in entries):
+                return entries
+        # a write may have cut or trimmed these entries meanwhile: read again while no write is in progress
+        with self._lock, self._database.guarding("reading the log"):
             return self._read_log(shard, after_seq, up_to_seq, limit_bytes)
-        except (CorruptError, UnreadableError, OSError, IndexError):
-            # a write may have cut or trimmed these entries meanwhile: read again while no write is in progress
-            with self._lock, self._database.guarding("reading the log"):
-                return self._read_log(shard, after_seq, up_to_seq, limit_bytes)
 
     def _read_log(self, key: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
         shard = self._shards.get(key)
@@ -489,6 +588,19 @@ class LogStore:
             if size_bytes >= limit_bytes:
                 break
         return entries
+
+    def damaged_entry(self, shard: ShardKey, seq: int) -> DamagedCopy | None:
+        with self._lock, self._database.guarding("reading the log"):
+            places = self._shards[shard].places.entries(seq - 1, seq) if shard in self._shards else ()
+            wanted = next((place for _, place in places), NOWHERE)
+            if (commit := self._log.commit_with(wanted)) is None:
+                return None
+            head, place = _decode(commit.head), commit.place
+            for index, (*_, data_bytes) in enumerate(entry for item in head.shards for entry in item.entries):
+                if place == wanted and (copy := self._log.read_unchecked(place, data_bytes)):
+                    return corrected(copy, head.adlers[index]) if head.adlers else copy
+                place = place_after(place, data_bytes)
+            return None
 
     def log_epochs(self, shard: ShardKey) -> list[Position]:
         self._database.check_usable()
@@ -533,6 +645,13 @@ class LogStore:
         except KeyError:
             return ()
 
+    def rows_after(self, shard: ShardKey, after: RowKey, rows_max: int, limit_bytes: int) -> list[Row]:
+        """Raises NoRoomError."""
+        with self._lock:
+            self._fold_rows_of(shard)
+            rows = self._whole_rows(iter(self._database.rows_after(shard, after, rows_max, limit_bytes)), 0)
+            return next(in_chunks(islice(rows, 1, None), limit_bytes), [])
+
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         """Raises KeyError if the store does not have the shard."""
         record, rows = self._scan_rows(shard)
@@ -564,6 +683,47 @@ class LogStore:
         if self._writing and unfolded is not None and (unfolded.has_checkpoint or not is_known):
             self._fold()
 
+    # --- scrubbing -------------------------------------------------------------------------------------------------
+
+    def begin_scrub(self) -> Iterator[None]:
+        """It begins a new segment. A start then depends on no earlier commit, except to find its entries."""
+        with self._lock:
+            self.start_writing()
+            with self.reserve.spared(), self._database.guarding("scrubbing"):
+                self._log.stop_reusing()
+                self._log.append(_encode(_CommitHead([], None)), [], begins_segment=True)
+            self._fold()
+            self._scrubbed = self._log.full_segments
+        yield from self._database.begin_scrub()
+        for segment in self._scrubbed:
+            self._log.drop_cache(segment)
+            yield
+
+    def end_scrub(self) -> Iterator[int]:
+        """Entries leave the segments in which a start would not find them."""
+        for segment in self._scrubbed:
+            moved = 0
+            with self._lock, suppress(DamagedError), self._database.guarding("scrubbing"):
+                if segment in self._entries.size_bytes and not self._log.has_intact_heads(segment):
+                    self._fold()
+                    self._move_entries(segment)
+                    self._fold()
+                    moved = 1
+            yield moved
+        yield from self._database.end_scrub()
+
+    def expunge(self, before_ms: int | None) -> Iterator[bool]:
+        """It empties each such segment, however much of it lives."""
+        for segment in self._scrubbed:
+            if segment in self._log.full_segments and (before_ms is None or self._log.is_older(segment, before_ms)):
+                with self._lock, self.reserve.spared(), self._database.guarding("expunging"):
+                    self._fold()
+                    self._empty(segment)
+                yield segment not in self._log.full_segments
+        with self._lock:
+            self._fold()
+        yield from self._database.expunge(before_ms)
+
     # --- its size, and its end -------------------------------------------------------------------------------------
 
     def size_bytes(self) -> int:
@@ -579,7 +739,7 @@ class LogStore:
     def make_reserve(self) -> None:
         self._database.make_reserve()
 
-    def close(self) -> None:
+    def close(self, *, keeps_lock: bool = False) -> None:
         """May be called twice, but not while another thread uses the store."""
         with self._lock:
             if self._writing and self._database.usable:
@@ -587,7 +747,28 @@ class LogStore:
                     self._fold()
             self._writing = False
             self._log.close()
-            self._database.close()
+            self._database.close(keeps_lock=keeps_lock)
+
+
+def _in_no_entry(changes: RowChanges) -> list[bytes]:
+    """These values go to the end of the checkpoint's commit, where they cost less than in the database."""
+    loose = (some for some in changes.in_log if some.seq == IN_NO_ENTRY)
+    return list(chain.from_iterable(_long_ones(some.keys, some.values)[1] for some in loose))
+
+
+def _places_after(first: Place, entries: list[bytes], values: list[bytes]) -> Iterator[Place]:
+    """Of values that follow the entries of a commit."""
+    return accumulate(map(len, values), initial=data_place(reduce(place_after, map(len, entries), first)))
+
+
+def _described(entries: list[LogEntry]) -> list[tuple[int, int, int, int]]:
+    return [(entry.epoch, entry.seq, entry.attempt, len(entry.data)) for entry in entries]
+
+
+def _intact(value: bytes) -> bytes:
+    if value in NOT_INTACT:
+        raise DamagedError("a record in the log is damaged")
+    return value
 
 
 def _long_ones(keys: list[int], values: list[bytes]) -> tuple[list[int], list[bytes]]:

@@ -112,6 +112,9 @@ class MemoryStore:
             size_bytes += len(entry.data)
         return entries
 
+    def damaged_entry(self, shard: ShardKey, seq: int) -> None:
+        """Only a LogStore has the checksums for that."""
+
     def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
         self._check_usable()
         chunks: list[bytes] = []
@@ -141,6 +144,26 @@ class MemoryStore:
 
     def read_ahead(self, shard: ShardKey, kind: int, keys: list[int], limit_bytes: int) -> dict[int, bytes]:
         return first_values(((key, self.read_row(shard, kind, key)) for key in keys), limit_bytes)
+
+    def rows_after(self, shard: ShardKey, after: RowKey, rows_max: int, limit_bytes: int) -> list[Row]:
+        rows = [row for row in self.read_rows(shard) if row[:2] > after]
+        return next(in_chunks(rows[:rows_max], limit_bytes), [])
+
+    def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
+        self._check_usable()
+        state = self._shards[shard]
+        for entry in entries:
+            state.log[entry.seq - state.log[0].seq] = entry
+        state.rows |= {(kind, key): value for kind, key, value in rows}
+
+    def begin_scrub(self) -> Iterator[None]:
+        return iter(())
+
+    def end_scrub(self) -> Iterator[int]:
+        return iter(())
+
+    def expunge(self, before_ms: int | None) -> Iterator[bool]:
+        return iter(())
 
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         """Raises KeyError if the store does not have the shard."""

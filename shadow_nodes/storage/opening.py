@@ -18,6 +18,7 @@ from pathlib import Path
 
 from shadow_nodes.storage.copying import copy_store
 from shadow_nodes.storage.data_directory import (
+    CONDEMNED,
     DATABASE,
     FILES,
     LOCK,
@@ -26,6 +27,7 @@ from shadow_nodes.storage.data_directory import (
     WAL_INDEX,
     DirectoryLock,
     condemn,
+    has_store,
     make_data_directory,
     move_aside,
     sync_directory,
@@ -37,12 +39,15 @@ from shadow_nodes.storage.database.sqlite_files import format_of
 from shadow_nodes.storage.database.tables import SEPARATE_LOG_VERSION, is_full
 from shadow_nodes.storage.disk_reserve import RESERVE
 from shadow_nodes.storage.log_store import LogStore
-from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
+from shadow_nodes.storage.rebuilding import rebuild
+from shadowq.protocol.errors import CorruptError, DamagedError, IncompleteError, NoRoomError
 
 COPYING = "copying"
 """The directory of a copy in the new format."""
 COMPLETE = "copied"
 """Its name when it is complete. Its files then take the place of the former store's."""
+REBUILT = "rebuilt"
+"""The same for the copy of a damaged store, until that has moved aside."""
 ALLOWED = "new-format"
 """An empty file: no older release will use this store any more."""
 
@@ -50,23 +55,28 @@ log = logging.getLogger(__name__)
 
 
 def open_or_replace(path_dir: Path | str) -> tuple[SqliteStore | LogStore, str | None]:
-    """Opens the store. If it is damaged, moves it aside and creates an empty one with a new incarnation.
+    """Opens the store. If it is damaged, replaces it by what can be read of it (rebuilding.py), or by an empty one.
 
-    Returns the store and, if it was replaced, the reason, which the caller must log as an error. The damaged files stay
-    in ``corrupt-<n>``. Raises DirectoryInUseError, UnreadableError, OSError; then nothing was changed.
+    Returns the store and, if it was replaced, a line that the caller must log as an error. The damaged files stay in
+    ``corrupt-<n>``. Raises DirectoryInUseError, UnreadableError, OSError; then nothing was changed.
     """
     path_dir = Path(path_dir)
     make_data_directory(path_dir)
     lock = DirectoryLock(path_dir)
     try:
-        _take_over(path_dir)
         try:
-            return _open(path_dir, lock), None
-        except CorruptError as error:
+            return open_locked(path_dir, lock), None
+        except (CorruptError, IncompleteError) as error:
+            if isinstance(error, IncompleteError) and not (path_dir / CONDEMNED).exists():
+                raise
             reason = str(error)
         condemn(path_dir, reason)
+        if is_rebuilt := rebuild(path_dir, lock, path_dir / COPYING):
+            (path_dir / COPYING).rename(path_dir / REBUILT)
+            sync_directory(path_dir)
         moved_to = move_aside(path_dir)
-        return _open(path_dir, lock), f"{reason} (moved to {moved_to})"
+        kept = "what could be read is kept" if is_rebuilt else "the new one is empty"
+        return open_locked(path_dir, lock), f"{reason} (moved to {moved_to}; {kept})"
     except BaseException:
         lock.release()
         raise
@@ -74,6 +84,11 @@ def open_or_replace(path_dir: Path | str) -> tuple[SqliteStore | LogStore, str |
 
 def open_locked(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
     """Opens the store, and leaves it in its place if it is damaged. Raises CorruptError, UnreadableError, OSError."""
+    if (path_dir / REBUILT).exists():
+        if has_store(path_dir):
+            move_aside(path_dir)
+        (path_dir / REBUILT).rename(path_dir / COMPLETE)
+        sync_directory(path_dir)
     _take_over(path_dir)
     return _open(path_dir, lock)
 
@@ -81,7 +96,7 @@ def open_locked(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
 def _open(path_dir: Path, lock: DirectoryLock) -> SqliteStore | LogStore:
     is_new = not any((path_dir / name).exists() for name in FILES)
     if is_new and any(path_dir.glob(SEGMENTS)):
-        raise UnreadableError(f"{DATABASE} is missing")
+        raise IncompleteError(f"{DATABASE} is missing")
     if has_first_format(path_dir):
         _migrate(path_dir, lock)
     may_change = (path_dir / ALLOWED).exists()
@@ -119,11 +134,15 @@ def allow_new_format(path_dir: Path) -> None:
 def in_new_format(store: SqliteStore) -> SqliteStore | LogStore:
     """Closes the store, and opens a LogStore with the same contents in its place.
 
-    Returns ``store`` if the disk has no room for a copy. Raises OSError, CorruptError, UnreadableError.
+    Returns ``store`` if the disk has no room for a copy, or an index is damaged.
+    Raises OSError, CorruptError, UnreadableError.
     """
     path_dir = store.path_dir
     try:
         _copy(store, path_dir, LogStore)
+    except DamagedError as error:
+        log.warning("the store keeps its old format until a restart after its repair: %s", error)
+        return store
     except (NoRoomError, OSError) as error:
         if not isinstance(error, NoRoomError) and not is_full(error):
             raise

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from shadow_nodes.core.store_interface import Checkpoint, LateRow, ReplicaRecord
 from shadow_nodes.storage.chunks import KeysByKind, RowsByKind, keys_by_kind
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.node_messages import Position
 
 CHANGE_BYTES = 200
 """What a changed or deleted row takes in memory, besides its value."""
@@ -74,3 +75,4 @@ class Projection(NamedTuple):
     shard: ShardKey
     record: ReplicaRecord | None
     rows: Unfolded
+    epochs: list[Position]

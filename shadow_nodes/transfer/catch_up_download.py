@@ -155,16 +155,17 @@ class CatchUp:
         security: dict[str, Any] = {"headers": self._secret.headers}
         if self._tls is not None:
             security |= {"ssl": self._tls, "server_hostname": endpoint.name}
-        query = {"after": pull.after_seq, "bytes": LOG_REQUEST_BYTES}
-        async with self._session.get(f"{url}/log", params=query, **security) as response:
-            if response.status == 204:
-                self._driver.guard_input(self._driver.core.copies.pulled, pull, [])
-                return "complete"
-            if response.status == 200:
-                await self._take_log(pull, response.content)
-                return "entries"
-            if response.status != 410:
-                raise BrokenStreamError(f"{response.status}: {(await response.text()).strip()}")
+        if not pull.only_snapshot:
+            query = {"after": pull.after_seq, "bytes": LOG_REQUEST_BYTES}
+            async with self._session.get(f"{url}/log", params=query, **security) as response:
+                if response.status == 204:
+                    self._driver.guard_input(self._driver.core.copies.pulled, pull, [])
+                    return "complete"
+                if response.status == 200:
+                    await self._take_log(pull, response.content)
+                    return "entries"
+                if response.status != 410:
+                    raise BrokenStreamError(f"{response.status}: {(await response.text()).strip()}")
         began_s = time.monotonic()
         if self._rests.is_resting(pull.shard, began_s):
             return "no_room"

@@ -24,6 +24,7 @@ from shadow_nodes.group_commit_driver import NodeDriver
 from shadowq.net.copy_stream import SnapshotEnd, SnapshotHead, SnapshotRows, pack, pack_log
 from shadowq.protocol.browsing import decode_browse
 from shadowq.protocol.commands import ShardKey, encode
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.limits import APPEND_BYTES_MAX, SNAPSHOT_CHUNK_BYTES
 from shadowq.protocol.log_pages import encode_page
 
@@ -94,7 +95,7 @@ class ReplicaRoutes:
         await response.write_eof()
 
     def _read(self, shard: ShardKey, after_seq: int) -> list[LogEntry] | None:
-        entries = self._driver.guard(self._driver.core.log_for, shard, after_seq)
+        entries = self._driver.query(self._driver.core.log_for, shard, after_seq)
         if self._driver.stopped:
             raise ConnectionResetError("this node is stopping")
         return entries
@@ -103,7 +104,7 @@ class ReplicaRoutes:
         """A page of the operation log (shadowq/protocol/log_pages.py), for managers: after a seq, or since a time."""
         shard = self._shard(request)
         after_seq, since_ms = _number(request, "after", "0"), _number(request, "since_ms", "0")
-        page = self._driver.guard(self._driver.core.page_for, shard, after_seq, since_ms or None)
+        page = self._driver.query(self._driver.core.page_for, shard, after_seq, since_ms or None)
         if page is None:
             raise web.HTTPServiceUnavailable(text=f"shard {shard} cannot be read now, try again\n")
         return web.Response(body=encode_page(page), content_type="application/msgpack")
@@ -117,7 +118,7 @@ class ReplicaRoutes:
         replica = self._driver.core.replicas[self._shard(request)]
         page = None
         if not (replica.installing or replica.quarantined) and replica.committed.seq >= asked.seq:
-            page = self._driver.guard(lambda: replica.machine.page(asked, replica.shard_ms(self._driver.now())))
+            page = self._driver.query(lambda: replica.machine.page(asked, replica.shard_ms(self._driver.now())))
         if page is None:
             raise web.HTTPServiceUnavailable(text="this replica is not up to date\n")
         return web.Response(body=encode(page), content_type="application/msgpack")
@@ -128,7 +129,7 @@ class ReplicaRoutes:
             raise web.HTTPServiceUnavailable(text=f"{SNAPSHOTS_MAX} snapshots are being copied already\n")
         self.snapshots += 1
         thread = ThreadPoolExecutor(1, "snapshot")
-        reader = _SnapshotReader(self._driver.core.store, shard)
+        reader = _SnapshotReader(self._driver.core.checked, shard)
         try:
             return await self._stream(request, thread, reader)
         finally:
@@ -169,7 +170,7 @@ class ReplicaRoutes:
             return part
         except KeyError:
             raise web.HTTPNotFound(text="the shard is not in the store (yet, or any more)\n") from None
-        except ConnectionResetError:  # the store's database has failed over: the other node asks again
+        except (ConnectionResetError, DamagedError):  # the other node asks again, after the failover or the repair
             raise
         except Exception as error:
             self._driver.fail(error)
@@ -188,7 +189,7 @@ def _number(request: web.Request, name: str, default: str) -> int:
 def _until_peer_leaves(request: web.Request) -> Generator[None]:
     try:
         yield
-    except ConnectionError:  # the other node has all it needs, or asks again: no error of this one
+    except (ConnectionError, DamagedError):  # the other node has all it needs, or asks again: no error of this one
         if request.transport is not None:
             request.transport.abort()
 

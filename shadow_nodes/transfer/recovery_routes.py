@@ -57,8 +57,8 @@ class RecoveryRoutes:
         asked, page = await _body(request, Salvage), None
         self._check_given_up()
         replica = self._core.replicas.get(asked.shard)
-        if replica is not None and not replica.installing:
-            page = self._driver.guard(salvage, replica, self._core.store, asked, self._driver.now())
+        if replica is not None and not (replica.installing or replica.suspended):
+            page = self._driver.query(salvage, replica, self._core.checked, asked, self._driver.now())
         if page is None:
             raise web.HTTPConflict(text="it cannot read this shard now")
         return web.Response(body=encode(page))

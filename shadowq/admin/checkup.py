@@ -2,6 +2,8 @@
 
 from typing import Final, NotRequired, TypedDict
 
+from shadowq.admin.storage import NodeStorage
+
 OVERLOADED: Final = "Overloaded"
 """Stands for the error code of a refusal for overload, which clients get as that of a key's limit or of a failure."""
 
@@ -51,6 +53,8 @@ class NodeCheckup(PeerCheckup, ProcessCheckup):
     """``writes``: to its disk since it started. They took ``write_seconds`` in all; ``fast_writes`` took at most
     0.25 s.
     """
+
+    storage: NotRequired[NodeStorage]
 
 
 class RefusedClient(TypedDict):

@@ -95,10 +95,13 @@ class ActStep(TypedDict):
     waiting: str
 
 
-class NewMessage(msgspec.Struct, forbid_unknown_fields=True):
+class NewMessage(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """An attribute is a String, or has its type. ``deduplication_id``: for a FIFO queue; by default a new one."""
+
     body: Annotated[str, msgspec.Meta(min_length=1)]
     group: str = ""
-    attributes: dict[str, str] = {}
+    attributes: dict[str, str | AttributeValue] = {}
+    deduplication_id: str = ""
 
 
 class SentMessage(TypedDict):

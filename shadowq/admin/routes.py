@@ -18,6 +18,7 @@ from shadowq.admin import (
     recovery,
     rollbacks,
     status,
+    storage,
     traffic,
 )
 from shadowq.admin.route import Empty, Get, Named, Post, Route
@@ -153,6 +154,16 @@ JOIN = Post[Empty, Announcement, Empty](
 )
 FORGET = Post[placement.NodeQuery, None, Empty](
     "/admin/forget", "administer", "Remove a node that will not return.", console=True, needs_etcd=True
+)
+STORAGE = Get[Empty, storage.Storage](
+    "/admin/storage", "look", "Show the state of each node's data at rest.", console=True
+)
+SCRUB = Post[Empty, None, storage.Storage]("/admin/scrub", "administer", "Make every node begin a scrub.")
+ENCRYPTION = Get[Empty, storage.EtcdEncryption](
+    "/admin/encryption", "look", "Show which keys the records in etcd need.", needs_etcd=True
+)
+REENCRYPT = Post[Empty, None, storage.EtcdEncryption](
+    "/admin/encryption", "administer", "Give some records in etcd the current key.", needs_etcd=True
 )
 UPGRADE = Get[Empty, status.UpgradeState]("/admin/upgrade", "look", "Show whether an upgrade can be finished.")
 FINISH_UPGRADE = Post[Empty, None, status.UpgradeState](

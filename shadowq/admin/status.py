@@ -117,6 +117,25 @@ class SaturationRow(TypedDict):
     advice: str
 
 
+class ImpairmentRow(TypedDict):
+    """A manager's link to ``peer`` that is slow or useless. ``delay_ms``: null if no work passes.
+
+    ``cause``: silent, packet-size, slow-link, slow-disk or stalls. ``where``: the process or the regions to look at.
+    """
+
+    manager: str
+    peer: str
+    cause: str
+    delay_ms: int | None
+    where: str
+    problem: str
+    advice: str
+
+
+class WithImpairments(TypedDict):
+    impairments: NotRequired[list[ImpairmentRow]]
+
+
 class WithSaturations(TypedDict):
     """Managers before release 0.4 give none."""
 
@@ -193,7 +212,7 @@ class UnreadableKey(TypedDict):
     reason: str
 
 
-class Status(Processes, WithVerdicts, WithSaturations):
+class Status(Processes, WithVerdicts, WithSaturations, WithImpairments):
     """``set_back``: queues that wait because disks were rolled back. ``unlisted``: queues that nodes hold but etcd
     lacks.
     """

@@ -1,9 +1,10 @@
 """Which of several endpoints gets a call, and when a call in flight is retried at another.
 
-Model: only probes judge an endpoint. It is down if its last probe failed, or while a probe is overdue and nothing else
+Model: an endpoint is down if its last probe failed, or while a probe is overdue and nothing else
 comes from it. So a call may be slow, long-poll or carry a large body. Calls go to the first healthy endpoint of the
-list. One that was down is on probation for a while, and for longer if it flaps. This file does no I/O and reads no
-clock: its user ticks, sends the probes that ``tick`` asks for, and reports what it hears.
+list. One that was down is on probation for a while, and for longer if it flaps. So is a *gray* one: it says that it
+is ready, but has become much slower than another, or fails calls that another serves. This file does no I/O and reads
+no clock: its user ticks, sends the probes that ``tick`` asks for, and reports what it hears.
 Invariants: an endpoint has at most one probe in flight. A call leaves an endpoint only for one that is not down.
 A process that was itself stalled accuses nobody: silence is counted in ticks.
 """
@@ -11,11 +12,14 @@ A process that was itself stalled accuses nobody: silence is counted in ticks.
 from __future__ import annotations
 
 import math
+import secrets
 import threading
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
+PROBE_PADDING_HEADER: Final = "x-shadowq-padding"
 TICK_S: Final = 0.05
 TICK_S_MAX: Final = 2 * TICK_S
 """A tick that comes later counts as no more than this."""
@@ -37,9 +41,24 @@ AVOID_S: Final = 30.0
 """The probation of an endpoint that passes its probes and fails its calls."""
 FLAP_S: Final = 300.0
 """An endpoint that goes down again within this time has its probation doubled."""
+SLOW_PROBES: Final = 5
+SLOWER_TIMES: Final = 2
+SLOWER_S: Final = 0.25
+"""An endpoint is slow if so many probes in a row exceed its usual time, and another endpoint's, by both margins."""
+BUSY_S: Final = 10.0
+"""For so long after it has throttled a call, it is not called slow: its load would only move on."""
+OUTDONE_CALLS_MAX: Final = 3
+"""One after the other: calls that fail at an endpoint, and succeed at another."""
+PADDING_BYTES: Final = 2_400
+"""More than a packet, also after HTTP/2 has compressed it."""
 
 assert SILENCE_S_MIN < SILENCE_FIRST_S < SILENCE_S_MAX < PROBE_TIMEOUT_S
 assert PROBATION_S_MAX < FLAP_S
+
+
+def probe_padding() -> tuple[str, str]:
+    """A header that fills a packet, for probes and their answers. HTTP/2 would send a constant only once."""
+    return PROBE_PADDING_HEADER, secrets.token_urlsafe(PADDING_BYTES)[:PADDING_BYTES]
 
 
 def is_ready(status: int, body: bytes) -> bool:
@@ -65,6 +84,13 @@ class _Endpoint:
     fell_s: float = -math.inf
     probation_s: float = PROBATION_S_MIN
     trusted_from_s: float = -math.inf
+    recent_s: deque[float] = field(default_factory=lambda: deque(maxlen=SLOW_PROBES))
+    least_s: float = math.inf
+    throttled_s: float = -math.inf
+    outdone_calls: int = 0
+    outdone_s: float = -math.inf
+    is_padded: bool = False
+    """Its last probe."""
 
     @property
     def silence_s_max(self) -> float:
@@ -138,8 +164,18 @@ class Failover:
                         one.fall(f"silent for {one.silence_s:.1f} s", now_s)
                 elif one.doubted or now_s - one.probed_s >= (min(pause_s, PROBE_PAUSE_S_MAX) if watched else pause_s):
                     one.probing, one.probed_s, one.doubted, one.silence_s = True, now_s, False, 0.0
+                    one.is_padded = self._can_spare(index)
                     due.append(index)
         return due
+
+    def _can_spare(self, index: int) -> bool:
+        """Where all paths drop large packets, small calls still work. So the last endpoint gets small probes."""
+        others = (one for other, one in enumerate(self._endpoints) if other != index)
+        return any(not one.problem and not (one.probing and one.is_padded) for one in others)
+
+    def probe_headers(self, index: int) -> list[tuple[str, str]]:
+        """Usually padding, so that the probe fails where large packets are dropped."""
+        return [probe_padding()] if self._endpoints[index].is_padded else []
 
     def probed(self, index: int, now_s: float, problem: str = "") -> None:
         """A probe has ended. ``problem``: why it failed, or why the endpoint is not ready; "" if it is ready."""
@@ -153,6 +189,32 @@ class Failover:
             one.round_trip_s = took_s if one.round_trip_s is None else 0.75 * one.round_trip_s + 0.25 * took_s
             if one.problem:
                 one.problem, one.trusted_from_s = "", now_s + one.probation_s
+            one.recent_s.append(took_s)
+            one.least_s = min(one.least_s, took_s)
+            if self._is_slow(one, now_s):
+                one.trusted_from_s = max(one.trusted_from_s, now_s + AVOID_S)
+
+    def _is_slow(self, one: _Endpoint, now_s: float) -> bool:
+        others_s = [other.recent_s[-1] for other in self._endpoints if other.recent_s and not other.problem]
+        is_busy = now_s - one.throttled_s < BUSY_S
+        return not is_busy and min(one.recent_s) > SLOWER_TIMES * max(one.least_s, min(others_s)) + SLOWER_S
+
+    def served(self, index: int, failed_at: Mapping[int, float], now_s: float) -> None:
+        """A call has succeeded. ``failed_at``: where its earlier attempts went, and when they began."""
+        self.heard(index)
+        self._endpoints[index].outdone_calls = 0
+        for other, began_s in failed_at.items():
+            one = self._endpoints[other]
+            if began_s < one.outdone_s:
+                continue  # one mishap fails all calls in flight
+            one.outdone_s = now_s
+            one.outdone_calls = 0 if one.problem or other == index else one.outdone_calls + 1
+            if one.outdone_calls >= OUTDONE_CALLS_MAX:
+                self.avoid(other, now_s)
+
+    def throttled(self, index: int, now_s: float) -> None:
+        self.heard(index)
+        self._endpoints[index].throttled_s = now_s
 
     def heard(self, index: int) -> None:
         """An answer to a call has come, or a part of one: the endpoint is not silent, even if its probe is late."""
@@ -163,7 +225,7 @@ class Failover:
         self._endpoints[index].doubted = True
 
     def avoid(self, index: int, now_s: float) -> None:
-        """Calls time out there although probes pass. New calls prefer other endpoints for a while; none leaves."""
+        """Calls fail there although probes pass. New calls prefer other endpoints for a while; none leaves."""
         with self._lock:
             one = self._endpoints[index]
             one.trusted_from_s = max(one.trusted_from_s, now_s + AVOID_S)

@@ -93,6 +93,8 @@ RETRY_AFTER_S: Final = 1
 """What managers say in that header."""
 PROXY_ATTEMPT_S_MAX: Final = 55.0
 """Longer than a long poll and a manager's own deadline; shorter than boto3's read timeout."""
+PROXY_SHORT_ATTEMPT_S_MAX: Final = 15.0
+"""For a small, idempotent call that is no receive."""
 PROXY_OUTAGE_S_MAX: Final = 5.0
 _BRIEF: Final = Backoff(0.1, 0.2)
 """A takeover is over within a second, and a longer pause would add to it."""
@@ -103,6 +105,7 @@ PROXY: Final = RetryPolicy(
     outage_s_max=PROXY_OUTAGE_S_MAX,
     outdated_s=PROXY_OUTAGE_S_MAX,
     grace_factor=2,
+    avoids=(Cause.TIMED_OUT,),
 )
 GRPC_CALL: Final = RetryPolicy(_BRIEF, avoids=(Cause.TIMED_OUT,))
 WORK_STREAM: Final = RetryPolicy(_BRIEF, outdated_s=10, avoids=tuple(Cause))
@@ -134,6 +137,8 @@ class Retries:
         self._last_round_s = now_s + policy.rounds_s_max
         self._throttled_until_s = min(now_s + policy.throttled_s_max, deadline_s)
         self._grace_s = GRACE_S if idempotent else math.inf
+        self._outdone: dict[int, float] = {}
+        """Where and when the call was sent, and has failed."""
         self.progressed()
 
     def progressed(self) -> None:
@@ -149,7 +154,7 @@ class Retries:
         return Attempt(self._index, now_s, self._grace_s, self.policy.outage_s_max)
 
     def succeeded(self, now_s: float) -> None:
-        self._failover.heard(self._index)
+        self._failover.served(self._index, self._outdone, now_s)
         if now_s - self._began_s >= self.policy.slow_s:
             self._failover.avoid(self._index, now_s)
 
@@ -179,6 +184,8 @@ class Retries:
     def _note_failure(self, cause: Cause, now_s: float) -> None:
         policy, took_s = self.policy, now_s - self._began_s
         self._failover.failed(self._index)
+        if cause is not Cause.NOT_SENT:
+            self._outdone[self._index] = self._began_s
         if cause in policy.avoids or took_s >= policy.slow_s:
             self._failover.avoid(self._index, now_s)
         if took_s >= policy.outdated_s and now_s < self._last_round_s and cause is not Cause.QUEUE_UNAVAILABLE:
@@ -189,7 +196,7 @@ class Retries:
         self._give_up_s = min(self._give_up_s, now_s + policy.outage_s_max)
 
     def _slow_down(self, now_s: float, chance: float, retry_after_s: float) -> float | None:
-        self._failover.heard(self._index)
+        self._failover.throttled(self._index, now_s)
         self._throttles = 1 if now_s - self._began_s >= self.policy.outdated_s else self._throttles + 1
         pause_s = _pause(THROTTLED_BACKOFF, self._throttles, chance, retry_after_s)
         return pause_s if now_s + pause_s < self._throttled_until_s else None

@@ -126,7 +126,8 @@ class Connections:
         """The connection is then ready for a failover."""
         problem = "the probe has failed"
         try:
-            request = _Request("GET", "/readyz", b"", {"host": authority_of(*self._hosts[index])})
+            headers = dict(self.failover.probe_headers(index), host=authority_of(*self._hosts[index]))
+            request = _Request("GET", "/readyz", b"", headers)
             try:
                 answer = self._exchange(index, request, PROBE_TIMEOUT_S, HangUp())
             except ConnectionError:  # perhaps only an idle connection was closed

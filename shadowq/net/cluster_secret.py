@@ -7,6 +7,7 @@ without a pause: the new one becomes the second line everywhere, then the first 
 from __future__ import annotations
 
 import hmac
+import logging
 from pathlib import Path
 
 from shadowq.text.text_files import TextFileError, read_text
@@ -15,6 +16,8 @@ SECRET_BYTES_MIN = 16
 """As many as Consul's shortest gossip key, or the secret part of Kubernetes' bootstrap tokens."""
 SECRETS_MAX = 2
 """The new one and the old one."""
+
+log = logging.getLogger(__name__)
 
 
 class ClusterSecret:
@@ -45,6 +48,8 @@ class ClusterSecret:
                 )
             if not (line.isascii() and line.isprintable()):
                 raise ValueError(f"{path} has a secret that is not printable ASCII: {_HOW_TO_MAKE_ONE}")
+            if line.startswith("#"):  # earlier releases may send it, so it cannot be skipped
+                log.warning("%s: the line that begins with # is a secret: if it is a comment, rotate it out", path)
         self._secrets = tuple(lines)
 
     @property

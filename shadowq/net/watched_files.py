@@ -72,6 +72,13 @@ class WatchedFiles(Collector):
             if (watched.refusal or watched.state != state) and not just_emptied:
                 self._load(watched)
 
+    def refusal(self, setting: str) -> str:
+        """Why the setting's files are not in use as they are now; "" if they are."""
+        for watched in self._all:
+            if watched.setting == setting:
+                return watched.refusal or ("" if watched.state == _state(watched.files) else "it is not reloaded yet")
+        return ""
+
     async def watch(self) -> None:
         """Loads changed files again, until cancelled."""
         while True:

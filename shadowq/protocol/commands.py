@@ -475,6 +475,10 @@ class Act(enum.Enum):
     DELETE = "delete"
     MOVE = "move"
     RELEASE = "release"
+    SKIP = "skip"
+    """The owner's own, since version 4: because of damage, no consumer has got this delivery."""
+    WITHHOLD = "withhold"
+    """The same, and the message is lost: it waits for an operator."""
 
 
 class Repair(Value, frozen=True, tag=19):

@@ -27,11 +27,19 @@ class CorruptError(ShadowQError):
     """Stored or received bytes are damaged: they differ from what was written. They must not be used."""
 
 
+class DamagedError(CorruptError):
+    """Some records of one shard are damaged. The rest of their store can still be used."""
+
+
 class UnreadableError(ShadowQError):
     """Stored data cannot be read, but nothing proves damage: another release may have written it.
 
     It must not be used, changed or deleted.
     """
+
+
+class IncompleteError(UnreadableError):
+    """A file of a store is missing, short or blank. The disk may have failed, or a copy may be unfinished."""
 
 
 class ProtocolError(ShadowQError):

@@ -22,6 +22,7 @@ from shadowq.protocol.commands import (
     Value,
 )
 from shadowq.protocol.etcd_reports import EtcdReport
+from shadowq.protocol.link_reports import LinkReport
 from shadowq.protocol.recovery import FIRST_STANDING, Recovery, Standing
 from shadowq.protocol.value import peer_decoder
 
@@ -94,6 +95,23 @@ class Pulse(Value, frozen=True, tag=15):
     """Suspect me if you hear nothing for ``bound_ms``; 0: from now on. Since version 3. Answered by Echo."""
 
     bound_ms: int
+    sent_at: int | None = None
+    padding: bytes = b""
+    """Return both in the Echo. These and ``report`` are set since version 4."""
+    report: LinkReport | None = None
+    """Put it into your Sighting of me."""
+
+
+class Relay(Value, frozen=True, tag=63):
+    """A frame between two managers. To a node it names the receiver; from a node, the sender. Since version 4.
+
+    It is dropped if the receiver has no link to the node. ``is_answer``: it is for the manager that has asked.
+    """
+
+    manager: str
+    process_id: int
+    is_answer: bool
+    frame: bytes
 
 
 class Claim(Value, frozen=True, tag=16):
@@ -269,6 +287,13 @@ class ListSources(Value, frozen=True, tag=61):
     left: int | None = None
 
 
+class Peers(Value, frozen=True, tag=18):
+    """The answer to ``Pong.damaged``: the addresses of the shard's other members, by node. "": it has none."""
+
+    shard: ShardKey
+    addresses: dict[str, str]
+
+
 ToNode = (
     Hello
     | Ping
@@ -288,6 +313,8 @@ ToNode = (
     | Recovered
     | ListShards
     | ListSources
+    | Peers
+    | Relay
 )
 
 # --- node to manager -----------------------------------------------------------------------------------------------
@@ -360,6 +387,8 @@ class Pong(Value, frozen=True, tag=41):
     etcd_reports: tuple[EtcdReport, ...] = ()
     unwritten_bytes: int = 0
     """The entries that have come over this link and wait for the disk."""
+    damaged: tuple[ShardKey, ...] = ()
+    """Shards for whose repair the node needs Peers; TROUBLED_SHARDS_MAX at most."""
 
 
 class Fenced(Value, frozen=True, tag=42):
@@ -411,6 +440,11 @@ class Unsettled(Value, frozen=True, tag=57):
 
 class Echo(Value, frozen=True, tag=58):
     """The answer to a Pulse, and to a part of a large frame, behind which pulses wait."""
+
+    sent_at: int | None = None
+    padding: bytes = b""
+    write_ms: int = 0
+    """How long the node's writes take at present."""
 
 
 class Appended(Value, frozen=True, tag=44):
@@ -510,6 +544,9 @@ class Sighting(Value, frozen=True):
     manager: str
     process_id: int
     state: LinkState
+    report: LinkReport | None = None
+    link: int = 0
+    """The connection that brought the report. If it changes, a Relay may have been lost."""
 
 
 class Sightings(Value, frozen=True, tag=51):
@@ -609,7 +646,7 @@ class Quarantined(Value, frozen=True, tag=53):
 
 
 class NoRoom(Value, frozen=True, tag=54):
-    """Refused: the node's disk is full, or its memory has no room for another replica.
+    """Refused: the node's disk is full, its memory has no room for another replica, or this one is being repaired.
 
     Nothing has changed, and the node keeps its promise. Try again later.
     """
@@ -661,7 +698,7 @@ FromReplica = (
     | Unsettled
 )
 """Of one shard's replica: each has a ``shard``, and the ``token`` that it is an answer to."""
-ToManager = Welcome | Pong | Echo | Confirmed | Sightings | Inspected | Shards | Sources | FromReplica
+ToManager = Welcome | Pong | Echo | Confirmed | Sightings | Inspected | Shards | Sources | Relay | FromReplica
 
 # --- frames --------------------------------------------------------------------------------------------------------
 

@@ -110,8 +110,16 @@ CALLS_RUN_ONCE = 4
 of visibility, purges and cancellations (their ``call``), and changes of queues (calls/ in etcd). A late heartbeat does
 not hide a task that was given back. An unnumbered receive undoes no change of visibility. Purges and deletions are
 bound to their queue's id."""
+PROBES = 4
+"""Pulses measure their links, and carry a LinkReport. Nodes pass messages between managers (Relay)."""
 LOANS = 4
 """A bridge's receive is no attempt, its delete is a move, and its send evicts nothing."""
+ENCRYPTION = 4
+"""Processes that have a key encrypt messages at rest."""
+LOG_AGE = 4
+"""Log entries have a maximum age."""
+LOST_MESSAGES = 4
+"""A content that is damaged on every replica gets a stand-in, which nobody receives (damage.py)."""
 
 
 class WrongReleaseError(ProtocolError):

@@ -18,13 +18,14 @@ def busy_seconds() -> float:
 
 
 class CpuMeter:
-    def __init__(self) -> None:
+    def __init__(self, *, counts_waiting: bool = True) -> None:
         self._share = 0.0
-        self._at_s, self._busy_s = time.monotonic(), busy_seconds()
+        self._seconds = busy_seconds if counts_waiting else time.thread_time
+        self._at_s, self._busy_s = time.monotonic(), self._seconds()
 
     def share(self) -> float:
         """From 0 to 1, over about SMOOTHING_S."""
-        at_s, busy_s = time.monotonic(), busy_seconds()
+        at_s, busy_s = time.monotonic(), self._seconds()
         passed_s = at_s - self._at_s
         used_s = min(max(busy_s - self._busy_s, 0), passed_s)
         self._share += (used_s - self._share * passed_s) / max(passed_s, SMOOTHING_S)

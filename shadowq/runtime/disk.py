@@ -46,3 +46,9 @@ def preallocate(descriptor: int, size_bytes: int) -> None:
     end = os.fstat(descriptor).st_size
     while end < size_bytes:
         end += os.pwrite(descriptor, bytes(min(ZEROS_BYTES_MAX, size_bytes - end)), end)
+
+
+def drop_cache(descriptor: int) -> None:
+    """Makes the next reads of this file come from the disk. macOS has no call for that. Raises OSError."""
+    if advise := getattr(os, "posix_fadvise", None):
+        advise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)

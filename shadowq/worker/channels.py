@@ -104,11 +104,11 @@ class Manager:
             codec = getattr(pb, one.input_type.name).SerializeToString, getattr(pb, one.output_type.name).FromString
             self.methods[one.name] = getattr(self.channel, shape)(f"/{SERVICE}/{one.name}", *codec)
 
-    async def probe(self) -> str:
+    async def probe(self, headers: Sequence[tuple[str, str]] = ()) -> str:
         """Why it is down, or "". A refusal is a sign of life: managers limit checks, and a proxy may not route them."""
         self.channel.get_state(try_to_connect=True)  # ready for a failover
         try:
-            answer = await self._health.Check(HealthCheckRequest(), timeout=PROBE_TIMEOUT_S)
+            answer = await self._health.Check(HealthCheckRequest(), timeout=PROBE_TIMEOUT_S, metadata=headers)
         except grpc.aio.AioRpcError as failure:
             connected = self._probe_channel.get_state() is grpc.ChannelConnectivity.READY
             refused = connected and failure.code() is not grpc.StatusCode.DEADLINE_EXCEEDED
@@ -146,7 +146,9 @@ class Channels:
         if not self._all:
             self._loop = asyncio.get_running_loop()
             managers = self._all = [Manager(index, *target) for index, target in enumerate(self._targets)]
-            self.prober = Prober(len(managers), lambda index: managers[index].probe())
+            self.prober = Prober(
+                len(managers), lambda index: managers[index].probe(self.prober.failover.probe_headers(index))
+            )
         return self._all
 
     @property

@@ -174,7 +174,11 @@ class ShardCopier:
         return replace(copy, log=log, last=last, messages=mark.messages, copied_ms=mark.unix_ms)
 
     def _log_after(self, mark: Mark, seq: int) -> list[LogEntry] | None:
-        """At least one entry, and some megabytes at most. None: all logs begin later."""
+        """At least one entry, and some megabytes at most. None: all logs begin later.
+
+        The last attempt passes over nodes that fail: the only log that still has this part may be damaged.
+        """
+        failures = 0
         for node in mark.nodes:
             query: CopyQuery = {"shard": self.shard, "node": node, "after": str(seq)}
             try:
@@ -182,11 +186,11 @@ class ShardCopier:
                     if entries := self._download(query, partial(_read_log, seq)):
                         return entries
                     time.sleep(WRITE_POLL_SECONDS)
-            except ClusterError as error:
-                if str(error) != LOG_BEGINS_LATER:
-                    raise
-            else:
                 raise ClusterError(f"node {node} does not write its log")
+            except (ClusterError, BrokenStreamError) as error:
+                failures += str(error) != LOG_BEGINS_LATER
+                if failures == (len(mark.nodes) if self._attempt == ATTEMPTS_MAX - 1 else 1):
+                    raise
         return None
 
     def _store_pieces(self, entries: list[LogEntry]) -> Iterator[LogPiece]:

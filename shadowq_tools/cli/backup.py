@@ -5,11 +5,12 @@ from __future__ import annotations
 import argparse
 import signal
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from shadowq.client.admin import Record
+from shadowq.admin import routes
+from shadowq.client.admin import ClusterError, Record
 from shadowq.now import utc_text
 from shadowq.protocol.limits import MIB
 from shadowq.text.terminal import fail, notify
@@ -172,7 +173,13 @@ def run_create(options: argparse.Namespace) -> int:
         f"messages, {shown['access_keys']:,} access keys; {written_bytes / MIB:,.1f} MiB written and read back"
     )
     print_result(options, shown, text)
-    return _warn(manifest.warnings)
+    lost = set[str]()
+    with suppress(ClusterError):  # the backup is complete, and earlier releases cannot tell
+        lost = {one["queue"] for node in admin_client(options).call(routes.STORAGE())["nodes"] for one in node["lost"]}
+    keep = [
+        f"queue {queue} has lost messages: keep the earlier backups, and see shadowq doctor" for queue in sorted(lost)
+    ]
+    return _warn([*manifest.warnings, *keep])
 
 
 def run_list(options: argparse.Namespace) -> int:

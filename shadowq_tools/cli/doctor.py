@@ -15,11 +15,12 @@ from shadowq.admin import routes
 from shadowq.admin.checkup import Checkup
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq_tools import verdict_texts
-from shadowq_tools.cli import saturation_texts
+from shadowq_tools.cli import saturation_texts, storage_checks
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
 from shadowq_tools.cli.doctor_checks import diagnose, diagnose_outage
 from shadowq_tools.cli.findings import Finding, Look
+from shadowq_tools.cli.region_loss import region_loss_warnings
 from shadowq_tools.local_cluster.status import left_out
 
 THREADS_MAX: Final = 32
@@ -45,6 +46,9 @@ def run_doctor(options: argparse.Namespace) -> int:
     text = "\n\n".join([*map(finding_text, findings), *notes, *[ONE_LOOK] * (before is None)]) if findings else well
     saturations = now.status.get("saturations", [])
     text += "".join(f"\n\n{saturation_texts.problem(row)}" for row in saturations if not row["overloaded"])
+    text += "".join(f"\n\n{note}" for note in storage_checks.notes(now.storage))
+    warnings = report["warnings"] = region_loss_warnings(now)
+    text = "\n\n".join([text, *warnings])
     print_result(options, report | {"thorough": before is not None, "saturations": saturations}, text)
     return ATTENTION if findings else 0
 

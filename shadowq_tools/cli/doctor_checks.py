@@ -18,8 +18,9 @@ from typing import Final
 from shadowq.admin.checkup import OVERLOADED
 from shadowq.now import utc_text
 from shadowq.protocol.limits import DELIVERIES_MAX, LAG_MAX, WAITED_MAX
+from shadowq.protocol.link_reports import SILENT, SLOW_DISK
 from shadowq_tools import verdict_texts
-from shadowq_tools.cli import flow_diagnosis, saturation_texts
+from shadowq_tools.cli import flow_diagnosis, saturation_texts, storage_checks
 from shadowq_tools.cli.findings import Finding, Look
 from shadowq_tools.local_cluster.status import first_names
 
@@ -51,6 +52,7 @@ def diagnose(before: Look, now: Look) -> list[Finding]:
     lasting = {(finding.kind, finding.where) for check in CHECKS for finding in check(before)}
     slow = list(_slow_disks(before, now))
     lasting -= {("behind", disk.where) for disk in slow}  # the cause says more than its effect
+    lasting -= {(SLOW_DISK, disk.where) for disk in slow}  # once is enough
     lasting |= {(finding.kind, finding.where) for finding in (*_verdicts(now), *_overloads(now))}
     found = [finding for check in CHECKS for finding in check(now) if (finding.kind, finding.where) in lasting]
     return [*found, *slow, *flow_diagnosis.troubles(before, now)]
@@ -203,8 +205,17 @@ def _links(look: Look) -> Iterator[Finding]:
                 region = look.checkups[other["name"]]["region"]
                 down[_pair(checkup["region"], region)].append(f"{manager} to {other['name']}")
     for regions, links in down.items():
-        remedy = "Both ends are up. Check routes and firewalls between them: each must reach the other's link address."
+        remedy = "Both ends are up. Check routes, firewalls and the MTU: each must reach the other's link address."
         yield Finding("link", regions, f"no link from {first_names(links)}", remedy)
+
+
+def _impairments(look: Look) -> Iterator[Finding]:
+    """Gray failures. Other checks explain silent links and full disks."""
+    rows = {(row["cause"], row["where"]): row for row in look.status.get("impairments", ()) if row["cause"] != SILENT}
+    full = {finding.where for finding in _room(look)}
+    for (cause, where), row in rows.items():
+        if where not in full:
+            yield Finding(cause, where, row["problem"], row["advice"])
 
 
 def _pair(one: str, other: str) -> str:
@@ -333,6 +344,10 @@ def _has_one_release(look: Look) -> bool:
     return not any(_releases(look))
 
 
+def _storage(look: Look) -> Iterator[Finding]:
+    return storage_checks.findings(look.storage)
+
+
 def _replicas(look: Look) -> Iterator[Finding]:
     """One finding for all queues with the same trouble at the same node."""
     lacking, behind, aside = [], defaultdict(list), defaultdict(list)
@@ -424,7 +439,10 @@ def _full_queues(look: Look) -> Iterator[Finding]:
         refused.update(checkup.get("full_queues", {}))
     for name, count in refused.most_common():
         problem = f"this queue has reached its size limit: {count} sends were refused in the last minute"
-        remedy = f"Start consumers, or raise --size, --bytes or --max of: shadowq shards {name}"
+        remedy = (
+            "Without a limit of its own, it has the managers' --default-max-bytes-per-shard. "
+            f"Start consumers, or raise --size, --bytes or --max of: shadowq shards {name}"
+        )
         yield Finding("queue-full", name, problem, remedy)
 
 
@@ -435,8 +453,19 @@ def _queues(names: list[str]) -> str:
 
 
 CHECKS: Final[tuple[Callable[[Look], Iterator[Finding]], ...]] = (
-    *(_split_etcd, _verdicts, _cut_off_managers),
-    *(_replicas, _decisions, _etcd, _full_etcd, _nodes_away, _silent_managers, _unsteady, _links, _late_nodes),
+    *(_split_etcd, _verdicts, _impairments, _cut_off_managers),
+    *(
+        _storage,
+        _replicas,
+        _decisions,
+        _etcd,
+        _full_etcd,
+        _nodes_away,
+        _silent_managers,
+        _unsteady,
+        _links,
+        _late_nodes,
+    ),
     *(_overloads, _room, _full_queues, _connections, _refused_clients, _dead_letter_queues, _consumers),
     *(_shared_databases, _certificates, _clocks, _unsaved_usage, _releases),
 )

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from shadowq.admin.checkup import Checkup, NodeCheckup, ProcessCheckup
 from shadowq.admin.status import Status
+from shadowq.admin.storage import NodeStorage
 
 
 class Finding(NamedTuple):
@@ -40,6 +41,11 @@ class Look:
             for node in checkup["nodes"]:
                 found[node["name"]].append(node)
         return found
+
+    @cached_property
+    def storage(self) -> list[NodeStorage]:
+        by_name = {name: row["storage"] for name, rows in self.nodes.items() for row in rows if "storage" in row}
+        return [by_name[name] for name in sorted(by_name)]
 
     @property
     def has_etcd(self) -> bool:

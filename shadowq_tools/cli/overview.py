@@ -15,9 +15,9 @@ PURPOSES: Final = {
     "Run a local cluster": ("up", "down", "add", "remove", "restart", "kill", "freeze", "resume"),
     "Monitor and troubleshoot": ("status", "top", "doctor", "why", "latency", "explain", "log", "usage"),
     "Work with queues and messages": ("messages", "replay", "shards", "bridge", "migrate"),
-    "Maintain a cluster": ("promote", "drain", "evacuate", "rebalance", "forget", "upgrade"),
+    "Deploy and maintain": ("init", "promote", "drain", "evacuate", "rebalance", "forget", "upgrade", "scrub"),
     "Back up and recover": ("backup", "restore", "recover", "restored", "drill"),
-    "Control access": ("keys", "operators", "policy"),
+    "Control access": ("keys", "operators", "policy", "encryption"),
     "Set up the command line": ("context", "completion"),
 }
 

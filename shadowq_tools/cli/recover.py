@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
@@ -15,6 +16,7 @@ from shadowq.text.terminal import fail, notify, say
 from shadowq_tools import recovery
 from shadowq_tools.cli.arguments import ATTENTION, add_local_command, print_result
 from shadowq_tools.cli.cluster_selection import add_manager_options, admin_client
+from shadowq_tools.cli.recover_import import import_files
 from shadowq_tools.local_cluster.status import first_names, table
 
 COLUMNS: Final = ("QUEUE", "GOES ON FROM", "COMPLETE UNTIL", "MESSAGES")
@@ -41,8 +43,8 @@ def add_commands(commands: Any) -> None:
     text = "recover after most replicas, or etcd, are permanently lost; without --yes, only show the plan"
     command = add_local_command(commands, "recover", run_recover, text)
     command.epilog = (
-        f"Exit status: 0 if nothing needs a recovery, or it is finished; {ATTENTION} if the plan needs your decision; "
-        "1 if it is refused or not finished. See docs/disasters.md."
+        f"Exit status: 0 if nothing needs a recovery, or it is finished; {ATTENTION} if the plan needs your decision, "
+        "or messages were left out; 1 if it is refused or not finished. See docs/disasters.md."
     )
     command.add_argument(
         "--without", nargs="+", default=[], metavar="NODE", help="the unreachable nodes, whose stores are abandoned"
@@ -52,10 +54,23 @@ def add_commands(commands: Any) -> None:
     act.add_argument(
         "--export", metavar="NODE", help="print the messages that only this node's abandoned store has, as JSON lines"
     )
+    text = "print the messages of damaged stores that nodes have set aside, such as corrupt-1, as JSON lines"
+    act.add_argument("--salvage", nargs="+", type=Path, metavar="DIR", help=text)
+    text = "send the messages that --export or --salvage has printed"
+    act.add_argument("--import", dest="imported", nargs="+", type=Path, metavar="FILE", help=text)
+    command.add_argument("--encryption-key-file", type=Path, metavar="FILE", help="for --salvage: the stores' keys")
     add_manager_options(command)
 
 
 def run_recover(options: argparse.Namespace) -> int:
+    if options.salvage:
+        from shadowq_tools.cli.recover_salvage import salvage  # noqa: PLC0415 - it loads a whole node
+
+        return salvage(options.salvage, options.encryption_key_file)
+    if options.imported:
+        sent, unsent = import_files(admin_client(options), options.imported)
+        print_result(options, {"sent": sent, "not_sent": unsent}, f"messages sent: {sent:,}; not sent: {unsent:,}")
+        return ATTENTION if unsent else 0
     return _recover(options) if options.export is None else _export(options)
 
 
@@ -156,6 +171,7 @@ def _tables(rows: list[QueueRow]) -> Iterator[str]:
         yield table(COLUMNS, list(map(_cells, recovered)), numbers_from=3)
     if emptied := [row.name for row in rows if row.source == "nothing"]:
         yield f"An empty shard loses ALL its messages, if it had any: no survivor has them ({first_names(emptied)})."
+        yield "If nodes have set damaged stores aside (corrupt-1), keep them: --salvage reads their messages."
     if any(row.complete_ms is not None for row in rows):
         yield RISK
     if left_out := [f"Queue {row.name} is left out: {row.note}." for row in rows if row.source == "left out"]:

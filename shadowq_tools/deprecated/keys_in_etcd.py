@@ -15,6 +15,7 @@ from distribution_manager.access.secret_encryption import SecretCipher, SecretCi
 from distribution_manager.admin.access_keys import shown
 from distribution_manager.coordination.etcd import EtcdCoordination
 from distribution_manager.coordination.etcd_settings import EtcdSettings
+from distribution_manager.coordination.write_fences import transact_fenced
 from distribution_manager.core.cluster.records import (
     AccessKeyRecord,
     UnreadableValueError,
@@ -23,6 +24,7 @@ from distribution_manager.core.cluster.records import (
     encode_record,
 )
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, Put, Remove, Transaction
+from distribution_manager.core.metadata.etcd_cache import Directory
 from shadowq.admin.access import CreatedKey, KeyList, NewKey
 from shadowq.client.admin import ClusterError
 from shadowq.protocol.addresses import parse_dns_servers, parse_peers
@@ -56,7 +58,7 @@ class KeysInEtcd:
             raise ConfigError(str(error)) from error
         name = access_key_key(record.access_key_id)
         creation = Transaction([Compare(name, ABSENT)], [Put(name, encode_record(record))])
-        if not self._ask(lambda etcd: etcd.transact(creation)).succeeded:
+        if not self._ask(lambda etcd: transact_fenced(etcd, Directory(), creation)).succeeded:
             raise ClusterError(f"another key has the id {record.access_key_id}: try again")
         return {"encrypted": bool(record.sealed)}
 
@@ -73,7 +75,7 @@ class KeysInEtcd:
         name = access_key_key(access_key_id)
         if self._ask(lambda etcd: etcd.get(name)) is None:
             raise ClusterError(f"{access_key_id}: there is no such access key: see shadowq keys list")
-        self._ask(lambda etcd: etcd.transact(Transaction([], [Remove(name)])))
+        self._ask(lambda etcd: transact_fenced(etcd, Directory(), Transaction([], [Remove(name)])))
 
     def _ask(self, question: Callable[[EtcdCoordination], Awaitable[T]]) -> T:
         async def connect_and_ask() -> T:

@@ -34,6 +34,8 @@ VISIBILITY_MARGIN_S: Final = 2
 """A receipt handle outlasts the promised recovery by this much. A FIFO queue rightly refuses one that has expired."""
 DISASTER_VISIBILITY_S: Final = 4
 """There, calls may fail, so no handle needs to outlast the recovery."""
+GRAY_PADDING_BYTES: Final = 2_000
+"""Small messages would pass a gray region's links."""
 BACKLOG_PAUSE_FACTOR: Final = 2
 CONNECT_TIMEOUT_S: Final = 5.0
 READ_MARGIN_S: Final = 5.0
@@ -135,6 +137,7 @@ class Canaries:
             seed=self._facts.canaries.index(canary),
             key=self.key,
             client_settings=self._settings,
+            padding_bytes=GRAY_PADDING_BYTES * any(step.fault == "gray" for step in self._setup.scenario.steps),
         )
         return Workload(config, recorder, self._session)
 

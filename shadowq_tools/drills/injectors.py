@@ -25,6 +25,7 @@ from shadowq.client.admin import ClusterError
 from shadowq_tools.drills.journal import Journal, Taken
 from shadowq_tools.drills.scenario import Method, Step
 from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.darkness import SHADES
 from shadowq_tools.local_cluster.etcd_leader import make_leader
 from shadowq_tools.local_cluster.processes import ProcessId, ProcessState, identify, wait_stopped
 
@@ -62,7 +63,7 @@ def injector(journal: Journal, step: Step, log: Path = Path(os.devnull)) -> Inje
     setup = journal.setup
     method = setup.site.method(step)
     if method is None and journal.facts.local:
-        return (_Darkness if step.fault == "dark" else _Signals)(Path(setup.cluster["data"]), step)
+        return (_Darkness if step.fault in SHADES else _Signals)(Path(setup.cluster["data"]), step)
     if method is None:
         raise ClusterError(
             f'no method has fault = "{step.fault}" and target = "{step.target}" for {step.region}: '
@@ -99,14 +100,15 @@ class _Darkness(_Local):
     def check(self) -> None:
         if LocalCluster.attach(self._data).state.distances is None:
             raise ClusterError(
-                "no region of this cluster can go dark: start one with shadowq up --etcd-members 3 --round-trip-ms 40"
+                f"no region of this cluster can go {self._step.fault}: "
+                "start one with shadowq up --etcd-members 3 --round-trip-ms 40"
             )
 
     def take(self, taken: Taken) -> None:
-        LocalCluster.attach(self._data).set_dark(self._step.region, True)
+        LocalCluster.attach(self._data).set_dark(self._step.region, True, self._step.fault)
 
     def give_back(self, taken: Taken) -> None:
-        LocalCluster.attach(self._data).set_dark(self._step.region, False)
+        LocalCluster.attach(self._data).set_dark(self._step.region, False, self._step.fault)
 
 
 class _Signals(_Local):

@@ -54,7 +54,10 @@ def _loses_quorum(queue: QueueStatus, nodes: Collection[str]) -> bool:
 
 
 def processes_up(status: Status) -> set[str]:
-    return {row["name"] for row in (*status["nodes"], *status["managers"]) if row["state"] == "up"}
+    """A process behind a gray network has a link at times, but no work passes."""
+    own = (row for row in status.get("impairments", ()) if row["manager"] == status.get("answered_by"))
+    useless = {row["peer"] for row in own if row["delay_ms"] is None}
+    return {row["name"] for row in (*status["nodes"], *status["managers"]) if row["state"] == "up"} - useless
 
 
 class LimitWatch:

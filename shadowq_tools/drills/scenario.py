@@ -16,7 +16,12 @@ from shadowq.text.text_files import TextFileError, convert, parse_toml, read_tex
 
 INCLUDED: Final = Path(__file__).with_name("scenarios")
 EACH_REGION: Final = "*"
-VERBS: Final[dict[FaultKind, str]] = {"kill": "kill", "freeze": "freeze", "dark": "cut off"}
+VERBS: Final[dict[FaultKind, str]] = {
+    "kill": "kill",
+    "freeze": "freeze",
+    "dark": "cut off",
+    "gray": "drop the large packets of",
+}
 SECONDS_MAX: Final = 3600
 STEPS_MAX: Final = 16
 RECOVERY_S_MAX: Final = 120
@@ -72,8 +77,8 @@ class Step(_Table, frozen=True):
     region: str = ""
 
     def __post_init__(self) -> None:
-        if self.fault == "dark" and self.target != "region":
-            raise ValueError('only a whole region goes dark: write target = "region", or fault = "freeze"')
+        if self.fault in {"dark", "gray"} and self.target != "region":
+            raise ValueError(f'only a whole region goes {self.fault}: write target = "region", or fault = "freeze"')
 
 
 class Destruction(_Table, frozen=True):

@@ -46,6 +46,7 @@ class WorkloadConfig:
     ``send_pause_s``: between two sends of one worker. ``key``: id and secret of an access key.
     ``receive_pause_s``: after a receive that was not full. ``client_settings``: for ``make_client``.
     ``repeat_share``: the share of sends to a FIFO queue that repeat an acknowledged one, with its deduplication id.
+    ``padding_bytes``: single sends carry an attribute of this size.
     """
 
     endpoints: Mapping[str, str]
@@ -62,6 +63,7 @@ class WorkloadConfig:
     delete_batch_share: float = BATCH_SHARE
     client_settings: Mapping[str, Any] = field(default_factory=dict)
     repeat_share: float = 0.0
+    padding_bytes: int = 0
 
 
 def make_client(
@@ -220,6 +222,8 @@ class _Sender(_Worker):
         return f"{queue}/{self.name}/{self._count}"
 
     def _send(self, queue: str, body: str, **options: Any) -> bool:
+        if padding := "x" * self.config.padding_bytes:
+            options["MessageAttributes"] = {"padding": {"DataType": "String", "StringValue": padding}}
         group = options.get("MessageGroupId", "")
         begin_s = time.monotonic()
         try:

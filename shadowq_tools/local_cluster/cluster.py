@@ -31,7 +31,7 @@ from shadowq.protocol.versions import NEWEST
 from shadowq.runtime.private_files import make_private_directory
 from shadowq_tools.local_cluster import ports, probes
 from shadowq_tools.local_cluster.commands import Commands
-from shadowq_tools.local_cluster.darkness import dark_regions, set_dark
+from shadowq_tools.local_cluster.darkness import SHADES, dark_regions, set_dark
 from shadowq_tools.local_cluster.distances import Distances
 from shadowq_tools.local_cluster.etcd_members import admit, check_survivor, restore_alone
 from shadowq_tools.local_cluster.latency_relay import RelayedLink, plan_of, write_plan
@@ -339,11 +339,11 @@ class LocalCluster:
         """Lets frozen members continue (SIGCONT). Raises ClusterError if one is not running."""
         self._signal(names, signal.SIGCONT)
 
-    def set_dark(self, region: str, dark: bool) -> None:
+    def set_dark(self, region: str, dark: bool, shade: str = "dark") -> None:
         """Cuts a region off silently, or brings it back. Its processes run on. Raises ClusterError."""
         assert self.state.distances is not None, "it needs the relay"
         try:
-            set_dark(self.data_dir, region, dark)
+            set_dark(self.data_dir, region, dark, shade)
         except OSError as error:
             raise ClusterError(f"{error.filename}: {error.strerror}") from error
 
@@ -442,8 +442,9 @@ class LocalCluster:
         self._save()
 
     def _end_darkness(self) -> None:
-        for region in self.dark:
-            set_dark(self.data_dir, region, False)
+        for shade in SHADES:
+            for region in dark_regions(self.data_dir, shade):
+                set_dark(self.data_dir, region, False, shade)
 
     def _make_directories(self) -> None:
         try:

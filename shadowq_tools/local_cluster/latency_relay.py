@@ -6,7 +6,7 @@ connection's client by the socket. So the processes need no setting, and copies 
 DIR/relay.json has the processes and the delays. The relay follows it, and darkness.py.
 Invariants: bytes of one direction stay in order, as on a TCP connection. A lost segment delays everything behind it.
 Nothing passes between a dark region and the rest, not even the end or the refusal of a connection. It arrives when the
-region is back, as if TCP had retransmitted it.
+region is back, as if TCP had retransmitted it. At a gray region, the same holds from the first large segment on.
 Not simulated: TCP's handshake (connecting takes no time, also to a dark region), its backoff, and congestion.
 """
 
@@ -41,6 +41,8 @@ WAITING_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes in flight in one direction of a connection. With more, the sender must wait, as with a full TCP window."""
 RETRANSMISSION_MS: Final = 200
 """A lost segment arrives this much and a round trip late: Linux's shortest retransmission timeout (TCP_RTO_MIN)."""
+GRAY_SEGMENT_BYTES_MAX: Final = 1_148
+"""What a packet of 1,200 bytes carries."""
 REREAD_S: Final = 0.1
 IDENTIFY_TRIES: Final = 40
 IDENTIFY_PAUSE_S: Final = 0.05
@@ -146,7 +148,7 @@ class _Direction:
     def put(self, data: bytes) -> None:
         """``data`` b"" closes the sink, in its turn."""
         due = self._due(len(data))
-        if not self._waiting and due <= self._loop.time() and not self._relay.is_cut(self._link):
+        if not self._waiting and due <= self._loop.time() and not self._relay.is_cut(self._link, len(data)):
             self._forward(data)
             return
         self._waiting.append((due, data))
@@ -171,10 +173,10 @@ class _Direction:
     def _on_timer(self) -> None:
         self._timer = None
         now = self._loop.time()
-        if self._relay.is_cut(self._link):
-            self._timer = self._loop.call_later(REREAD_S, self._on_timer)
-            return
         while self._waiting and self._waiting[0][0] <= now:
+            if self._relay.is_cut(self._link, len(self._waiting[0][1])):
+                self._timer = self._loop.call_later(REREAD_S, self._on_timer)
+                return
             _, data = self._waiting.popleft()
             self._waiting_bytes -= len(data)
             self._forward(data)
@@ -263,16 +265,18 @@ class Relay:
         self._tasks: set[asyncio.Task[None]] = set()
         self._servers: dict[Target, asyncio.Server] = {}
         self._dark: frozenset[str] = frozenset()
+        self._gray: frozenset[str] = frozenset()
         self.sockets: set[_Socket] = set()
 
     def link(self, name: str) -> RelayedLink:
         return self._plan.links.get(name, _NO_DELAY)
 
-    def is_cut(self, link: str) -> bool:
-        if not self._dark:
+    def is_cut(self, link: str, size_bytes: int = 0) -> bool:
+        cut = self._dark | self._gray if size_bytes > GRAY_SEGMENT_BYTES_MAX else self._dark
+        if not cut:
             return False
         one, other = link.split("|")
-        return one != other and (one in self._dark or other in self._dark)
+        return one != other and (one in cut or other in cut)
 
     def start_task(self, work: object) -> None:
         task: asyncio.Task[None] = asyncio.get_running_loop().create_task(work)  # type: ignore[arg-type]
@@ -297,7 +301,7 @@ class Relay:
         """Applies the plan and the darkness as they are now. Raises OSError if a port is taken."""
         loop = asyncio.get_running_loop()
         self._plan = read_plan(self._data_dir)
-        self._dark = dark_regions(self._data_dir)
+        self._dark, self._gray = dark_regions(self._data_dir), dark_regions(self._data_dir, "gray")
         for target in self._servers.keys() - set(self._plan.targets):
             self._servers.pop(target).close()
         for target in set(self._plan.targets) - self._servers.keys():

@@ -18,14 +18,21 @@ from shadowq.client.attempts import Attempt
 from shadowq.client.failover import PROBE_TIMEOUT_S, is_ready
 from shadowq.client.health_probes import Prober
 from shadowq.client.idempotency import attempt_headers
-from shadowq.client.retry_policy import PROXY, PROXY_ATTEMPT_S_MAX, AttemptError, Cause, Retries, proxied_cause
+from shadowq.client.retry_policy import (
+    PROXY,
+    PROXY_ATTEMPT_S_MAX,
+    PROXY_SHORT_ATTEMPT_S_MAX,
+    AttemptError,
+    Cause,
+    Retries,
+    proxied_cause,
+)
 from shadowq.telemetry.logs import printable
-from shadowq_tools.proxy.connections import Connections, Request
+from shadowq_tools.proxy.connections import PIECE_BYTES, Connections, Request
 from shadowq_tools.proxy.memory_budget import Share
 from shadowq_tools.proxy.sqs import Answer
 
 REASON_BYTES_MAX: Final = 200
-_PROBE: Final = Request("GET", "/readyz")
 
 log = logging.getLogger("shadowq_tools.proxy.managers")  # as released: log settings may name it
 
@@ -57,8 +64,10 @@ class Forwarder:
             return ""
         return self._no_manager({index: problem or "no answer yet" for index, problem in enumerate(problems)})
 
-    async def call(self, request: Request, share: Share, *, idempotent: bool) -> Answer:
-        """Raises UnansweredError."""
+    async def call(self, request: Request, share: Share, *, idempotent: bool, may_wait: bool = True) -> Answer:
+        """Raises UnansweredError. ``may_wait``: it may be a long poll."""
+        is_short = idempotent and not may_wait and len(request.body) <= PIECE_BYTES and len(self._endpoints) > 1
+        timeout_s = PROXY_SHORT_ATTEMPT_S_MAX if is_short else PROXY_ATTEMPT_S_MAX
         retries = Retries(PROXY, self._failover, time.monotonic(), idempotent=idempotent)
         headers, problems = attempt_headers(request.fields), dict[int, str]()
         while True:
@@ -66,8 +75,10 @@ class Forwarder:
             try:
                 if not idempotent:
                     await self._check(attempt.index)
-                answer = await self._attempt(attempt, request._replace(fields=next(headers)), share)
+                answer = await self._attempt(attempt, request._replace(fields=next(headers)), share, timeout_s)
                 retry_after = next((value for name, value in answer.fields if name.lower() == "retry-after"), None)
+                if retry_after is not None:
+                    self._failover.throttled(attempt.index, time.monotonic())
                 if (cause := proxied_cause(answer.status, retry_after, closes=answer.closes)) is None:
                     retries.succeeded(time.monotonic())
                     return answer
@@ -89,17 +100,24 @@ class Forwarder:
     async def _check(self, index: int) -> None:
         """So that a call which cannot leave does not go to an endpoint that has just gone dark."""
         attempt = Attempt(index, time.monotonic(), down_s_max=PROXY.outage_s_max)
-        if problem := await _problem_in(self._attempt(attempt, _PROBE, None), None):
+        if problem := await _problem_in(
+            self._attempt(attempt, self._probe_request(index), None, PROXY_ATTEMPT_S_MAX), None
+        ):
             raise AttemptError(problem, Cause.NOT_SENT)
 
-    async def _attempt(self, attempt: Attempt, request: Request, share: Share | None) -> Answer:
+    async def _attempt(self, attempt: Attempt, request: Request, share: Share | None, timeout_s: float) -> Answer:
         """Raises AttemptError."""
         heard = partial(self._failover.heard, attempt.index)
         asking = self._connections.ask(self._endpoints[attempt.index], request, share, heard)
-        return await self._prober.run(attempt, asking, PROXY_ATTEMPT_S_MAX)
+        return await self._prober.run(attempt, asking, timeout_s)
+
+    def _probe_request(self, index: int) -> Request:
+        return Request("GET", "/readyz", fields=self._failover.probe_headers(index))
 
     async def _probe(self, index: int) -> str:
-        problem = await _problem_in(self._connections.ask(self._endpoints[index], _PROBE), PROBE_TIMEOUT_S)
+        problem = await _problem_in(
+            self._connections.ask(self._endpoints[index], self._probe_request(index)), PROBE_TIMEOUT_S
+        )
         if not problem:
             self._was_ready.add(index)
         return problem

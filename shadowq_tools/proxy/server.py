@@ -158,7 +158,9 @@ class Proxy:
         action = sqs.action_of(request.headers, url.raw_query_string, body)
         passed_on = Request(request.method, url.raw_path, url.raw_query_string, fields, body)
         try:
-            answer = await self._forwarder.call(passed_on, share, idempotent=action in sqs.IDEMPOTENT)
+            answer = await self._forwarder.call(
+                passed_on, share, idempotent=action in sqs.IDEMPOTENT, may_wait=action == "ReceiveMessage"
+            )
         except UnansweredError as error:
             raise _RefusedError(503, "ServiceUnavailable", printable(str(error))) from error
         return sqs.with_urls_at(request.headers.get("host", ""), answer) if action in sqs.WITH_QUEUE_URLS else answer

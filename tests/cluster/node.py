@@ -6,15 +6,20 @@ nodes as ``shadow_nodes/transfer/catch_up_download.py`` does.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from shadow_nodes.capacity.disk_and_cpu_meter import short_of_memory
+from shadow_nodes.core.integrity.mending import Mending
+from shadow_nodes.core.integrity.repairs import Answers
 from shadow_nodes.core.memory_budget import PLENTY, needed_bytes
 from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
 from shadow_nodes.core.pending_output import Outgoing
 from shadow_nodes.core.replica_catch_up import Pull, SnapshotLoad
 from shadow_nodes.core.store_interface import LogEntry, Row
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.damage import Wanted
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.node_messages import Load, Position
 from tests.cluster.environment import Environment
 from tests.cluster.faulty_store import FaultyStore, Ticket
@@ -24,6 +29,8 @@ from tests.cluster.process import Process
 PULL_TIMEOUT_US = 5 * SECOND
 LOADING_US = 300 * MS
 """How long a node reads a snapshot that it has installed."""
+ROUND_US = 40 * MS
+"""How long a node waits for the answers of a round of repairs."""
 CHUNK_BYTES = 64 * 1024
 
 
@@ -60,6 +67,8 @@ class Node(Process):
         self._writing = False
         self._staging: dict[str, Pull] = {}
         self._pulling: dict[ShardKey, Pull] = {}
+        self._repairing: set[ShardKey] = set()
+        self._answered: list[tuple[Wanted, Answers]] = []
         self._next: dict[ShardKey, Pull] = {}
         self.core = self.open_store()
         self.core.room.load = self._load()
@@ -111,6 +120,7 @@ class Node(Process):
     def tick(self) -> None:
         """To be called every HEARTBEAT_INTERVAL_MS."""
         self.core.tick(self.now())
+        self._start_rounds()
         self.measure()
 
     def wake(self) -> None:
@@ -127,6 +137,8 @@ class Node(Process):
         if sends:
             self.send(sends)
         if not self._writing:
+            while self._answered and self.disk != "full":
+                self._end_round(*self._answered.pop())
             for pull in self.core.copies.take_pulls():
                 self._start_pull(pull)
             self._write(self.core.take_batch())
@@ -164,6 +176,39 @@ class Node(Process):
         links = self._links
         self.env.send(self, [(links[number], message) for number, message in sends if number in links])
 
+    # --- repairs, as in record_repair.py ---------------------------------------------------------------------------
+
+    def _start_rounds(self) -> None:
+        for shard, peers in self.core.repairs.due(self.now()).items():
+            if shard not in self._repairing:
+                self._repairing.add(shard)
+                wanted, answers = self.core.repairs.wanted(shard), {}
+                for peer in filter(None, map(self.env.nodes.get, peers.values())):
+                    if peer.alive:
+                        peer.timer(ROUND_US // 2, peer._supply, wanted, answers)
+                self.timer(ROUND_US, self._answers_came, wanted, answers)
+
+    def _supply(self, wanted: Wanted, answers: Answers) -> None:
+        try:
+            answers[self.name] = self.core.repairs.supply(wanted)
+        except DamagedError as error:
+            self.core.repairs.met(error)
+        self.wake()
+
+    def _answers_came(self, wanted: Wanted, answers: Answers) -> None:
+        self._answered.append((wanted, dict(answers)))
+        self.wake()
+
+    def _end_round(self, wanted: Wanted, answers: Answers) -> None:
+        try:
+            mending = self.core.repairs.plan(wanted, answers)
+            list(mending.steps(self.store))
+        except DamagedError as error:
+            self.core.repairs.met(error)
+            mending = Mending(wanted.shard, [], {})
+        self.core.repairs.ended(wanted, answers, mending, self.now())
+        self._repairing.remove(wanted.shard)
+
     # --- copying from another node ---------------------------------------------------------------------------------
 
     def _start_pull(self, pull: Pull) -> None:
@@ -184,12 +229,16 @@ class Node(Process):
         """Another node asks for committed entries. Where this node's log begins later, it answers with a snapshot."""
         if life_number != asker.life_number or pull.shard not in self.core.replicas:
             return
-        entries = self.core.log_for(pull.shard, pull.after_seq)
+        with suppress(DamagedError):
+            self._answer(asker, pull)
+
+    def _answer(self, asker: Node, pull: Pull) -> None:
+        entries = None if pull.only_snapshot else self.core.log_for(pull.shard, pull.after_seq)
         if entries is not None:
             self.env.answer_copy(self, asker, pull, entries, lambda: asker._entries_came(pull, entries))
             return
         try:
-            record, rows = self.store.snapshot(pull.shard, self.chunk_bytes)
+            record, rows = self.core.checked.snapshot(pull.shard, self.chunk_bytes)
         except KeyError:
             return
         self.core.copies.keep_log(pull.shard, record.checkpoint.seq)

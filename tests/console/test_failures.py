@@ -53,3 +53,20 @@ def test_an_overload_shows_its_source(you: Visitor) -> None:
     you.examine("overload")
     you.page.unroute_all(behavior="ignoreErrors")
     you.see("All regions are up")
+
+
+def test_damage_and_repairs_show_for_each_node(you: Visitor) -> None:
+    def damage(route: Any) -> None:
+        answer = route.fetch()
+        found = {"damaged": 1_200, "repaired": 34, "resynced": 5, "lost": [{"queue": "q", "id": "x"}] * 2}
+        route.fulfill(response=answer, json=answer.json() | {"nodes": [answer.json()["nodes"][0] | found]})
+
+    you.page.route("**/admin/storage*", damage)
+    you.sign_in("look", at="nodes")
+    table = you.find("table", "Data at rest")
+    you.see("1,200", table)
+    keys, scrubbed, _, *counts = table.get_by_role("cell").all_inner_texts()[-7:]
+    assert (keys, counts) == ("none", ["1,200", "34", "5", "2"])
+    assert ":" in scrubbed
+    you.examine("damage")
+    you.page.unroute_all(behavior="ignoreErrors")

@@ -12,10 +12,12 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from urllib.request import Request, urlopen
 
 import pytest
 
 from shadowq.client.attempts import Attempt
+from shadowq.client.failover import PROBE_PADDING_HEADER, probe_padding
 from shadowq.client.retry_policy import AttemptError
 from shadowq.contrib.connections import Connections, HangUp
 from shadowq.contrib.queues import Queues
@@ -99,3 +101,17 @@ def test_a_child_that_is_forked_during_a_call_fails_over_by_itself(
 
 def test_an_idle_client_has_no_thread(near: Queues) -> None:
     wait_for(lambda: all(thread.name != "shadowq-probe" for thread in threading.enumerate()), WAIT_S)
+
+
+def test_a_manager_behind_a_path_that_drops_large_packets_is_left(
+    near: Queues, relay: SilentRelay, dev: ShadowQ
+) -> None:
+    relay.drops_large = relay.requests
+    send(near, "x" * 4_000)
+    assert len(dev.messages("q")) == 1
+
+
+def test_the_answer_to_a_padded_probe_is_padded(relay: SilentRelay) -> None:
+    for headers in ({}, dict([probe_padding()])):
+        with urlopen(Request(f"http://{relay.address}/readyz", headers=headers)) as answer:
+            assert (PROBE_PADDING_HEADER in answer.headers) == bool(headers)

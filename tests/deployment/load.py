@@ -12,6 +12,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+from uuid import uuid4
 
 from shadowq_tools.drills.checkers import check
 from shadowq_tools.drills.history import RecordedCall, Recorder, operations, read_history
@@ -75,9 +76,11 @@ def parse_key(printed: str) -> list[str]:
 
 def main(history_file: Path, endpoints: dict[str, str], key: tuple[str, str]) -> None:
     client = make_client(next(iter(endpoints.values())), key=key)
-    for queue in QUEUES:
+    # New queues: every load has the same deduplication ids, so an earlier load's queue would drop this one's sends.
+    queues = tuple(f"{uuid4().hex}-{name}" for name in QUEUES)
+    for queue in queues:
         client.create_queue(QueueName=queue, Attributes={"FifoQueue": "true"} if queue.endswith(".fifo") else {})
-    config = WorkloadConfig(endpoints, QUEUES, send_pause_s=SEND_PAUSE_S, visibility_s=VISIBILITY_S, key=key)
+    config = WorkloadConfig(endpoints, queues, send_pause_s=SEND_PAUSE_S, visibility_s=VISIBILITY_S, key=key)
     with contextlib.closing(Recorder(history_file)) as recorder:
         workload = Workload(config, recorder)
         workload.start()

@@ -8,24 +8,22 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import re
-import shutil
-import subprocess
-import tomllib
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
+from shadowq.admin.storage import PLAIN
 from shadowq_tools.cli.program import build_parser
-from tests.deployment.empty_machines import ROOT, Machine, download, empty_machines
+from tests.deployment.desk import Desk, new_desk
+from tests.deployment.empty_machines import ROOT
+from tests.drills.disasters.site import blocks_of
+from tests.waiting import wait_for
 
 pytestmark = pytest.mark.timeout(2400)
 
 BLOCKS: list[str] = re.findall(r"^```\w*\n(.*?)^```", (ROOT / "docs/production.md").read_text(), re.S | re.M)
-NAMES = ["pager.example.org", "q1.example.org", "q2.example.org", "q3.example.org"]
 WAIT_FOR_ALERTS = """
 timeout 400 python - <<END
 import http.server
@@ -33,7 +31,7 @@ senders = set()
 class Pager(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         alert = self.rfile.read(int(self.headers["Content-Length"]))
-        if b"ShadowQProcessDown" in alert and b"q3.example.org:9" in alert and b"q1.example.org:9" not in alert:
+        if b"ShadowQProcessDown" in alert and b"q1.example.org:9" in alert and b"q3.example.org:9" not in alert:
             senders.add(self.client_address[0])
         self.send_response(200)
         self.end_headers()
@@ -52,11 +50,20 @@ the brokers that a bridge needs. Migrations, workers and proxies run beside appl
 MANAGERS = "--manager q1.example.org:9424"
 TLS = "--tls-ca ca.crt --tls-cert me.crt --tls-key me.key"
 SHOP = "python -c 'from shop import *; {}'"
+SHOP_PROGRAM = """
+import os, runpy, sys
+sys.argv[1:] = ["."]
+example = runpy.run_path(os.path.join("../clone", "docs/examples/first_message.py"))
+here, queue = example["sqs"], example["queue"]
+while messages := here.receive_message(QueueUrl=queue, WaitTimeSeconds=1).get("Messages"):
+    here.delete_message(QueueUrl=queue, ReceiptHandle=messages[0]["ReceiptHandle"])
+"""
 SITE: str = re.findall(r"^```toml\n(name = .*?)^```", (ROOT / "docs/drills.md").read_text(), re.S | re.M)[0]
 
 TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
+    ("init .", lambda out: out["context"] == "live"),
     ("status", lambda out: [node["state"] for node in out["nodes"]] == ["up"] * 3),
-    ("doctor", lambda out: len(out["managers"]) == 3 and not out["findings"]),
+    ("doctor", lambda out: len(out["managers"]) == 3 and out["findings"] == out["warnings"] == []),
     (
         "usage --queue orders",
         lambda out: [(row["user"], row["sent"], row["deleted"]) for row in out] == [("shop", 2, 2)],
@@ -85,6 +92,8 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
     ("drain paris", lambda out: out["safe"] and not out["primaries"]),
     ("drain paris --undo", lambda out: out["name"] == "paris"),
     ("rebalance", lambda out: "steps" in out),
+    ("scrub", lambda out: [node["damaged"] for node in out["nodes"]] == [0] * 3),
+    ("encryption", lambda out: out["done"] and PLAIN not in [node["key"] for node in out["nodes"]]),
     ("upgrade", lambda out: out["version"] == out["newest"]),
     ("upgrade --finish", lambda out: out["shards_behind"] == 0),
     ("restored", lambda out: not (out["waiting"] or out["unlisted"]) and out["verdicts"][0]["state"] == "available"),
@@ -127,39 +136,13 @@ TOUR: list[str | tuple[str, Callable[[Any], object]]] = [
 """Commands of ``shadowq`` with what must hold for their JSON, and between them lines for the shell."""
 
 
-class Desk:
-    """The reader's computer, after the page. ``printed``: by the page's commands."""
-
-    def __init__(self, machine: Machine, printed: str) -> None:
-        self._machine = machine
-        self.printed = printed
-
-    def run(self, script: str, status: int = 0) -> subprocess.CompletedProcess[str]:
-        return self._machine.run(f"cd ~/shadowq-live; source venv/bin/activate; umask 077; {script}", status)
-
-
 @pytest.fixture(scope="module")
 def desk(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    programs = ("apt-get", "nsenter", "ip", "ssh-keygen", "/lib/systemd/systemd", "/usr/bin/python3")
-    if os.geteuid() != 0 or not all(map(shutil.which, programs)):
-        pytest.skip("machines need root on Debian, with systemd, iproute2, openssh-client and python3-venv")
-    script = "".join(block + (WAIT_FOR_ALERTS if "systemctl stop" in block else "") for block in BLOCKS)
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    given = pytestconfig.cache.mkdir("production")
-    debian = " ".join(re.findall(r"--no-install-recommends (.*)", script)).split()
-    drill = project["project"]["optional-dependencies"]["drill"]
-    download(given, debian, [*project["project"]["dependencies"], *project["build-system"]["requires"], *drill])
-    with empty_machines(tmp_path_factory.mktemp("machines"), given, NAMES) as (own, *_):
-        _clone(own.path("/root/clone"))
-        yield Desk(own, own.run(f"cd ~/clone; set -x\n{script}").stdout)
-
-
-def _clone(folder: Path) -> None:
-    """With changes that are not committed yet."""
-    folder.mkdir()
-    subprocess.run(
-        f"git ls-files -z | xargs -0 cp --parents --no-dereference -t {folder}", shell=True, cwd=ROOT, check=True
-    )
+    with new_desk(pytestconfig, tmp_path_factory.mktemp("machines"), hosts=3) as desk:
+        desk.follow("".join(block + (WAIT_FOR_ALERTS if "systemctl stop" in block else "") for block in BLOCKS))
+        desk.machine.path("/root/shadowq-live/shop.py").write_text(SHOP_PROGRAM)
+        desk.run("python shop.py")
+        yield desk
 
 
 def _commands(parser: argparse.ArgumentParser, path: str = "") -> Iterator[str]:
@@ -180,9 +163,70 @@ def test_the_tour_has_every_command() -> None:
 
 @pytest.mark.long
 def test_the_page_leads_to_a_watched_cluster_that_survives_a_machine(desk: Desk) -> None:
-    seen = ["it works", "nothing is wrong with 3 managers, 3 nodes", "it works", "exit status 3", "paged by both"]
+    seen = ["sent ", "nothing is wrong with 3 managers, 3 nodes", "it works", "exit status 3", "paged by both"]
     assert re.search(".*".join(seen), desk.printed, re.S), desk.printed[-5000:]
-    desk.run("grep -q queues/orders etcd.backup")
+    desk.hosts[1].run("grep -r 'it works' /var/lib/shadowq/node", status=1)
+    disasters = blocks_of("disasters.md")
+    desk.run("".join([*disasters["Before you start"], *disasters["etcd is lost"], "grep -q queues/orders etcd.backup"]))
+
+
+def test_the_page_needs_five_commands() -> None:
+    assert len(re.split(r"[\n;|&]+", BLOCKS[0].replace("\\\n", "").strip())) == 5
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("mistake", "repair", "message"),
+    [
+        ("sed -i s/q2.ex/q9.ex/ /etc/hosts", "sed -i s/q9.ex/q2.ex/ /etc/hosts", "q2.example.org does not resolve"),
+        (
+            "touch /var/lib/shadowq/creating; ip rule add to 10.0.0.3 dport 2380 prohibit",
+            "rm /var/lib/shadowq/creating; ip rule del to 10.0.0.3 dport 2380 prohibit",
+            "port 2380 (etcd-peers) of q2.example.org is closed",
+        ),
+        (
+            "echo '/bin/date -d 1min $1' > /usr/local/bin/date; chmod +x /usr/local/bin/date",
+            "rm /usr/local/bin/date",
+            "its clock differs",
+        ),
+        ("mv secret kept", "mv kept secret", "/var/lib/shadowq has data of an unknown cluster"),
+        ("sed -i 1iother encryption", "sed -i 1d encryption", "belongs with another /etc/shadowq/encryption"),
+        ("sed -i s/london/rome/ node.toml", "sed -i s/rome/london/ node.toml", 'has data of region = "rome"'),
+        ("sed -i '1ilease-ttl-s = 9' manager.toml", "sed -i 1d manager.toml", "would lose: lease-ttl-s"),
+    ],
+    ids=["name", "port", "clock", "data", "secret", "region", "edit"],
+)
+def test_deploy_names_a_mistake(desk: Desk, mistake: str, repair: str, message: str) -> None:
+    desk.hosts[2].run(f"cd /etc/shadowq; {mistake}")
+    try:
+        (line,) = desk.run("./deploy.sh", status=1).stderr.splitlines()
+    finally:
+        desk.hosts[2].run(f"cd /etc/shadowq; {repair}")
+    assert line.startswith("q3.example.org: ")
+    assert message in line
+
+
+@pytest.mark.long
+def test_a_second_run_restarts_nothing_and_names_a_port_that_is_closed_to_the_operator(desk: Desk) -> None:
+    rule = "to 10.0.0.3 dport 9324 prohibit"
+    desk.run(f"shadowq init . --package ~/clone; ip rule add {rule}")
+    said = desk.run(f"trap 'ip rule del {rule}' EXIT; ./deploy.sh").stderr
+    assert said == "warning: q2.example.org:9324 is closed to this machine: open it in the firewall\n"
+
+
+@pytest.mark.long
+def test_the_nodes_key_is_rotated(desk: Desk) -> None:
+    def keys_in_use() -> set[str]:
+        nodes = json.loads(desk.run("shadowq encryption --json || :").stdout)["nodes"]
+        return {key for node in nodes for key in node["keys_in_use"]}
+
+    old = keys_in_use()
+    desk.run("sed -i 1i$(openssl rand -hex 32) node-key; shadowq init .; ./deploy.sh")
+    wait_for(lambda: not keys_in_use() & old, 300, "the rewrite")
+    desk.run("sed -i 2d node-key; shadowq init .; ssh q3.example.org systemctl stop shadowq-node")
+    said = desk.run("trap 'ssh q3.example.org systemctl start shadowq-node' EXIT; ./deploy.sh", status=1).stderr
+    assert "data may still need a key that node-key has lost" in said
+    desk.run("shadowq status --wait-s 180; ./deploy.sh")
 
 
 @pytest.mark.long
@@ -192,7 +236,7 @@ def test_every_port_refuses_strangers(desk: Desk) -> None:
             f"curl -sk -o /dev/null -w '%{{http_code}}' {options} https://q1.example.org:{place} || :"
         ).stdout
 
-    operator, member = "--cert me.crt --key me.key", "--cert q1.example.org/etcd.crt --key q1.example.org/etcd.key"
+    operator, member = (f"--cert {name}.crt --key {name}.key" for name in ("me", "hosts/q1.example.org/etc/etcd"))
     sockets = desk.run("ssh q1.example.org ss -Hltn").stdout
     assert set(re.findall(r"(?:0\.0\.0\.0|\*|\[::\]):(\d+)", sockets)) == {"22", "2379", "2380", "9324", "9424", "9524"}
     assert status("", "9324/?Action=ListQueues") == "403"
@@ -236,12 +280,13 @@ def test_bash_completes_commands(desk: Desk) -> None:
 
 @pytest.mark.long
 def test_roles_hold_and_the_log_says_who_did_what(desk: Desk) -> None:
-    desk.run("shadowq operators add ann --role read > ann.token; shadowq log orders --bodies --secret-file ann.token")
+    desk.run(*blocks_of("init.md")["Add an operator"])
+    desk.run("shadowq log orders --bodies --secret-file ann.token --tls-cert ann.crt --tls-key ann.key")
     assert "ask an administrator" in desk.run("shadowq drain paris --secret-file ann.token", status=1).stderr
     journal = desk.run("ssh q1.example.org journalctl -u shadowq-manager -o cat").stdout
     for line in (
         "a holder of the cluster's secret: /admin/operators?name=root {",
-        "operator root: /admin/keys {",
+        "operator root: /admin/operators?name=ann {",
         "operator ann: /admin/log?queue=orders&bodies=1",
         "operator ann is refused: /admin/drain?name=paris",
     ):

@@ -27,12 +27,11 @@ def remove_message(directory: str) -> None:
                 machine.apply(decode_entry(entry.data))
             bodies = [message.content.body for message in machine.browse()]
             if bodies and "us-east-1-backlog/" in bodies[0]:
+                rows = [(kind, machine.browse()[0].key) for kind in (Kind.MESSAGE, Kind.CONTENT)]
                 changes = machine.take_changes()
-                key = min(key for kind, key, _ in changes.all_puts if kind == Kind.CONTENT)
-                kept = [row for row in changes.all_puts if row[:2] not in {(Kind.MESSAGE, key), (Kind.CONTENT, key)}]
-                store.write(
-                    [ShardWrite(shard, checkpoint=Checkpoint(machine.applied, RowChanges(kept, changes.deletes)))]
-                )
+                kept = [row for row in changes.all_puts if row[:2] not in rows]
+                lacking = RowChanges(kept, [*changes.deletes, *rows], changes.drop)
+                store.write([ShardWrite(shard, checkpoint=Checkpoint(machine.applied, lacking))])
                 print(bodies[0])
 
 

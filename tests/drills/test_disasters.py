@@ -17,7 +17,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.drills.disasters.ledger import Belongings, Ledger, create, drain, load, url_of, wait_for_more
-from tests.drills.disasters.site import PAGE, PRODUCTION, UNITS, WAIT_S, Machine, Site, empty_site
+from tests.drills.disasters.site import PAGE, UNITS, WAIT_S, Machine, Site, empty_site
 from tests.postgres_server import PostgresServer, options_for
 from tests.waiting import wait_for
 
@@ -118,7 +118,9 @@ class Shop:
         for names in machines:
             wait_for(lambda names=names: self.site.attempt(names + export)[0] == 0, WAIT_S, "the node is back")
         assert [ledger.drain(self.sqs) for ledger in self.ledgers] == [set(), set()]
-        assert [line for line in self.site.run(send_again).splitlines() if " orders-test " not in line] == []
+        *unsent, summary = self.site.attempt(f"{send_again.strip()} 2>&1")[1].splitlines()
+        assert summary.endswith(f"not sent: {len(unsent)}")
+        assert [line for line in unsent if " orders-test " not in line] == []
         for ledger in self.ledgers:
             again = ledger.drain(self.sqs)
             assert ledger.owed() - self.found[ledger.name] - again == set()
@@ -145,7 +147,7 @@ def test_every_section_with_commands_has_a_test() -> None:
 
 @pytest.mark.slow
 def test_one_region_is_lost(site: Site) -> None:
-    remove_member, move_replicas = PAGE["One region is lost"]
+    name_machine, move_replicas = PAGE["One region is lost"]
     shop = Shop(site)
     with shop.load():
         wait_for_more(shop.ledgers, 20)
@@ -157,7 +159,7 @@ def test_one_region_is_lost(site: Site) -> None:
     assert "no queue needs it" in site.run("shadowq recover --without node-frankfurt --yes", 1)
     assert "node-paris: not lost" in site.run(RECOVER, 1)
     assert membership(site) == before
-    site.run(remove_member + ADD_MACHINES + move_replicas)
+    site.run(name_machine + ADD_MACHINES + move_replicas)
     shop.belongings.check(shop.sqs)
     shop.check_shadows("dublin paris london")
 
@@ -265,7 +267,7 @@ def test_an_interrupted_recovery_and_the_return_of_the_old_majority(site: Site) 
     london.signal(signal.SIGCONT, "etcd")
     shop.export_and_wipe()
     shop.work()
-    site.run(f"NEW=(0 1)\n{ADD_MACHINES}")
+    site.run(ADD_MACHINES)
     shop.check_shadows("frankfurt paris london")
 
 
@@ -413,6 +415,6 @@ def test_everything_is_lost(site: Site) -> None:
     site.run(BACK_UP)
     for machine in site.machines:
         machine.replace()
-    site.run(PRODUCTION["4"] + restore)
+    site.run(restore)
     site.wait_until_complete()
     shop.check_nothing_is_lost()

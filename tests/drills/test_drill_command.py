@@ -170,8 +170,9 @@ def test_repair_does_it_if_the_guard_is_killed_too(operator: Operator, capsys: p
 @pytest.mark.parametrize(
     ("name", "operator"),
     [
-        *((name, "near") for name in included() if name not in {"region-dark", "two-regions-lost"}),
+        *((name, "near") for name in included() if name not in {"region-dark", "region-gray", "two-regions-lost"}),
         ("region-dark", "distant"),
+        ("region-gray", "distant"),
         ("region-loss", "distant"),
     ],
     indirect=["operator"],
@@ -184,8 +185,11 @@ def test_an_included_scenario_passes(operator: Operator, name: str) -> None:
     for fault in report.facts.faults:
         assert {fault.before.primary, fault.before.owner} >= set(fault.processes)
         assert {fault.after.primary, fault.after.owner}.isdisjoint(fault.processes)
-        assert fault.etcd_lost == ([fault.etcd_leader] if report.facts.delays_added else [])
-    assert bool(report.kinder) == (name != "region-dark")
+        if fault.kind == "gray":  # its member answers on connections that have carried no large packet
+            assert fault.etcd_lost in ([], [fault.etcd_leader])
+        else:
+            assert fault.etcd_lost == ([fault.etcd_leader] if report.facts.delays_added else [])
+    assert bool(report.kinder) == (name not in {"region-dark", "region-gray"})
     assert bool(report.facts.peaks) == (name == "region-loss-at-peak")
 
 

@@ -161,7 +161,7 @@ def test_no_call_fails_during_a_promotion(cluster: LocalCluster, tmp_path: Path)
 
 @pytest.mark.slow
 def test_damaged_store(cluster: LocalCluster, tmp_path: Path, databases: Databases | None) -> None:
-    """The primary's node finds flipped bytes in its store. It starts with an empty store, and copies its replicas."""
+    """The primary's node finds flipped bytes in its store. It replaces the store, and copies its replicas."""
     names: list[str] = []
 
     def fault(queue: str) -> Collection[str]:
@@ -179,7 +179,7 @@ def test_damaged_store(cluster: LocalCluster, tmp_path: Path, databases: Databas
 
     drill(cluster, "damaged", fault, tmp_path)
     log = (cluster.data_dir / "logs" / f"{names[0]}.log").read_text()
-    assert "the store was damaged and is replaced by an empty one" in log
+    assert "the store was damaged and is replaced" in log
 
 
 def damage(segment: Path) -> None:

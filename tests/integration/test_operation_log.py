@@ -100,7 +100,7 @@ def test_the_log_names_callers_calls_takeovers_and_their_reasons(
     cluster: LocalCluster, keys: tuple[Pair, Pair]
 ) -> None:
     alice, bob = client(cluster, keys[0], "near"), client(cluster, keys[1], "away")
-    url = alice.create_queue(QueueName="orders")["QueueUrl"]
+    url = alice.create_queue(QueueName="orders", Attributes={"PreferredPrimaryRegion": "near"})["QueueUrl"]
     until(lambda: "orders" in str(bob.list_queues()))
     first = alice.send_message(QueueUrl=url, MessageBody="one")["MessageId"]
     second = bob.send_message(QueueUrl=url, MessageBody="two")["MessageId"]
@@ -133,7 +133,9 @@ def test_the_log_names_callers_calls_takeovers_and_their_reasons(
     assert takeovers[1] == (2, "manager-far", "handoff")
     assert (takeovers[2][0], takeovers[2][2]) == (3, "owner gone")
     promotions = [(one["primary"], one["cause"]) for one in found if one["operation"] == "promotion"]
-    assert promotions in ([("node-far", "by hand")], []), "none if node-far was primary at first"
+    assert promotions[0] == ("node-far", "by hand")
+    beside_new_owner = (takeovers[2][1].replace("manager", "node"), "distance")
+    assert promotions[1:] in ([], [beside_new_owner]), "on a busy machine, a round trip to node-far takes over 5 ms"
     assert [one["seq"] for one in found] == sorted(one["seq"] for one in found)
     assert not any("body" in message for one in found for message in one.get("messages", []))
     seqs = sorted({one["seq"] for one in found})

@@ -69,7 +69,7 @@ class Chance:
             link.send(sender, link.encode(frame) if self.plan.codec else frame)
 
     def transmitted_us(self, pipe: Pipe, payload: Any) -> int:
-        """When its last byte has left. Only overload/costs.py limits the bandwidth."""
+        """When its last byte has left. The profile ``overload`` limits the bandwidth."""
         return self.loop.now_us
 
     def dial(self, manager: Process, peer: Process, first: object, failed: Action) -> TcpConnection:

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from multiprocessing import get_context
 from pathlib import Path
 
+from tests.simulation.gray.world import gray_world
 from tests.simulation.overload.peak import PeakWorld
 from tests.simulation.plan import make_plan
 from tests.simulation.world import Report, World
@@ -21,7 +22,8 @@ YOUNG_OBJECTS_MAX = 200_000
 
 
 def _world(seed: int, profile: str, tracing: bool) -> World:
-    return PeakWorld(seed, tracing) if profile == "overload" else World(make_plan(seed, profile), tracing)
+    special = {"overload": PeakWorld, "gray": gray_world}.get(profile)
+    return special(seed, tracing) if special else World(make_plan(seed, profile), tracing)
 
 
 def run_seed(seed: int, profile: str = "all", tracing: bool = False) -> Report:

@@ -21,12 +21,14 @@ from distribution_manager.core.cluster.records import (
 )
 from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
 from distribution_manager.core.shard import change_reasons
+from shadow_nodes.core.integrity.scrub import Scrub
 from shadowq.protocol.errors import OutcomeUnknownError, RejectedError
 from tests.cluster.loop import MS, SECOND
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.node_process import NodeProcess
 from tests.simulation.outages.faults import OutageFaults
 from tests.simulation.plan import LOAD_KINDS, PLANNED_KINDS, Fault
+from tests.simulation.rotting import rot
 from tests.simulation.shards.faults import ShardFaults
 
 if TYPE_CHECKING:
@@ -196,6 +198,21 @@ class Faults(OutageFaults, ShardFaults):
         if not kind:
             return False
         self._count(f"damage_{kind}")
+        return None
+
+    def _bit_rot(self, random: Random, fault: Fault) -> bool | None:
+        """Flips a bit in the files of every node that runs."""
+        for node in self.world.node_list:
+            if node.alive and (kind := rot(node, random)):
+                self._count(f"bit_rot_{kind}")
+        return None
+
+    def _scrub(self, random: Random, fault: Fault) -> bool | None:
+        node = self._node(random)
+        if not node.alive or node.paused or node.disk == "full":
+            return False
+        scrub = Scrub(node.core.checked, node.core.repairs)
+        _ = [*scrub.steps(), *scrub.last_steps(random.choice((0, 1 << 60)))]
         return None
 
     def _read_operations(self, random: Random, fault: Fault) -> bool | None:

@@ -20,6 +20,7 @@ from shadow_nodes.storage.data_directory import SEGMENT_MARK
 from shadow_nodes.storage.log.log_part import offset_of
 from shadow_nodes.storage.log_store import LogStore
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.node_messages import Position
 from tests.cluster.faulty_store import Ticket
 from tests.unit.shadow_nodes.storage.stored import assert_references_are_right
@@ -46,6 +47,8 @@ class FileStore:
     """``leftovers`` closes and removes the files when the run has ended."""
 
     damaged = False
+    has_rotted = False
+    """It has had damaged records. Unlike a ``damaged`` store, it counts in every quorum."""
 
     def __init__(self, incarnation: str, leftovers: ExitStack) -> None:
         self._incarnation = incarnation
@@ -77,7 +80,8 @@ class FileStore:
         self._files.write(*self._begun.pop(ticket))
         if self._random.random() < RECLAIM_CHANCE and self._files.has_space_to_reclaim:
             self._files.reclaim_space()
-            assert_references_are_right(self._files)
+            with suppress(*[DamagedError] * self.has_rotted):
+                assert_references_are_right(self._files)
 
     def crash(self, survived: int = 0) -> FileStore:
         if survived:

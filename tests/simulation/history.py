@@ -93,6 +93,8 @@ class Takeover(msgspec.Struct, frozen=True):
     offered: bool = False
     doubted: bool = False
     """A node whose clock is far behind has refused the former owner's time."""
+    skips: bool = False
+    """The former owner has appended nothing, and the new lock skips epochs: see Takeover._skips_epochs in the core."""
 
 
 class Disturbance(msgspec.Struct):

@@ -164,9 +164,9 @@ MUTATIONS = (
     Mutation(
         "a node with a full disk promises",
         f"{NODE}/node.py",
-        "        if self.out_of_room:\n            self._refuse(link, message)\n            return\n"
+        "        if self.out_of_room or is_suspended:\n            self._refuse(link, message)\n            return\n"
         "        if replica is None:\n",
-        "        if self.out_of_room:\n"
+        "        if self.out_of_room or is_suspended:\n"
         "            answer = replica.fence(message, self._aging.incarnation, now) if replica else None\n"
         "            self._pending.sends += [(link, answer)] if answer else []\n"
         "            return\n"
@@ -540,7 +540,7 @@ MUTATIONS = (
     Mutation(
         "a state on which an entry has failed is saved",
         f"{NODE}/replica.py",
-        "        return not (self.installing or self.quarantined)\n",
+        "        return not (self.installing or self.quarantined or self.checkpoint_waits)\n",
         "        return not self.installing\n",
         "failing",
     ),
@@ -553,15 +553,15 @@ MUTATIONS = (
     Mutation(
         "files: a torn commit counts",
         f"{STORAGE}/log/segments.py",
-        "check_data=segment is self._newest",
-        "check_data=False",
+        "durable + 1 if segment is self._newest else inf",
+        "inf",
         "files",
     ),
     Mutation(
         "files: a segment goes while rows refer to it",
         f"{STORAGE}/log_store.py",
-        "live = self._database.referred_bytes()",
-        "live = {}",
+        " | self._database.referred_bytes()",
+        "",
         "files",
     ),
     Mutation(

@@ -26,6 +26,7 @@ LISTENER_SILENCE_US = 7_500 * MS
 """An end closes the connection after such a silence: 1.5 times PING_AFTER_S (managers) and PROBE_SECONDS (nodes)."""
 DIAL_US = 3 * SECOND
 """The same as DIAL_TIMEOUT_S in distribution_manager/links/."""
+HEADER_BYTES = 60
 SWEEP_US = 1 * SECOND
 RETRANSMISSION_US = 200 * MS
 """Linux retransmits after a round trip and this time. Each further attempt waits twice as long."""
@@ -43,7 +44,17 @@ class Place(Protocol):
 class Pipe:
     """One direction. ``arrived``: messages that cannot be delivered yet, by their place in the order."""
 
-    __slots__ = ("arrived", "connection", "held_since_us", "last_us", "next", "sent", "source", "target")
+    __slots__ = (
+        "arrived",
+        "blocked_from",
+        "connection",
+        "held_since_us",
+        "last_us",
+        "next",
+        "sent",
+        "source",
+        "target",
+    )
 
     def __init__(self, connection: TcpConnection, source: Process, target: Process) -> None:
         self.connection = connection
@@ -55,11 +66,14 @@ class Pipe:
         self.arrived: dict[int, Any] = {}
         self.held_since_us: int | None = None
         """When a message was held up. Nothing is delivered until TCP has retransmitted it."""
+        self.blocked_from: int | None = None
+        """The place of a message that is dropped every time. All later ones wait behind it."""
 
     def send(self, payload: Any) -> None:
         network = self.connection.network
         now_us = network.world.loop.now_us
-        due_us = network.world.transmitted_us(self, payload) + network.delay_us(self.source, self.target)
+        sent_us = network.limited_us(self, payload) if network.limits else network.world.transmitted_us(self, payload)
+        due_us = sent_us + network.delay_us(self.source, self.target)
         if network.loss and due_us >= self.last_us:  # otherwise it travels with the retransmission of an earlier one
             lost_us = network.lost_us(self.source, self.target)
             if lost_us and isinstance(self.target, Node):
@@ -73,7 +87,8 @@ class Pipe:
         self.sent += 1
 
     def _stuck(self) -> bool:
-        return self.connection.stalled or self.connection.network.cut(self.source, self.target)
+        is_blocked = self.blocked_from is not None and self.next >= self.blocked_from
+        return is_blocked or self.connection.stalled or self.connection.network.cut(self.source, self.target)
 
     def _arrive(self, place: int, payload: Any) -> None:
         self.arrived[place] = payload
@@ -109,7 +124,7 @@ class Pipe:
             self._hand_over()
 
     def _hand_over(self) -> None:
-        while self.next in self.arrived:
+        while self.next in self.arrived and self.next != self.blocked_from:
             payload = self.arrived.pop(self.next)
             self.next += 1
             if payload is FIN or not self.connection.broken:
@@ -169,8 +184,12 @@ class Network:
         self.connections: dict[int, TcpConnection] = {}
         self.slow: dict[tuple[str, str], float] = {}
         """How many times slower than usual messages are, by (sender, receiver)."""
+        self.added_us: dict[tuple[str, str], int] = {}
         self.loss: dict[tuple[str, str], float] = {}
         """The share of packets that are lost, by (sender, receiver)."""
+        self.limits: dict[tuple[str, tuple[str, str]], int] = {}
+        """The amounts of "mtu", "thin" and "firewall" (gray/matrix.py), by kind and way. They need ``Plan.codec``."""
+        self._free_us: dict[tuple[str, str], int] = {}
         self.hold_ups: list[tuple[int, int]] = []
         """From when to when messages for a node have waited in a connection, or in the node: see late_appends.py."""
         self.lapses: list[Lapse] = []
@@ -187,7 +206,7 @@ class Network:
         if random.random() < plan.hiccups:
             delay_us += random.expovariate(1 / (5 * base_us))
         slower = self.slow.get((source.name, target.name))
-        return int(delay_us * slower if slower else delay_us)
+        return int(delay_us * slower if slower else delay_us) + self.added_us.get((source.name, target.name), 0)
 
     def retransmission_us(self, source: Place, target: Place) -> int:
         return RETRANSMISSION_US + 2 * self.world.plan.latency_us[source.region][target.region]
@@ -198,6 +217,27 @@ class Network:
         while share and lost_us < LISTENER_SILENCE_US and self.world.random.random() < share:
             lost_us = 2 * lost_us + self.retransmission_us(source, target)
         return lost_us
+
+    def limited_us(self, pipe: Pipe, frame: bytes) -> int:
+        """When the frame has left its sender. It may block its pipe."""
+        way, size_bytes, now_us = (
+            (pipe.source.name, pipe.target.name),
+            HEADER_BYTES + len(frame),
+            self.world.loop.now_us,
+        )
+        is_barred = ("firewall", (pipe.connection.dialler.name, pipe.connection.listener.name)) in self.limits
+        if pipe.blocked_from is None and (is_barred or size_bytes > self.limits.get(("mtu", way), size_bytes)):
+            pipe.blocked_from = pipe.sent
+        if not (bytes_per_s := self.limits.get(("thin", way))):
+            return now_us
+        self._free_us[way] = max(self._free_us.get(way, 0), now_us) + size_bytes * SECOND // bytes_per_s
+        return self._free_us[way]
+
+    def lift_limits(self) -> None:
+        self.limits.clear()
+        for connection in self.connections.values():
+            connection.to_listener.blocked_from = connection.to_dialler.blocked_from = None
+        self.release()
 
     def cut(self, source: Place, target: Place) -> bool:
         return (source.name, target.name) in self._cuts

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Any, cast
 
 from shadow_nodes.core.node import NodeBatch, NodeConfig, NodeCore
 from shadow_nodes.core.pending_output import Outgoing
-from shadowq.protocol.errors import CorruptError, ProtocolError
+from shadowq.protocol.errors import CorruptError, DamagedError, ProtocolError
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS
 from shadowq.protocol.node_messages import Append
 from tests.cluster.faulty_store import FaultyStore, Ticket
@@ -201,7 +202,9 @@ class NodeProcess(Node):
         shards = [shard for shard, replica in self.core.replicas.items() if not replica.blank]
         if shards:
             shard = random.choice(shards)
-            page = self.core.page_for(shard, random.randint(0, self.core.replicas[shard].committed.seq), None)
+            page = None
+            with suppress(DamagedError):
+                page = self.core.page_for(shard, random.randint(0, self.core.replicas[shard].committed.seq), None)
             if page is not None:
                 self.world.watch.page_read(shard, page)
 

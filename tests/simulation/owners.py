@@ -13,6 +13,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord, decode_record
+from distribution_manager.core.shard.takeover import EPOCHS_SKIPPED
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import Token
 from tests.cluster.loop import SECOND
@@ -130,5 +131,9 @@ class Owners:
         runs = former.alive and former.core.env.me == before.process
         offered = (shard, before.token.attempt) in self._offers
         doubted = (shard, before.token) in self._doubted
-        takeover = Takeover(world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted)
+        unused = (shard, before.token.epoch) not in self._appending
+        skips = unused and holder.token.epoch > before.token.epoch + EPOCHS_SKIPPED
+        takeover = Takeover(
+            world.loop.now_us, shard, holder.process.manager, former.name, runs, offered, doubted, skips
+        )
         world.history.takeovers.append(takeover)

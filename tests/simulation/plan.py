@@ -100,6 +100,8 @@ BUNDLE_PROFILES = ("all", "all", "deep", "tasks", "tasks", "shards", "calm-shard
 """The profile ``bundles`` is one of these, with operations as large as a manager makes them of single calls."""
 FILE_PROFILES = ("all", "nodes", "disks", "deep", "deep", "tails", "healing", "relearn", "tasks", "shards", "bundles")
 """The profile ``files`` is one of these, on the store of production."""
+BIT_ROT_PROFILES = ("all", "nodes", "deep", "tasks", "disks", "tails")
+BIT_ROT_FAULTS = 40
 MODELLED_KINDS = frozenset({"node_corrupt", "node_damage"})
 """Only a FaultyStore knows how to have these faults."""
 RECEIVE_HOPS = 6
@@ -224,6 +226,8 @@ def _plan(seed: int, profile: str) -> Plan:  # noqa: PLR0911 (one case each)
         return _with_bundles(seed, random.choice(BUNDLE_PROFILES), random)
     if profile == "files":
         return _with_files(_plan(seed, random.choice(FILE_PROFILES)), random)
+    if profile == "bit-rot":
+        return _with_bit_rot(_with_files(_plan(seed, random.choice(BIT_ROT_PROFILES)), random), random)
     if profile == "tasks":
         return _with_tasks(_plan(seed, "all"), random, draw_tasks(random))
     if profile == "mixed-tasks":
@@ -342,7 +346,12 @@ def _swarm(plan: Plan, random: Random) -> Plan:
     plan.bounds |= swarm.draw_congestion(Random(f"congestion {plan.seed}"))
     upgrades = [fault for fault in plan.faults if fault.kind == "finish_upgrade" and fault.at_us < plan.load_us]
     faults = [Fault(*fault) for kind in kinds for fault in swarm.draw_faults(random, kind, plan.load_us)]
-    return msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))
+    if (gray := Random(f"gray links {plan.seed}")).random() < swarm.GRAY_CHANCE:
+        faults += [Fault(*fault) for fault in swarm.draw_faults(gray, gray.choice(swarm.GRAY_KINDS), plan.load_us)]
+        plan.codec = True
+    plan = msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))
+    rots = plan.files and plan.seed % 4 in {1, 2} and swarm.COPY_TAKING_KINDS.isdisjoint(kinds)
+    return _with_bit_rot(plan, Random(f"bit rot {plan.seed}")) if rots else plan
 
 
 def _with_feature(plan: Plan, feature: str, random: Random) -> Plan:
@@ -463,6 +472,13 @@ def _with_bundles(seed: int, profile: str, random: Random) -> Plan:
         plan = _plan(random.getrandbits(32), profile)
         if not any(queue["name"].endswith(".fifo") or SIZES.keys() & queue["attributes"] for queue in plan.queues):
             return msgspec.structs.replace(plan, seed=seed, bundles=True)
+
+
+def _with_bit_rot(plan: Plan, random: Random) -> Plan:
+    kinds = random.choices(("bit_rot", "scrub"), (9, 1), k=BIT_ROT_FAULTS)
+    faults = [Fault(random.randrange(plan.load_us), kind, 0, random.getrandbits(32)) for kind in kinds]
+    faults += [one for one in plan.faults if one.kind not in swarm.COPY_TAKING_KINDS]
+    return msgspec.structs.replace(plan, faults=sorted(faults, key=_order))
 
 
 def _with_files(plan: Plan, random: Random) -> Plan:

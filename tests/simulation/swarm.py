@@ -45,6 +45,8 @@ FAMILIES = {
     "mistakes": (0.1, "slip failing_entry"),
 }
 """The chance of each family, and its kinds. A test checks that none is missing."""
+GRAY_CHANCE, GRAY_KINDS = 0.2, ("region_mtu", "region_thin", "region_firewall", "owner_throttled")
+"""Drawn apart from the others, since they need frames in bytes."""
 DURATIONS_S = ((0.01, 0.4), (0.4, 3), (3, 9), (3, 9), (9, 20))
 OPERATOR_KINDS = frozenset({"cancelled_evacuation", "drain", "factor", "manager_promote"})
 
@@ -57,6 +59,8 @@ NEEDS = {
 LOSING_KINDS = frozenset(
     {"node_corrupt", "node_damage", "node_gone", "store_wiped", "deserter", "disk_set_back", "etcd_restore"}
 )
+COPY_TAKING_KINDS = (LOSING_KINDS - {"etcd_restore"}) | {"factor", "wavering", "late_retire"}
+"""They could take a record's last intact copy. Real files rot in half of the runs without them."""
 CONFLICTS = (
     # one model of etcd's failures at a time
     ({"members"}, {"etcd_down", "etcd_slow", "etcd_loss"}),

@@ -9,6 +9,7 @@ import pytest
 from distribution_manager.core.placement.latency_report import PUBLISH_INTERVAL_MIN_MS
 from tests.cluster.loop import MS
 from tests.simulation.plan import make_plan
+from tests.simulation.watch import watching
 from tests.simulation.world import World
 
 
@@ -17,7 +18,8 @@ from tests.simulation.world import World
 def test_after_the_faults_every_manager_knows_all_latencies(seed: int) -> None:
     world = World(make_plan(seed))
     assert world.run().verdict == "valid"
-    world.loop.run(world.loop.now_us + 2 * PUBLISH_INTERVAL_MIN_MS * MS)
+    with watching(world.watch):  # the last commit notice may still come
+        world.loop.run(world.loop.now_us + 2 * PUBLISH_INTERVAL_MIN_MS * MS)
     homes = {manager.region for manager in world.managers.values() if manager.alive}
     published = [item.key for item in world.cluster.list_prefix_always("latency/")]
     assert published == sorted(f"latency/{name}" for name, manager in world.managers.items() if manager.alive)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from distribution_manager.core.overload import congestion_window
+from distribution_manager.core.overload.bottleneck import bottleneck_of
 from tests.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.peak import PeakWorld
@@ -128,3 +131,12 @@ def test_a_run_without_flow_control_fails(monkeypatch):
     for bound in ("MIN", "INITIAL", "MAX"):
         monkeypatch.setattr(congestion_window, f"SIZE_BYTES_{bound}", 1 << 40)
     assert {"refused but stored", "failed"} <= {check for check, _ in PeakWorld(22).run().violations}
+
+
+def test_an_idle_processor_is_not_blamed_when_all_links_are_thin():
+    world = LoadedWorld(LINK)
+    world.run_until(1)
+    env = world.managers["ma"].core.env
+    for link in env.links.nodes.values():
+        link.round_trip = SimpleNamespace(queued_ms=80)
+    assert bottleneck_of(env, "ma", env.links.nodes).resource == "link"

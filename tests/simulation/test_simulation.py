@@ -27,7 +27,9 @@ SEEDS = {
     "payloads": (2, 8),
     "bundles": (0, 15),
     "files": (3, 30),
+    "bit-rot": (3, 30),
     "overload": (4, 40),
+    "gray": (10, 200),
 }
 """By profile: how many seeds CI runs, and how many there are with those of ``make test-long``."""
 QUICK_SEEDS = {

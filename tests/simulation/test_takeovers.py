@@ -61,6 +61,14 @@ def test_a_refused_time_is_a_reason_only_for_the_owner_to_begin_again() -> None:
     assert "without a reason" in found([taken(1_000, doubted=True)])
 
 
+def test_one_late_node_is_a_reason_only_for_the_owner_to_skip_epochs() -> None:
+    lapses, skip = [Lapse(0, SECOND, "a", "1")], Takeover(SECOND, "q/0", "a", "a", skips=True)
+    assert not found([skip], lapses=lapses)
+    assert "without a reason" in found([skip])
+    for other in Takeover(SECOND, "q/0", "a", "a"), Takeover(SECOND, "q/0", "b", "a", skips=True):
+        assert "without a reason" in found([other], lapses=lapses)
+
+
 def test_no_fault_excuses_a_storm() -> None:
     assert "takeovers within" in found([taken(12_000 + 50 * turn, "ab"[turn % 2]) for turn in range(33)], CUT)
     assert not found([taken(12_000 + 50 * turn, shard=f"q/{turn}") for turn in range(33)], CUT)

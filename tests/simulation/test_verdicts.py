@@ -14,7 +14,7 @@ NO_ETCD = fault("etcd_away", LASTS_S)
 CASES = {
     "one region is dark": ([fault("region_dark", LASTS_S)], "no-quorum available available"),
     "two are dark": ([fault("region_dark", LASTS_S, one) for one in "ab"], "no-quorum no-quorum no-quorum"),
-    "a link is cut": ([fault("link_cut", LASTS_S, "ac")], "available available owner-unreachable"),
+    "a link is cut": ([fault("link_cut", LASTS_S, "ac")], "available available available"),
     "etcd is down": ([NO_ETCD], "available available available"),
     "and then a region": ([NO_ETCD, fault("region_dark", LASTS_S - 2, after_s=2)], "no-quorum available available"),
     "two managers lack etcd": ([fault("heirs_cut", LASTS_S)], "available stale-view stale-view"),

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
@@ -46,12 +46,15 @@ from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
 from shadow_nodes.core.machine import Machine
+from shadow_nodes.core.machine.backlog.stored_content import StoredContent
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.replica import EntryResults, Replica
 from shadowq.protocol.commands import (
     Accept,
+    Batch,
     Command,
     Configure,
+    Content,
     Entry,
     Note,
     Open,
@@ -62,7 +65,7 @@ from shadowq.protocol.commands import (
     ShardKey,
     decode_entry,
 )
-from shadowq.protocol.errors import CorruptError
+from shadowq.protocol.errors import CorruptError, DamagedError
 from shadowq.protocol.log_pages import LogPage
 from shadowq.protocol.node_messages import (
     NO_TOKEN,
@@ -78,7 +81,6 @@ from shadowq.protocol.node_messages import (
     Unsettled,
 )
 from shadowq.protocol.versions import OLDEST
-from tests.cluster.faulty_store import FaultyStore
 from tests.simulation.late_appends import unwitnessed_pauses
 from tests.simulation.shards import sizes
 from tests.simulation.tasks.verdict import Applied
@@ -125,6 +127,8 @@ class Watch:
         """(attempt, seq) of each entry on which the state machine fails."""
         self.confirmed_us: dict[tuple[int, str], int] = {}
         """By session and queue id: when a quorum last stood behind one of its receives or questions."""
+        self.rotted: dict[tuple[ShardKey, int], Content] = {}
+        """What damaged contents were. Each replica may lack another one of the same result."""
         self.entries = 0
         self.suspicions = 0
         self.replica_moves = Counter[str]()
@@ -174,10 +178,14 @@ class Watch:
         if replica.quarantined:
             self.check_quarantine(replica)
             return
-        if isinstance(replica._store, FaultyStore) and replica._store.damaged:
+        if getattr(replica._store, "damaged", False):
             return  # a digest reads everything, so it would find damage earlier than a real node does
         if replica.machine.messages() > DIGEST_MESSAGES_MAX and replica.committed.seq % DIGEST_EVERY:
             return
+        with suppress(DamagedError):
+            self._compare_digest(replica)
+
+    def _compare_digest(self, replica: Replica) -> None:
         self.digests_checked += 1
         if self.world.plan.version > OLDEST:
             sizes.check_bytes(self, replica.machine._state)
@@ -187,6 +195,8 @@ class Watch:
             self.violation("digest", f"{replica.shard}: digests differ at {replica.committed.seq}")
 
     def check_quarantine(self, replica: Replica) -> None:
+        if replica.suspended and getattr(replica._store, "has_rotted", False):
+            return
         if ProgramFaultError.__name__ not in replica.quarantined:
             self.violation("quarantine", f"{replica.shard}: {replica.quarantined}")
 
@@ -387,8 +397,21 @@ class WatchedMachine(Machine):
             raise ProgramFaultError
         results = super().apply(entry, wants_results=wants_results)
         if Watch.current is not None and (Watch.current.world.plan.tasks or Watch.current.world.plan.flows):
-            Watch.current.on_results(entry, list(map(with_contents, results)))
+            with suppress(DamagedError):
+                Watch.current.on_results(entry, [self._whole(Watch.current, one) for one in results])
         return results
+
+    def _whole(self, watch: Watch, result: Result | None) -> Result | None:
+        if watch.rotted and type(result) is Batch:
+            shard = self._base.table._rows.shard
+            messages = [
+                msgspec.structs.replace(one, content=watch.rotted.get((shard, one.key), one.content))
+                if type(one.content) is StoredContent
+                else one
+                for one in result.messages
+            ]
+            result = Batch(messages, result.until_ms)
+        return with_contents(result)
 
     def _execute(self, session: int, counter: int, command: Command) -> Result | None:
         state = self._state

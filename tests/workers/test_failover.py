@@ -17,8 +17,10 @@ from distribution_manager.frontends.grpc.open_services import OpenServices
 from distribution_manager.queues.errors import QueueUnavailableError
 from distribution_manager.queues.service import QueueService
 from shadowq import Client, ClientError, NewTask, Task, Worker
+from shadowq.client.failover import probe_padding
 from shadowq.v1 import tasks_pb2 as pb
 from shadowq.worker import channels
+from shadowq.worker.channels import Manager
 from shadowq_dev.testing import ShadowQ
 from tests.silent_relay import SilentRelay
 from tests.waiting import until
@@ -78,8 +80,8 @@ async def test_a_call_stays_with_a_slow_manager_until_that_is_not_ready(
     first, probes, send, sends = near.managers.choose(), [], QueueService.send, []
     probe = first.probe
 
-    async def ready_for_five_probes() -> str:
-        probes.append(await probe())
+    async def ready_for_five_probes(headers: Any) -> str:
+        probes.append(await probe(headers))
         return probes[-1] if len(probes) <= 5 else "not ready"
 
     async def hold_the_first(*arguments: Any, **options: Any) -> Any:
@@ -233,3 +235,23 @@ async def test_the_next_manager_recalls_the_tasks_that_were_on_their_way(
         app.stop()
         await running
     assert sorted(attempts) == [(n, 1) for n in range(tasks)]
+
+
+async def test_a_probe_fails_if_only_large_answers_are_dropped(
+    relay: SilentRelay, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    relay.drops_large, manager = relay.answers, Manager(0, relay.address, None)
+    try:
+        assert await manager.probe() == ""
+        monkeypatch.setattr("shadowq.worker.channels.PROBE_TIMEOUT_S", 0.5)
+        assert await manager.probe([probe_padding()]) != ""
+    finally:
+        await manager.close()
+
+
+async def test_a_manager_behind_a_path_that_drops_large_packets_is_left(
+    near: Client, relay: SilentRelay, shadowq: ShadowQ
+) -> None:
+    relay.drops_large = relay.requests
+    await near.submit("q", "x" * 4_000)
+    assert len(shadowq.messages("q")) == 1

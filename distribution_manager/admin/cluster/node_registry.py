@@ -19,6 +19,7 @@ import msgspec
 from distribution_manager.admin.route_dispatch import Call, Errors, RefusalError, handles
 from distribution_manager.config import NAME_PATTERN
 from distribution_manager.coordination.interface import Coordination, CoordinationUnavailable
+from distribution_manager.coordination.write_fences import transact_fenced
 from distribution_manager.core.cluster.records import (
     CLUSTER_VERSION_KEY,
     ClusterVersion,
@@ -54,6 +55,7 @@ INTRODUCTION_SECONDS: Final = 0.2
 """How often a manager tries again to reach a node that it is configured with."""
 REGISTRATION_SECONDS = 1.0
 """How often it tries again to write the record of such a node."""
+VERSION_POLL_SECONDS: Final = 0.05
 IDENTITY_SECONDS_MAX: Final = 2.0
 QUEUES_NAMED_MAX: Final = 3
 _ERRORS: Final[Errors] = {
@@ -185,7 +187,7 @@ class Nodes:
         others = [item.region for name, item in self._directory.nodes.items() if name != node]
         if region not in [*others, *(item.region for item in self._directory.managers.values())]:
             changes.append(Remove(region_drain_key(region)))
-        outcome = await self._coordination.transact(Transaction([compare], changes))
+        outcome = await transact_fenced(self._coordination, self._directory, Transaction([compare], changes))
         if not outcome.succeeded:
             raise RefusedError(f"node {node} has just registered again: look at shadowq status, and try again")
         log.info("node %s is forgotten", node)
@@ -221,6 +223,9 @@ class Nodes:
                 logged = reason
                 log.warning("cannot register node, retrying: %s", reason)
             await asyncio.sleep(INTRODUCTION_SECONDS)
+        # An empty node chooses its format, and whether it encrypts, by the version in our Hello.
+        while not (identity.has_logs or self._knows_version()):  # noqa: ASYNC110 - the directory has no events
+            await asyncio.sleep(VERSION_POLL_SECONDS)
         greeted = self._greeted[identity.node] = asyncio.Event()
         self._driver.introduce(identity.node, address)
         while True:
@@ -231,6 +236,10 @@ class Nodes:
                     await self._note_lost(identity.node, address)
             await greeted.wait()
             greeted.clear()
+
+    def _knows_version(self) -> bool:
+        """See ``begin_cluster``."""
+        return bool(self._directory.managers or self._directory.nodes)
 
     def _note_greeting(self, node: str) -> None:
         if node in self._greeted:
@@ -263,7 +272,9 @@ class Nodes:
         await self.begin_cluster()
         key = node_key(record.node)
         compare = Compare(key, ABSENT if found is None else found.mod_revision)
-        outcome = await self._coordination.transact(Transaction([compare], [Put(key, encode_record(record))]))
+        outcome = await transact_fenced(
+            self._coordination, self._directory, Transaction([compare], [Put(key, encode_record(record))])
+        )
         return outcome.succeeded
 
     # --- checks ----------------------------------------------------------------------------------------------------

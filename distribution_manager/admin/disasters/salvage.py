@@ -23,6 +23,7 @@ from distribution_manager.core.cluster.records import NodeRecord, decode_record,
 from distribution_manager.core.recovery.export_cuts import WHOLE, Cuts, cut_for
 from shadowq.admin import routes
 from shadowq.admin.recovery import ExportedMessage, ExportedShard, ExportPage, ExportQuery
+from shadowq.protocol.browsing import Found
 from shadowq.protocol.commands import encode
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.salvage import SALVAGE_PATH, Cut, HeldShard, Place, Salvage, Salvaged
@@ -75,14 +76,7 @@ class SalvageApi(Handlers):
         cut = self._cut(HeldShard(query["shard"], "", query.get("version", 0), query.get("since", 0)), cuts)
         asked = Salvage(query["shard"], cut or WHOLE, msgspec.json.decode(query.get("place", "[]"), type=Place))
         page = await self._ask(address, asked, Salvaged)
-        messages: list[ExportedMessage] = [
-            {
-                **shown_message(found, bodies=True),
-                "deduplication_id": found.message.content.deduplication_id or None,
-                "on_its_way_to": target or None,
-            }
-            for found, target in page.found
-        ]
+        messages = [exported(found, target) for found, target in page.found]
         return {"messages": messages, "place": msgspec.json.encode(page.place).decode() if page.place else None}
 
     async def _ask(self, address: str, asked: Salvage | None, kind: type[T]) -> T:
@@ -91,3 +85,11 @@ class SalvageApi(Handlers):
         if status != HTTPStatus.OK:
             raise OSError(f"the node at {address} refuses: {answer.decode(errors='replace').strip()}")
         return decode(answer, kind)
+
+
+def exported(found: Found, target: str) -> ExportedMessage:
+    return {
+        **shown_message(found, bodies=True),
+        "deduplication_id": found.message.content.deduplication_id or None,
+        "on_its_way_to": target or None,
+    }

@@ -21,6 +21,7 @@ from aiohttp import web
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
+from distribution_manager.admin.cluster.storage_api import ask_storage
 from distribution_manager.admin.handlers import AdminContext, Handlers
 from distribution_manager.admin.monitoring.metrics import Metrics
 from distribution_manager.admin.route_dispatch import Call, RefusalError, handles
@@ -165,6 +166,8 @@ class CheckupApi(Handlers):
             return row
         if status != http.HTTPStatus.OK:
             return row
+        if storage := await ask_storage(self._peers, record.address):
+            row["storage"] = storage
         return {**row, **_vitals(text_string_to_metric_families(body.decode()))}
 
     def _off_ms(self, clock: OffsetRange) -> int:

@@ -24,6 +24,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.samples import Exemplar
 
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
+from distribution_manager.admin.monitoring.impairment_report import own_impairments
 from distribution_manager.admin.monitoring.queue_metrics import Family, QueueMetrics
 from distribution_manager.admin.monitoring.saturation_report import saturation_rows
 from distribution_manager.deprecated.metrics import deprecated_families
@@ -125,8 +126,7 @@ class Metrics(Collector):
     def _of_core(self) -> Iterator[Metric]:
         core = self._core
         yield InfoMetricFamily("shadowq_build", "The running version", {"version": VERSION})
-        yield CounterMetricFamily("shadowq_takeovers", "Shard takeovers this manager started", core.ownership.takeovers)
-        yield CounterMetricFamily("shadowq_ownership_losses", "Shards lost to another manager", core.ownership.losses)
+        yield from self._takeovers()
         text = "Shard records found rolled back in etcd, as after a restore from a backup"
         yield CounterMetricFamily("shadowq_records_put_back", text, core.records_restored)
         text = "Node stores found rolled back, as after a restore of a disk snapshot"
@@ -145,6 +145,21 @@ class Metrics(Collector):
         yield from self._links()
         yield from self._promotions()
         yield from self._saturations()
+
+    def _takeovers(self) -> Iterator[Metric]:
+        ownership = self._core.ownership
+        text = "Shard takeovers this manager started, planned or not; new shards do not count"
+        yield CounterMetricFamily("shadowq_takeovers", text, ownership.takeovers)
+        yield CounterMetricFamily("shadowq_ownership_losses", "Shards lost to another manager", ownership.losses)
+        text = "Shards that this manager began to serve because their owner had failed"
+        failovers = CounterMetricFamily("shadowq_failovers", text, labels=["cause"])
+        for cause, count in ownership.failovers.items():
+            failovers.add_metric([cause], count)
+        text = "1: this manager's link to the peer is slow or passes no work; absent while it is healthy"
+        impaired = GaugeMetricFamily("shadowq_link_impaired", text, labels=["peer", "cause"])
+        for peer, one in own_impairments(self._core.env).items():
+            impaired.add_metric([peer, one.cause], 1)
+        yield from (failovers, impaired)
 
     def _saturations(self) -> Iterator[Metric]:
         """Anyone may read metrics, so they name no access key. Only queues that exist become labels."""

@@ -1,8 +1,8 @@
 """Whether a manager is alive, and ready for clients.
 
 Model: a manager that answers is alive. It is unready while it starts or stops, and while it is cut off
-(core/health/partition_detector.py): then clients are better served by another manager. A restart does not help one that
-is cut off.
+(core/failover/partition_detector.py): then clients are better served by another manager. A restart does not help one
+that is cut off.
 """
 
 from __future__ import annotations

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from itertools import pairwise
 from typing import Final
 
@@ -39,6 +40,7 @@ from shadowq.admin.queues import BridgedQueue, BridgeQuery
 from shadowq.protocol import transfers, versions
 from shadowq.protocol.bridging import REQUEST_MESSAGES_MAX, Incoming, Progress, Run
 from shadowq.protocol.commands import Accept, Content, Export, Exported, OutboxMessage, Reached, ShardKey
+from shadowq.protocol.damage import is_lost
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import message_id
 
@@ -48,6 +50,22 @@ _ERRORS: Final[Errors] = {
     OperationRefusedError: (429, "{}"),
     OverloadedError: (429, "{}"),
 }
+
+
+log = logging.getLogger(__name__)
+
+
+def without_lost(queue: str, batch: list[OutboxMessage], *, fifo: bool) -> list[OutboxMessage]:
+    """The batch keeps its number. Raises RefusalError: in a FIFO queue, the operator decides."""
+    lost = [message_id(*one.message_id) for one in batch if is_lost(one.content)]
+    if not lost:
+        return batch
+    problem = f"queue {queue} has messages that are damaged on every replica: {', '.join(lost)}"
+    if fifo:
+        raise RefusalError(409, f"{problem}; to go on, use shadowq bridge --divert")
+    log.error("%s; the bridge leaves them out", problem)
+    kept = [one for one in batch if not is_lost(one.content)]
+    return kept and [*kept[:-1], replace(kept[-1], number=batch[-1].number)]
 
 
 class BridgeApi(Handlers):
@@ -89,10 +107,13 @@ class BridgeApi(Handlers):
     async def _export(self, call: Call[BridgeQuery]) -> Exported:
         queue = await self._queue(call.query)
         fetch = routes.BRIDGE_EXPORT.decode_body(call.body)
-        command = Export(fetch.delivered, fetch.max_messages)
-        _, _, result = await self._queues.execute(queue, named_shard(queue, str(fetch.shard)), command, INTERNAL)
-        assert isinstance(result, Exported), "an Export is answered by Exported"
-        return result
+        command, shard = Export(fetch.delivered, fetch.max_messages), named_shard(queue, str(fetch.shard))
+        while True:
+            _, _, result = await self._queues.execute(queue, shard, command, INTERNAL)
+            assert isinstance(result, Exported), "an Export is answered by Exported"
+            if (kept := without_lost(queue.name, result.messages, fifo=queue.fifo)) or not result.messages:
+                return Exported(kept)
+            command = Export(result.messages[-1].number, fetch.max_messages)
 
     @handles(routes.BRIDGE_DIVERT, _ERRORS)
     async def _divert(self, call: Call[BridgeQuery]) -> list[str]:

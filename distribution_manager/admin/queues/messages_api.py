@@ -7,7 +7,7 @@ neither an answer, nor whether a filter matches.
 from __future__ import annotations
 
 import contextlib
-from base64 import b64encode
+from base64 import b64decode, b64encode
 
 import msgspec
 
@@ -37,6 +37,7 @@ from shadowq.admin.messages import (
 )
 from shadowq.protocol.browsing import Cursor, Filter, Found
 from shadowq.protocol.commands import Content
+from shadowq.protocol.damage import is_lost
 from shadowq.protocol.errors import ProtocolError
 from shadowq.protocol.ids import derived_id, message_id
 from shadowq.protocol.tasks import FAILURE_ATTRIBUTE, Phase
@@ -96,11 +97,11 @@ class MessagesApi(Handlers):
             raise InvalidMessageError("give the parameter job: a random string, the same if you retry the request")
         if queue.fifo and not new.group:
             raise InvalidMessageError("a message for a FIFO queue needs a group")
-        attributes: list[Attribute] = [(name, "String", text) for name, text in sorted(new.attributes.items())]
+        attributes = [_attribute(name, new.attributes[name]) for name in sorted(new.attributes)]
         check_attributes(attributes)
         packed = pack_attributes(attributes) if attributes else b""
         identity = derived_id(msgspec.msgpack.encode((queue.queue_id, query["job"], new.body, packed, new.group)))
-        deduplication_id = message_id(*identity) if queue.fifo else ""  # consumers expect one
+        deduplication_id = (new.deduplication_id or message_id(*identity)) if queue.fifo else ""  # consumers expect one
         content = Content(new.body, packed, new.group, deduplication_id, SENDER_ID)
         if query.get("dry_run", False):
             await self._queues.check_message(queue, content, (INTERNAL, {}))
@@ -142,6 +143,14 @@ class _Story(msgspec.Struct):
     failures: list[FailureRow] = []
 
 
+def _attribute(name: str, given: str | AttributeValue) -> Attribute:
+    kind, value = ("String", given) if isinstance(given, str) else (given["type"], given["value"])
+    try:
+        return name, kind, b64decode(value, validate=True) if kind.startswith("Binary") else value
+    except ValueError:
+        raise InvalidMessageError("the value of a binary attribute must be base64") from None
+
+
 def _shown_attribute(kind: str, value: str | bytes) -> AttributeValue:
     return {"type": kind, "value": value if isinstance(value, str) else b64encode(value).decode()}
 
@@ -162,7 +171,7 @@ def shown_message(found: Found, *, bodies: bool) -> MessageRow:
     if not bodies:
         return shown
     attributes = {name: (kind, value) for name, kind, value in unpack_attributes(content.attributes)}
-    story = _Story()
+    story = _Story("lost: it is damaged on every replica" if is_lost(content) else "")
     if message.source and FAILURE_ATTRIBUTE in attributes:
         with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # a sender may have written it
             story = msgspec.json.decode(attributes[FAILURE_ATTRIBUTE][1], type=_Story)

@@ -1,8 +1,9 @@
-"""Which nodes and managers are linked with this manager, how good the links are, and which managers have failed.
+"""Which nodes and managers are linked with this manager, how good the links are, and what nodes say of managers.
 
 Model: nodes report a Sighting of each manager: whether its link to the node is up, suspect, silent or closed. A
 shard's owner is gone when a quorum of the shard's nodes see its link silent (for SILENCE_BOUND_MS) or closed. It is
 suspected when they have missed its pulses (heartbeats.py), or did a moment ago while one still does.
+This is evidence: failover/decision.py draws the conclusions.
 Invariant: our own link to the owner has no vote. If it breaks, other managers and nodes may still reach the owner.
 """
 
@@ -13,12 +14,14 @@ from collections.abc import Iterable
 from math import inf
 
 from distribution_manager.core.cluster.link_credit import LinkCredit
+from distribution_manager.core.cluster.link_probe import LinkProbe
 from distribution_manager.core.cluster.manager_messages import Greeting, ManagerLoad, View
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.limits import FIRST_LINKS_MS, LAPSE_COUNTS_MS, UNSEEN_GRACE_MS, WELL_AFTER_MS
 from shadowq.protocol.etcd_reports import EtcdReport
 from shadowq.protocol.limits import SILENCE_BOUND_MS
+from shadowq.protocol.link_reports import LinkReport
 from shadowq.protocol.node_messages import NO_FAULTS, LinkState, Load, Sighting, Welcome
 
 _SMOOTHING = 1 / 8
@@ -29,6 +32,7 @@ _FLOOR_RISE_MS = 0.01
 """Per ping. A queue that stands for minutes must not pass for distance."""
 LATE_MS = 200
 """Linux's shortest retransmission timeout (TCP_RTO_MIN): a lost last segment delays an answer by at least this."""
+NO_REPORT = LinkReport()
 _RUNNING = frozenset({LinkState.UP, LinkState.SUSPECT})
 
 
@@ -147,6 +151,16 @@ class FailureDetector:
         self.managers: dict[str, ManagerLink] = {}
         self.credits: dict[str, LinkCredit] = defaultdict(LinkCredit)
         """By node. Each outlives its links, since followers refer to it."""
+        self.node_probes: dict[str, LinkProbe] = defaultdict(LinkProbe)
+        self.manager_probes: dict[str, LinkProbe] = defaultdict(LinkProbe)
+        self.reports: dict[str, tuple[int, LinkReport]] = {}
+        """By manager, this one too: a process id, and its newest report."""
+        self.stall_ms = 0
+        """The length of this process's pauses, while it is paused most of the time."""
+        self.result_bytes = 0
+        """Of all messages that consumers have received here from other managers."""
+        self.largest_bytes = 0
+        """Of the operations and results since the last heartbeat."""
         self._short_of_room: set[str] = set()
         """The nodes whose last report has said so. Mostly there is none."""
         self._round_trips: dict[str, RoundTrip] = {}
@@ -154,8 +168,6 @@ class FailureDetector:
         """When this process had its first link to a node."""
         self._unwell: dict[str, tuple[int, int]] = {}
         """By manager: a process that a majority of the nodes has suspected, and when that was last seen."""
-        self.won_ms: dict[str, int] = {}
-        """When each manager was last found to have claimed a shard that we had, or were taking."""
 
     def node_up(self, node: str, welcome: Welcome, now_ms: int) -> None:
         if self._first_up_ms is None:
@@ -217,6 +229,31 @@ class FailureDetector:
         kept = {f"nodes/{node}" for node in (*self.nodes, *nodes)}
         kept |= {f"managers/{manager}" for manager in (*self.managers, *managers)}
         self._round_trips = {peer: trip for peer, trip in self._round_trips.items() if peer in kept}
+        for kind, by_peer in (("nodes", self.node_probes), ("managers", self.manager_probes)):
+            for peer in [peer for peer in by_peer if f"{kind}/{peer}" not in kept]:
+                del by_peer[peer]
+        kept |= {f"managers/{manager}" for manager in self.seen_running().values()}
+        self.reports = {manager: one for manager, one in self.reports.items() if f"managers/{manager}" in kept}
+
+    def report_of(self, process: ManagerProcess) -> LinkReport:
+        process_id, report = self.reports.get(process.manager, (None, NO_REPORT))
+        return report if process_id == process.process_id else NO_REPORT
+
+    def impaired_managers(self) -> list[str]:
+        """Those that run, and reach some node worse than we do."""
+        worse = [(name, number) for name, (number, report) in self.reports.items() if self._worse_links(report)]
+        return [name for name, number in worse if number in self.seen_running()]
+
+    def hear_report(self, process: ManagerProcess, report: LinkReport, now_ms: int) -> None:
+        before = self.report_of(process)
+        if report.number > before.number:
+            self.reports[process.manager] = process.process_id, report
+            if self._worse_links(before) >= max(2, quorum(len(self.nodes))):
+                self._unwell[process.manager] = process.process_id, now_ms
+
+    def _worse_links(self, report: LinkReport) -> int:
+        """How many nodes are impaired for the report's manager, but not for this one."""
+        return sum(node in self.nodes and not self.node_probes[node].delay_ms for node in report.impaired)
 
     def has_room(self, record: ShardRecord) -> bool:
         """Whether the shard can store more: a quorum of its nodes has room on disk and in memory.
@@ -272,6 +309,8 @@ class FailureDetector:
             self._judge(before, now_ms)
             link.lapses_ended_ms[manager] = now_ms
         link.sightings[manager] = sighting
+        if sighting.report is not None and sighting.state in _RUNNING:
+            self.hear_report(ManagerProcess(manager=manager, process_id=sighting.process_id), sighting.report, now_ms)
         if sighting.state is LinkState.SUSPECT:
             self._judge(sighting, now_ms)
 
@@ -291,7 +330,11 @@ class FailureDetector:
 
     def suspected(self, record: ShardRecord, process: ManagerProcess, now_ms: int) -> bool:
         """Whether a quorum of the shard's nodes misses the process or has just missed it, and one still does."""
-        return self._suspected_by(record.nodes, process, now_ms) >= quorum(len(record.replicas))
+        needed = quorum(len(record.replicas))
+        if self._suspected_by(record.nodes, process, now_ms) < needed:
+            return False
+        witnesses = [node for node in record.nodes if self.node_probes[node].is_proven]  # others may miss everybody
+        return self._suspected_by(witnesses, process, now_ms) >= needed or self.owner_gone(record, process, now_ms)
 
     def hears_quorum(self, record: ShardRecord, me: ManagerProcess, now_ms: int) -> bool:
         """Whether our links to a quorum of the shard's nodes work in both directions. A new link proves nothing yet."""
@@ -300,8 +343,9 @@ class FailureDetector:
         return sum(not link.misses(me, now_ms) for link in proven) >= quorum(len(record.replicas))
 
     def is_well(self, process: ManagerProcess, now_ms: int) -> bool:
-        """Whether no linked node misses the process, and no majority has for WELL_AFTER_MS."""
-        if any(link.misses(process, now_ms) for link in self.nodes.values()):
+        """Whether the process reaches all nodes as well as we do, and has reached most for WELL_AFTER_MS."""
+        healthy = (link for node, link in self.nodes.items() if not self.node_probes[node].delay_ms)
+        if any(link.misses(process, now_ms) for link in healthy) or self._worse_links(self.report_of(process)):
             return False
         process_id, seen_ms = self._unwell.get(process.manager, (None, 0))
         return process_id != process.process_id or now_ms - seen_ms >= WELL_AFTER_MS

@@ -33,7 +33,10 @@ class ManagerPing(Value, frozen=True, tag=2):
 
 
 class ManagerPulse(Value, frozen=True, tag=10):
-    """A quick heartbeat, and its answer: see heartbeats.py. Since version 3."""
+    """A quick heartbeat, and its answer: see heartbeats.py. Since version 3; its fields since version 4."""
+
+    sent_at: int | None = None
+    padding: bytes = b""
 
 
 class OwnerLoad(Value, frozen=True):
@@ -69,7 +72,7 @@ class View(Value, frozen=True):
     """See Environment. None before release 0.4."""
     saturations: tuple[Saturation, ...] = ()
     shards_revision: int = 0
-    """Of the newest shard record that the sender has read, while it lacks etcd. 0 otherwise, and before release 0.4."""
+    """Of the newest shard record that the sender has read. 0 before release 0.4."""
 
 
 class ManagerPong(Value, frozen=True, tag=3):
@@ -188,6 +191,8 @@ class WhoOwns(Value, frozen=True, tag=8):
     """etcd does not tell the sender who owns these shards. The answer is Owners. Since version 2."""
 
     shards: list[ShardKey]
+    are_stuck: bool = False
+    """Requests wait for them, and the sender's links are impaired. Take them over if that is due."""
 
 
 class Owners(Value, frozen=True, tag=9):

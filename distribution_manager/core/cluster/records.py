@@ -11,6 +11,7 @@
     keys/<access key id>   -> AccessKeyRecord
     moves/<queue id>       -> RedriveTasks (redrive_tasks.py)
     calls/<byte>           -> DoneCalls (idempotent_changes.py)
+    fences/<byte>          -> {}: only its revision counts (coordination/write_fences.py)
     drains/node/<id>, drains/region/<name> -> Drain
     promotions/<n>         -> MoveSlot, under a lease (placement/move_slots.py)
     promotions/balance     -> the same, for replicas that move (placement/node_balance.py)
@@ -235,6 +236,8 @@ class ManagerRecord(StoredRecord, frozen=True):
     endpoint: str
     pid: int = 0
     version: str = ""
+    keys: tuple[str, ...] = ()
+    """The ids of the lines of its key-encryption-file."""
 
     @property
     def process(self) -> ManagerProcess:

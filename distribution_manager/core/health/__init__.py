@@ -1,1 +1,1 @@
-"""What this manager and its peers can reach, and what follows. cluster/failure_detector.py tracks the links."""
+"""What managers tell each other of their shards and of etcd, and whether a queue is available."""

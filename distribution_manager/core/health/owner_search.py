@@ -3,16 +3,18 @@
 Model: a request may wait for a shard whose record this manager lacks, or for a lock that etcd does not answer. At each
 tick, all linked managers are asked about such shards. They answer from their copies of etcd, or with their claims.
 When a link opens, that manager is asked about the shards that etcd still gives to our process from before a restart.
-Invariant: an answer is only a hint where to send requests. No lock is taken or given up because of it.
+A manager with impaired links asks about the shards that its requests wait for: no replica may tell it of a successor.
+Invariant: an answer is only a hint where to send requests. No healthy owner gives a shard up because of it.
 """
 
 from __future__ import annotations
 
 from distribution_manager.core.cluster.manager_messages import Owners, WhoOwns
-from distribution_manager.core.environment import ConnectionId, Environment
+from distribution_manager.core.environment import Environment, ReplyTo
+from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.succession import may_have_successor, running_managers
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.routing.router import Router
-from distribution_manager.core.shard.succession import may_have_successor
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
 
@@ -26,10 +28,19 @@ class OwnerSearch:
     def tick(self) -> None:
         wanted = dict.fromkeys([*self._router.busy_shards(), *sorted(self._router.turned_down)])
         self._router.turned_down.clear()
-        shards = list(filter(self._is_in_doubt, wanted))
-        if shards and self._env.version >= versions.OWNER_SEARCH:
-            for manager in self._env.links.managers:
-                self._env.send_to_manager(manager, WhoOwns(shards))
+        self._ask(WhoOwns(list(filter(self._is_in_doubt, wanted))))
+        if self._env.links.report_of(self._env.me).impaired:
+            self._ask(WhoOwns(list(filter(self._is_impaired, wanted)), are_stuck=True))
+
+    def _ask(self, question: WhoOwns) -> None:
+        if question.shards and self._env.version >= versions.OWNER_SEARCH:
+            for other in running_managers(self._env):
+                if (route := self._router.detours.route_to(other)) or self._env.links.reachable(other):
+                    self._env.send_to_manager(route or other.manager, question)
+
+    def _is_impaired(self, shard: ShardKey) -> bool:
+        known = self._env.directory.shards.get(shard)
+        return known is not None and health_of(self._env, shard, known[0], self._env.me).delay_ms > 0
 
     def manager_up(self, manager: str) -> None:
         """Taking the lock of a shard that a successor serves would make its clients wait a second time."""
@@ -46,9 +57,12 @@ class OwnerSearch:
         known = self._env.directory.shards.get(shard)
         return self._is_in_doubt(shard) or (known is not None and may_have_successor(self._env, known[0]))
 
-    def asked(self, connection: ConnectionId, message: WhoOwns) -> None:
+    def asked(self, connection: ReplyTo, message: WhoOwns) -> None:
         """Hints are not passed on: one from before a restore of etcd would never die out."""
         known = self._env.directory.shards
+        for shard in message.shards if message.are_stuck else ():
+            if shard not in self._ownership.owners:
+                self._ownership.take_if_due(shard)
         records = [
             (shard, known[shard][0] if (leader := self._ownership.leader(shard)) is None else leader.record)
             for shard in message.shards
@@ -61,8 +75,12 @@ class OwnerSearch:
         news = {
             shard: owner
             for shard, epoch, owner in message.owners
-            if self._is_wanted(shard) and hint(shard, epoch, owner)
+            if (self._is_wanted(shard) or self._is_impaired(shard)) and hint(shard, epoch, owner)
         }
+        for shard, epoch, holder in message.owners:
+            ours = self._ownership.owners.get(shard)
+            if ours and holder != self._env.me and epoch > ours.record.epoch and self._is_impaired(shard):
+                ours.lose()
         if news:
             self._router.recall_from(lambda shard, asked: news.get(shard, asked) != asked)
             self._router.reconsider_all()

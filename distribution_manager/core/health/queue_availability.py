@@ -24,10 +24,12 @@ from distribution_manager.core.cluster.records import (
     UnreadableValueError,
 )
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.detours import has_detour
+from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.succession import can_be_claimed, has_failed
 from distribution_manager.core.health.health_reports import UNANSWERED_MS, HealthReports
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
 from distribution_manager.core.recovery.rolled_back_shards import set_back_shards
-from distribution_manager.core.shard.succession import can_be_claimed, has_failed
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import NO_PROGRESS_MS, TROUBLED_SHARDS_MAX
 from shadowq.protocol.node_messages import Token
@@ -117,12 +119,20 @@ class Judge:
 
     @cached_property
     def _behind(self) -> QueueVerdict | None:
-        """If no manager reaches etcd, and another has read later records. The replicas that we miss may be replaced."""
-        directory = self._env.directory
-        revision, manager = max((view.shards_revision, process.manager) for process, view in self.views.items())
-        if not directory.age_ms or revision <= max(directory.shards_revision, directory.snapshot_revision):
+        """If another manager has read records that our watch has not brought. The replicas we miss may be replaced.
+
+        Revisions of another etcd cluster prove nothing. Nor do those of a manager that may have missed a restore.
+        """
+        me, rivals = self._env.me, self._recoveries.split.rivals
+        others = [
+            (view.shards_revision, process.manager)
+            for process, view in self.views.items()
+            if process != me and process.process_id not in rivals and view.has_etcd == self.views[me].has_etcd
+        ]
+        revision, manager = max(others, default=(0, ""))
+        if revision <= self._env.directory.watched_revision:
             return None
-        reason = f"{self._env.me.manager} cannot reach etcd, and has missed changes of the queues"
+        reason = f"{me.manager} has missed changes of the queues in etcd"
         return QueueVerdict("unknown", "stale-view", reason, f"Ask {manager}.")
 
     def _judge(
@@ -131,9 +141,14 @@ class Judge:
         needed = quorum(len(record.replicas))
         voters = {process: voters_in(shard, record, view) for process, view in self.views.items()}
         able = {process: self.views[process] for process, nodes in voters.items() if len(nodes) >= needed}
-        if not able:
+        if owner is not None and self._serves_by_detour(shard, record, owner):
+            if not able:
+                reason = f"{self._env.me.manager} reaches no quorum, and the owner {owner.manager} only through a node"
+                return QueueVerdict("unknown", "owner-unreachable", reason, f"Ask {owner.manager}.")
+            verdict = AVAILABLE
+        elif not able:
             return self._without_quorum(shard, record)
-        if owner is None or self._is_replaced(shard, record, owner):
+        elif owner is None or self._is_replaced(shard, record, owner):
             verdict = self._of_successors(shard, record, able, unlocked=unlocked)
         else:
             verdict = self._of_owner(shard, owner, able, unlocked=unlocked)
@@ -153,6 +168,10 @@ class Judge:
         return AVAILABLE
 
     # --- the owner -------------------------------------------------------------------------------------------------
+
+    def _serves_by_detour(self, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> bool:
+        env = self._env
+        return owner not in self._heard and has_detour(env, owner) and health_of(env, shard, record, owner).has_quorum
 
     def _is_replaced(self, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> bool:
         restarted = any(one.manager == owner.manager and one != owner for one in self._heard)

@@ -47,7 +47,7 @@ from distribution_manager.core.cluster.records import (
     region_drain_key,
     tombstone_key,
 )
-from distribution_manager.core.cluster.transactions import Change, KeyValue, Outcome, Snapshot
+from distribution_manager.core.cluster.transactions import ABSENT, Change, KeyValue, Outcome, Snapshot
 from distribution_manager.core.metadata.idempotent_changes import DoneCalls
 from distribution_manager.core.metadata.redrive_tasks import RedriveTasks
 from distribution_manager.core.queue_config.queue_attributes import decode_queue
@@ -99,7 +99,8 @@ class Directory:
         """With the record's mod_revision."""
         self.shards_revision = 0
         """The greatest of these mod_revisions since the last snapshot."""
-        self.snapshot_revision = 0
+        self.watched_revision = 0
+        """This copy has every change up to here. Our own transactions may have read single later values."""
         self.replica_counts = Counter[str]()
         """By node: how many of these records have it in their replica set."""
         self.access_keys: dict[str, AccessKeyRecord] = {}
@@ -172,7 +173,7 @@ class Directory:
         """
         self._hints = {shard: hint for shard, hint in self._hints.items() if hint[0] == 0}
         self._removal_revision = self.shards_revision = 0
-        self.snapshot_revision = snapshot.revision
+        self.watched_revision = snapshot.revision
         present = {item.key for item in snapshot.items}
         for key in [key for key in self._revisions if key not in present]:
             self._forget(key, self._revisions[key])
@@ -186,6 +187,7 @@ class Directory:
     def changes(self, changes: list[Change]) -> None:
         removals = Counter(change.mod_revision for change in changes if change.value is None)
         for change in changes:
+            self.watched_revision = change.mod_revision
             if change.value is None:
                 if removals[change.mod_revision] == 1:  # whoever wipes a range of etcd revokes nothing
                     self._note_revocation(change.key)
@@ -396,8 +398,8 @@ class Directory:
         return held_ms is not None and held_ms <= created_ms
 
     def revision(self, key: str) -> int:
-        """The mod_revision of a key that this copy has."""
-        return self._revisions[key]
+        """The key's mod_revision in this copy."""
+        return self._revisions.get(key, ABSENT)
 
     def metadata(self, shard: ShardKey) -> QueueMetadata | None:
         return self.queues.get(queue_id_of(shard))

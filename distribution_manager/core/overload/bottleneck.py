@@ -10,6 +10,8 @@ from distribution_manager.core.overload.congestion_window import DELAY_MS
 from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU, Bottleneck
 
 BUSY_SHARE = 0.7
+IDLE_SHARE = 0.3
+"""A processor or disk that is less busy is never named."""
 
 
 def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottleneck:
@@ -38,6 +40,6 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
         queued_ms, link_name = to_owner.round_trip.queued_ms, f"{me} to {owner}"
     queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: the owner or its node is slow
     disk_busy, node = of_quorum({node: link.load.disk_busy for node, link in linked.items()})
-    if queued_ms >= DELAY_MS / 2:
+    if queued_ms >= DELAY_MS / 2 or max(cpu, node_cpu, disk_busy) < IDLE_SHARE:
         return Bottleneck(LINK, link_name)
     return Bottleneck(DISK, node) if disk_busy > max(cpu, node_cpu) else busiest

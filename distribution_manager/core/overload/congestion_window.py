@@ -18,21 +18,24 @@ from shadowq.protocol.limits import KIB, MIB
 SIZE_BYTES_MIN = 16 * KIB
 SIZE_BYTES_INITIAL = 64 * KIB
 SIZE_BYTES_MAX = 24 * MIB
-DELAY_MS = 12
-DELAY_SHARE = 0.2
+DELAY_MS = 10
+DELAY_SHARE = 0.15
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
-SLACK_BYTES = 2 * KIB
+SLACK_BYTES = 1 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
-PACING_GAIN = 1.2
+PACING_GAIN = 1.03
+PACING_LATENCIES_MAX = 1.2
 RAMP_GAIN = 0.8
 """The growth per round trip until the first delay."""
-SHRINK_GAIN = 0.5
+GROW_GAIN, SHRINK_GAIN = 0.5, 0.25
+"""Of the error, per round trip. With more, the rate overshoots, and a router drops packets."""
 FAR_TOO_LARGE = 0.4
 """If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
-PROBE_SHARE = 0.6
+PROBE_SHARE = 0.7
+PROBE_NOISE_SHARE = 0.2
 PROBE_MS_MIN = 160
 """Near managers hold back for long enough that distant ones can measure."""
 BASE_RISE_MAX = 1.6
@@ -58,7 +61,9 @@ class CongestionWindow:
         """Until then, the base is the least latency."""
         self._ramps_up = True
         self._next_probe_ms = 0
-        self._latency_ms = 0.0
+        self._full_ms = 0.0
+        """The latency at which the window neither grows nor shrinks."""
+        self._latency_ms = self._usual_cost = 0.0
         """Over about the last window."""
         self._probe_ms = self._probe_end_ms = self._refilled_ms = self._cut_ms = -inf
         self._probe_limit = 0.0
@@ -88,7 +93,7 @@ class CongestionWindow:
         if (is_limiting or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
             self._resize(cost, latency_ms, now_ms, is_limiting)
         if now_ms >= self._next_probe_ms:
-            self._probe_if_queued(now_ms)
+            self._probe_if_queued(cost, now_ms)
         self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
 
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
@@ -96,17 +101,19 @@ class CongestionWindow:
         target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms))
         target_ms += ROUNDS_PER_OPERATION * self.round_ms
         self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
+        self._usual_cost += min(1, 2 * cost / self.size) * (cost - self._usual_cost)
         hops = 2 if self.to_owner_ms else 1
-        slack = sqrt(SLACK_BYTES * self.size) + hops * max(0, cost - self._base_cost)
+        slack = sqrt(SLACK_BYTES * self.size) + hops * max(0, max(cost, self._usual_cost) - self._base_cost)
+        self._full_ms = target_ms + self._latency_ms * slack / self.size
         gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
-        if gain > -FAR_TOO_LARGE:
-            self._late_since = None
-        elif self._late_since is None:
-            self._late_since = now_ms, self.size
-        elif now_ms - self._late_since[0] >= target_ms:  # after a mere stall, the late ones come all at once
-            self.size = max(SIZE_BYTES_MIN, min(self.size, (1 + gain) * self._late_since[1]))
-            self._late_since, self._cut_ms = None, now_ms
-            return
+        if self._late_since is None:
+            if gain <= -FAR_TOO_LARGE:
+                self._late_since = now_ms, self.size
+        elif now_ms - latency_ms >= self._late_since[0]:  # only what was sent since can tell a queue from a stall
+            size, self._late_since = self._late_since[1], None
+            if gain <= -FAR_TOO_LARGE:
+                self.size, self._cut_ms = max(SIZE_BYTES_MIN, min(self.size, (1 + gain) * size)), now_ms
+                return
         if gain < 0:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
@@ -114,9 +121,11 @@ class CongestionWindow:
                 gain = max(gain, RAMP_GAIN)
             if gain >= RAMP_GAIN / 2:
                 self.ramped_ms = now_ms
+            else:
+                gain *= GROW_GAIN
             self.size = min(SIZE_BYTES_MAX, self.size + gain * cost)
 
-    def _probe_if_queued(self, now_ms: int) -> None:
+    def _probe_if_queued(self, cost: int, now_ms: int) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
         mean_ms = self._byte_ms / self._bytes
         if now_ms < max(self._refilled_ms, self.ramped_ms) + 2 * mean_ms:  # distant and growing paths skip probes
@@ -129,22 +138,28 @@ class CongestionWindow:
         if not self._ramps_up:
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
             self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
-            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight, self.size) * PROBE_SHARE)
+            self._probe_limit = max(SIZE_BYTES_MIN, min(self.flight + cost, self.size) * PROBE_SHARE)
 
     def _learn_base(self) -> None:
         """A probe that has shortened a queue may not have emptied it. So it cannot show that the base has risen."""
         costs, latencies = zip(*self._probed, strict=True)
         cost, probed_ms = fmean(costs, costs), fmean(latencies, costs)
-        may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, DELAY_SHARE * probed_ms) or not self._is_probed
-        self.base_ms = min(probed_ms, BASE_RISE_MAX * self.base_ms + DELAY_MS if may_rise else self.base_ms)
-        if may_rise or self.base_ms == probed_ms:
-            self._base_cost = int(cost)
+        may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, PROBE_NOISE_SHARE * probed_ms) or not self._is_probed
+        rise_ms_max = (BASE_RISE_MAX - 1) * self.base_ms + DELAY_MS if may_rise else 0
+        share = 1.0 if probed_ms - self.base_ms <= rise_ms_max else rise_ms_max / (probed_ms - self.base_ms)
+        self.base_ms += share * (probed_ms - self.base_ms)
+        self._base_cost += int(share * (cost - self._base_cost))
         self._ramps_up = self._unprobed_ms - probed_ms < DELAY_MS / 2
         self._probed, self._is_probed = [], True
 
     def pace(self, cost: int, now_ms: int) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
-        pause_ms = min(1, cost / self.size) * self._latency_ms / (1 + RAMP_GAIN if self._ramps_up else PACING_GAIN)
+        if self._ramps_up:
+            trip_ms = self._latency_ms / (1 + RAMP_GAIN)
+        else:  # neither a stall nor an emptied path changes the rate much
+            halfway_ms = (self._full_ms + self._latency_ms) / 2
+            trip_ms = min(halfway_ms, self._full_ms, PACING_LATENCIES_MAX * self._latency_ms) / PACING_GAIN
+        pause_ms = min(1, cost / self.limit) * trip_ms
         self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS - 2 * self.round_ms) + pause_ms
 
     def forget_base(self) -> None:

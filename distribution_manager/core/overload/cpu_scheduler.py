@@ -29,8 +29,10 @@ REFUSAL_CREDIT = 0.25
 CREDIT_ROUNDS_MAX = 4
 """Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to the next round.
 With more, rounds would grow without end, and clients would open ever more connections."""
+SHED_PER_ROUND_MAX = 32
 SHORT_ROUND_MS = 4
-SHARE_MIN, SHARE_FIRST, SHARE_MAX = 1 / 12, 1 / 4, 2.0
+SHARE_MIN, SHARE_MAX = 0.6, 2.0
+"""With less, reading and refusing calls take most of a slow processor's time."""
 SHARE_GAIN = 0.03
 LATENESS, LATENESS_MAX = 1.5, 3
 """A short round's share of ROUND_COST adapts until rounds take so many times as long as planned, on average."""
@@ -56,28 +58,32 @@ class CpuScheduler:
         self.queue = FairQueue[Ticket](shedding.waiting_calls)
         self._shedding = shedding
         self._left: float = ROUND_COST
-        self._share, self._reserve = SHARE_FIRST, 0.0
+        self._share, self._reserve = SHARE_MIN, 0.0
         self._quiet_until_ms = 0
         self._refused_cost = 0
+        self._sheds_more = False
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
 
+    def is_open(self) -> bool:
+        return self._left > 0 and not self.queue.flows and not self._shedding.refused_early
+
     def begins_now(self, cost: int) -> bool:
         """The usual case. Otherwise, call ``enqueue``."""
-        if self._left <= 0 or self.queue.flows or self._shedding.refused_early:
+        if not self.is_open():
             return False
         self._left -= cost
         return True
 
     def enqueue(self, ticket: Ticket, flow: FlowId, cost: int, now_ms: int, is_new: Callable[[], bool]) -> None:
-        """``is_new``: no earlier attempt can have been executed. Other calls should get as far as their lookup."""
+        """``is_new``: no earlier attempt can have been executed. Others get their lookup, if the CPU allows."""
         shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms)
-        if (bottleneck := shedding.refuses_early(flow)) is not None and is_new():
+        if (bottleneck := shedding.refuses_early(flow)) is not None and (bottleneck is shedding.cpu or is_new()):
             self._refuse(waiter, bottleneck)
         elif self._overtakes(flow, cost, now_ms):
             ticket.on_turn(None)
         elif shedding.must_refuse(self.queue, waiter):
-            if flow in self.queue.flows and is_new():  # or retries would keep first attempts out
+            if flow in self.queue.flows:
                 shedding.refuse_early(flow, shedding.cpu)
             self._refuse(waiter, shedding.cpu)
         elif not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
@@ -116,6 +122,8 @@ class CpuScheduler:
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self._left, self._refused_cost = budget + credit, 0
         self._reserve = RESERVE_SHARE * ROUND_COST
+        if self._sheds_more:
+            self.shed(now_ms)
         while self._left > 0 and self.queue.flows:
             waiter = self.queue.pop(now_ms)
             self._left -= waiter.cost
@@ -124,7 +132,8 @@ class CpuScheduler:
         return now_ms + SHORT_ROUND_MS * is_short
 
     def shed(self, now_ms: int) -> None:
-        shed = self.queue.shed(now_ms)
+        shed = self.queue.shed(now_ms, SHED_PER_ROUND_MAX)
+        self._sheds_more = len(shed) == SHED_PER_ROUND_MAX
         for waiter in shed:
             self._release(waiter)
         for waiter in shed:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from heapq import heappop, heappush
+from math import inf
 from typing import Generic, TypeVar
 
 import msgspec
@@ -181,13 +182,13 @@ class FairQueue(Generic[T]):
         cost += 0 if flow is None else flow.cost
         return cost * flows_of_key / WEIGHTS[priority] > wait_ms * self._rate_per_weight
 
-    def shed(self, now_ms: int) -> list[Waiter[T]]:
+    def shed(self, now_ms: int, count_max: float = inf) -> list[Waiter[T]]:
         """Removes the calls that were let in by a wrong estimate. A queue that stands still is not overloaded."""
         shed: list[Waiter[T]] = []
         if not self.is_moving(now_ms):
             return shed
         for flow in reversed(list(self.flows.values())):
-            while flow.waiters:
+            while flow.waiters and len(shed) < count_max:
                 waiter = next(iter(flow.waiters))
                 if now_ms - waiter.since_ms < ADMISSION_WAIT_MS_MAX:
                     if not self.is_too_long(flow.id, 0, now_ms, ESTIMATE_MARGIN):

@@ -25,6 +25,8 @@ import msgspec
 from distribution_manager.core.cluster.records import QueueMetadata, ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import PrimaryMove
+from distribution_manager.core.failover.evidence import is_behind_slow_links
+from distribution_manager.core.failover.unreachable_regions import UnreachableRegions
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.handoff import Handoffs
 from distribution_manager.core.placement.learned_forecast import Network
@@ -49,7 +51,6 @@ from distribution_manager.core.placement.queue_preferences import (
     wants_failback,
 )
 from distribution_manager.core.placement.topology import Topology
-from distribution_manager.core.placement.unreachable_regions import UnreachableRegions
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.ack_latency import AckLatencies
 from distribution_manager.core.shard.leader import Leader
@@ -297,6 +298,10 @@ class Promoter:
         """
         region, primary = preferences_of(metadata).primary_region, leader.record.primary
         if not wants_failback(metadata) or self._is_saturated(region, metadata):
+            return None
+        if any(
+            is_behind_slow_links(self._env, leader.record, one.manager) for one in self._handoffs.managers_in(region)
+        ):
             return None
         if self._env.directory.region_of(primary) == region:
             may_follow = region != self._env.region and self._handoffs.well_managers_in(region)

@@ -73,8 +73,10 @@ class Handoffs:
 
     def well_managers_in(self, region: str) -> list[ManagerRecord]:
         """Only these get shards without an operator's word: a region that flaps would lose them again."""
-        links, now_ms = self._env.links, self._env.now.monotonic_ms
-        return [item for item in self.managers_in(region) if links.is_well(item.process, now_ms)]
+        return self._well(self.managers_in(region))
+
+    def _well(self, managers: list[ManagerRecord]) -> list[ManagerRecord]:
+        return [item for item in managers if self._env.links.is_well(item.process, self._env.now.monotonic_ms)]
 
     def first_owner(self, queue_id: str, region: str) -> ManagerProcess | None:
         """The first owner of a new queue whose primary is in ``region``: a manager there, or None for this one."""
@@ -86,10 +88,11 @@ class Handoffs:
         return [item for _, item in registered if self._env.links.reachable(item.process)]
 
     def give(self, shard: ShardKey, managers: list[ManagerRecord]) -> bool:
-        """Asks one of ``managers``, always the same one, to take over a shard that we serve. False: there is none."""
+        """Asks one of ``managers``, a healthy one if possible, to take over our shard. False: there is none."""
         leader = self._ownership.leader(shard)
         if leader is None or not managers:
             return False
+        managers = self._well(managers) or managers
         number = int(queue_id_of(shard), 16) + number_of(shard)
         offer = Handoff(shard, leader.record.epoch, leader.traffic.weights(self._env.now.monotonic_ms))
         leader.hand_off(lambda: self._env.send_to_manager(managers[number % len(managers)].manager, offer))
@@ -101,8 +104,9 @@ class Handoffs:
         if leader is None:
             return False
         home = self._env.directory.nodes.get(leader.record.primary)
+        others = self.managers_in(None)
         near = self.managers_in(home.region) if home is not None else []
-        return self.give(shard, near or self.managers_in(None))
+        return self.give(shard, self._well(near) or self._well(others) or near or others)
 
     def release(self) -> None:
         """This manager will stop: offers the shards that were used last to others, if need be in drained regions."""

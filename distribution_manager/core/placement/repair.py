@@ -11,6 +11,7 @@ from __future__ import annotations
 from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ReplicasMissing
+from distribution_manager.core.failover.evidence import is_sick
 from distribution_manager.core.limits import LEARNER_SLOT_MS, LEARNER_TIMEOUT_MS, LEARNERS_MAX
 from distribution_manager.core.ownership import Ownership
 from distribution_manager.core.placement.placement import Site
@@ -42,8 +43,8 @@ class Repair:
         self._ownership = ownership
         self._topology = topology
         self._heal_after_ms = heal_after_ms
-        self._last_linked_ms: dict[str, int] = {}
-        """When each node was last linked. For a node that never was: when this manager first looked for it."""
+        self._last_usable_ms: dict[str, int] = {}
+        """When each node was last usable. For a node that never was: when this manager first looked for it."""
         self._scan = ShardScan()
         self._sites: list[Site] = []
         self._sites_ms = -1
@@ -55,14 +56,17 @@ class Repair:
     def _note_links(self) -> None:
         now_ms = self._env.now.monotonic_ms
         for node in self._env.directory.nodes:
-            self._last_linked_ms.setdefault(node, now_ms)
-        for node in self._env.links.nodes:
-            self._last_linked_ms[node] = now_ms
+            self._last_usable_ms.setdefault(node, now_ms)
+        for node in filter(self._is_usable, self._env.links.nodes):
+            self._last_usable_ms[node] = now_ms
+
+    def _is_usable(self, node: str) -> bool:
+        return self._env.linked(node) and not is_sick(self._env, node)
 
     def _away_ms(self, node: str) -> int:
-        """For how long this manager has had no link to the node."""
+        """For how long this manager has had no link to the node, or has found it sick."""
         now_ms = self._env.now.monotonic_ms
-        return 0 if node in self._env.links.nodes else now_ms - self._last_linked_ms.setdefault(node, now_ms)
+        return 0 if self._is_usable(node) else now_ms - self._last_usable_ms.setdefault(node, now_ms)
 
     def _gone(self, record: ShardRecord) -> frozenset[str]:
         """The shard's nodes that have been out of reach for too long.
@@ -135,10 +139,7 @@ class Repair:
         metadata = self._env.directory.metadata(shard)
         if metadata is None:
             return 0
-        links, missing = self._env.links.nodes, 1 + metadata.shadow_factor
-        for replica in record.replicas:
-            missing -= replica.node in links
-        return max(0, missing)
+        return max(0, 1 + metadata.shadow_factor - sum(self._is_usable(one.node) for one in record.replicas))
 
     # --- the next step ---------------------------------------------------------------------------------------------
 

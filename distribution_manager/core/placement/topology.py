@@ -15,6 +15,7 @@ import msgspec
 
 from distribution_manager.core.cluster.records import LinkStats
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.evidence import is_sick
 from distribution_manager.core.placement.latency_report import effective_ms, measured
 from distribution_manager.core.placement.placement import UNKNOWN_ROUND_TRIP_MS, Site
 
@@ -57,6 +58,7 @@ class Topology:
             node,
             record.region,
             link.welcome.incarnation,
+            reachable=not is_sick(self._env, node),
             draining=draining,
             disk_free=load.disk_free,
             short_of=link.short_of,

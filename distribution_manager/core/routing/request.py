@@ -7,6 +7,7 @@ from math import inf
 import msgspec
 
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
+from distribution_manager.core.environment import NodeRoute
 from shadowq.now import Now
 from shadowq.protocol.commands import Command, Receive, Result, ShardKey, Summary
 from shadowq.protocol.saturation import Bottleneck
@@ -39,6 +40,8 @@ class Request(msgspec.Struct, eq=False):
     forwarded_ms: int = 0
     forwarded_to: str = ""
     """The manager that got the Forward: the owner, its successor, or a relay."""
+    route: NodeRoute | None = None
+    """If the Forward went through a node."""
     visible_ms: float = inf
     """From this monotonic time on, other clients may get the received messages. This client must not get them."""
     may_find_more: bool = False

@@ -2,19 +2,21 @@
 
 Model: a request is held back by flow control, with an owner of this process, forwarded to another manager, or waiting
 here until an owner is known and can be reached. If anything goes wrong, it waits here, and is then sent again under the
-same operation id. If the link to the owner is silent or down, a third manager relays it.
+same operation id. If the link to the owner is silent or down, a node relays it, or else a third manager.
 Invariant: every request is finished exactly once, at its deadline at the latest.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from math import inf
 
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Forward, Origin, Reply, Verdict, Withdraw
 from distribution_manager.core.cluster.records import ManagerProcess
-from distribution_manager.core.environment import ConnectionId, Environment
+from distribution_manager.core.environment import Environment, ReplyTo
+from distribution_manager.core.failover.detours import Detours, direct_delay_ms
 from distribution_manager.core.limits import (
     CONFIRM_RESULTS_MS,
     CONFIRMED_RESULT_BYTES_MIN,
@@ -27,6 +29,7 @@ from distribution_manager.core.overload.operation_costs import held_bytes, size_
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
+from distribution_manager.core.routing.paced_retries import PacedRetries
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
@@ -42,6 +45,7 @@ from shadowq.protocol.commands import (
     weight_bytes,
 )
 from shadowq.protocol.limits import OPERATION_HOLD_MS
+from shadowq.protocol.link_reports import DOWN_MS
 
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
 _ASK_AGAIN = (Verdict.RETRY, Verdict.NOT_OWNER, Verdict.BACKLOG)
@@ -53,6 +57,8 @@ class _ClientRequest(PacedRequest, kw_only=True):
 
     answered: OnAnswer
     router: Router
+    earlier_ms: int = 0
+    """How long the earlier steps of its call took."""
 
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
         if self.finished:
@@ -65,9 +71,7 @@ class _ClientRequest(PacedRequest, kw_only=True):
         self.router.ended(self)
         if type(result) is Batch and type(self.command) is Receive:
             size_bytes = weight_bytes([one.content for one in result.messages])
-            self.router.flow.received(self, self.command.max_messages, size_bytes)
-            if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
-                self.router.confirm_soon(self)
+            self.router.received(self, self.command.max_messages, size_bytes)
         if self.path is not None:
             self.router.flow.leave(self.path, self, verdict is _DONE and type(result) is not Refused)
         if summary is not None and summary.states:
@@ -78,7 +82,7 @@ class _ClientRequest(PacedRequest, kw_only=True):
 class _ForwardedRequest(Request, kw_only=True):
     """A request of another manager, which gets a Reply over ``connection``. ``number``: the number of its Forward."""
 
-    connection: ConnectionId
+    connection: ReplyTo
     number: int
     router: Router
 
@@ -90,7 +94,7 @@ class Router:
     """``own`` hands a request to this process's owner of the shard. It returns False if another manager owns it.
 
     ``disowned`` is called when the process that was taken for a shard's owner says that it does not serve the shard.
-    ``unreached`` is called when a request has not got to the shard's owner for UNREACHED_MS, not even by a relay.
+    ``unreached`` is called when requests have found no way to the owner for UNREACHED_MS, except through a node.
     ``next_owner`` names the manager that is about to take a shard over, if there is one.
     """
 
@@ -105,6 +109,10 @@ class Router:
         shedding: LoadShedding,
     ) -> None:
         self.flow = FlowControl(env, shedding, self._route, self.wait)
+        self.detours = Detours(env)
+        self._retries = PacedRetries(env, self.reconsider)
+        self._unlinked_ms: dict[str, int] = {}
+        """Since when requests go through a node to each manager to which there is no link."""
         self._env = env
         self._own = own
         self._disowned = disowned
@@ -112,7 +120,7 @@ class Router:
         self.refuses: Callable[[ShardKey], bool] = lambda _: False
         """Whether our clients' requests for a shard end at once, with an unknown outcome (partition_detector.py)."""
         self._next_owner = next_owner
-        self._counter = 0
+        self._counter = self._earlier_ms = 0
         self._forward_number = 0
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
         """Our own session's requests that are not finished, by counter, in rising order."""
@@ -121,7 +129,7 @@ class Router:
         """Requests that were repeated by another way, under the numbers of their earlier Forwards."""
         self._waiting: dict[ShardKey, list[PacedRequest]] = {}
         """Requests whose shard has no owner that can be reached."""
-        self._passing: dict[tuple[ConnectionId, int], _ForwardedRequest] = {}
+        self._passing: dict[tuple[ReplyTo, int], _ForwardedRequest] = {}
         """Requests of other managers that are not finished, by connection and number."""
         self.turned_down: set[ShardKey] = set()
         """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
@@ -169,6 +177,7 @@ class Router:
             origin,
             answered=answered,
             router=self,
+            earlier_ms=self._earlier_ms,
         )
         mine[counter] = request
         if self._find_room(request, self._waiting_bytes):
@@ -177,8 +186,21 @@ class Router:
             self.flow.refuse(request)
         return request
 
+    @contextmanager
+    def continuing(self, step: Request) -> Iterator[None]:
+        """What is sent meanwhile is the next step of the same call, whose client has already waited."""
+        before_ms = self._earlier_ms
+        if type(step) is _ClientRequest:
+            self._earlier_ms = step.earlier_ms + self._env.now.monotonic_ms - step.arrived_ms - step.queued_ms
+        try:
+            yield
+        finally:
+            self._earlier_ms = before_ms
+
     def _find_room(self, request: Request, room: WaitingBytes) -> bool:
         request.size_bytes = size_of(request.command)
+        if request.size_bytes > self._env.links.largest_bytes:
+            self._env.links.largest_bytes = request.size_bytes
         if request.size_bytes >= COUNTED_BYTES_MIN:
             size_bytes = held_bytes(request.command)
             if not room.admit((request.key, request.shard), size_bytes):
@@ -195,7 +217,15 @@ class Router:
         if not mine:
             del self._mine[request.shard]
 
-    def confirm_soon(self, request: _ClientRequest) -> None:
+    def received(self, request: _ClientRequest, asked: int, size_bytes: int) -> None:
+        self.flow.received(request, asked, size_bytes)
+        self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
+        if request.forwarded_to:
+            self._env.links.result_bytes += size_bytes
+        if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
+            self._confirm_soon(request)
+
+    def _confirm_soon(self, request: _ClientRequest) -> None:
         """Lets replicas forget a large result. This manager may send nothing more: others may get the deletes."""
         shard = request.shard
         if shard not in self._unconfirmed:
@@ -214,18 +244,18 @@ class Router:
         since_ms = -inf if type(request.command) is Watch else request.arrived_ms
         self._env.directory.hint_shards(request.shard, further_shards(home), since_ms, self._env.now.monotonic_ms)
 
-    def withdraw(self, request: Request) -> None:
+    def withdraw(self, request: Request, verdict: Verdict = Verdict.EXPIRED) -> None:
         """The client of this receive has hung up. Unless it is in the log already, it takes no messages."""
         if request.finished:
             return
         _, owner = self._forwarded.pop(request.forwarded, (request, None))
         if owner is not None and self._env.version >= versions.WITHDRAWALS:
-            self._env.send_to_manager(request.forwarded_to, Withdraw(request.forwarded))
-        request.finish(Verdict.EXPIRED)
+            self._env.send_to_manager(request.route or request.forwarded_to, Withdraw(request.forwarded))
+        request.finish(verdict)
 
     # --- other managers' requests ----------------------------------------------------------------------------------
 
-    def asked(self, connection: ConnectionId, message: Forward) -> None:
+    def asked(self, connection: ReplyTo, message: Forward) -> None:
         """Another manager has forwarded a request."""
         now = self._env.now
         request = _ForwardedRequest(
@@ -257,17 +287,17 @@ class Router:
             self.turned_down.add(request.shard)
             request.finish(Verdict.NOT_OWNER)
 
-    def withdrawn(self, connection: ConnectionId, number: int) -> None:
+    def withdrawn(self, connection: ReplyTo, number: int) -> None:
         """The other manager's client has hung up."""
         request = self._passing.get((connection, number))
         if request is not None:
             self.withdraw(request)
 
-    def asker_gone(self, connection: ConnectionId) -> None:
+    def askers_gone(self, has_ended: Callable[[ReplyTo], bool]) -> None:
         """The other manager has died, with its clients' connections, or repeats its requests over another link."""
         for (came_over, _), request in list(self._passing.items()):
-            if came_over == connection and isinstance(request.command, Receive):
-                self.withdraw(request)
+            if has_ended(came_over) and isinstance(request.command, Receive):
+                self.withdraw(request, Verdict.RETRY)  # through a node, the answer may still arrive
 
     def reply(
         self, request: _ForwardedRequest, verdict: Verdict, result: Result | None, summary: Summary | None
@@ -304,24 +334,15 @@ class Router:
     def _pass_on(self, request: Request) -> bool:
         """Forwards to the owner, or to a manager that may reach it. Returns False if there is none."""
         owner = self._next_owner(request.shard) or self._env.directory.epoch_and_owner(request.shard)[1]
-        if owner is None or request.hops <= 0:
+        if owner is None or request.hops <= 0 or not self._choose_way(request, owner):
             return False
-        links, manager = self._env.links, None
-        direct = links.reachable(owner)
-        if request.hops == FORWARD_HOPS_MAX and (not direct or links.managers[owner.manager].lapsed):
-            manager = self._relay_for(owner)
-        if direct:
-            manager, request.unreached_ms = manager or owner.manager, inf
-        if manager is None:
-            return False
-        request.forwarded_to = manager
         self._forward_number += 1
         request.forwarded = self._forward_number
         request.forwarded_ms = self._env.now.monotonic_ms
         self._forwarded[request.forwarded] = (request, owner)
         wait_ms = max(0, request.wait_until_ms - self._env.now.monotonic_ms)
         self._env.send_to_manager(
-            manager,
+            request.route or request.forwarded_to,
             Forward(
                 request.forwarded,
                 request.shard,
@@ -342,10 +363,29 @@ class Router:
         )
         return True
 
+    def _choose_way(self, request: Request, owner: ManagerProcess) -> bool:
+        is_healthy = not direct_delay_ms(self._env, owner)
+        request.forwarded_to, request.route = owner.manager, None if is_healthy else self.detours.route_to(owner)
+        has_link, now_ms = is_healthy or self._env.links.reachable(owner), self._env.now.monotonic_ms
+        if has_link or request.route:
+            request.unreached_ms = inf
+        if request.route:
+            if not has_link and now_ms - self._unlinked_ms.setdefault(owner.manager, now_ms) >= UNREACHED_MS:
+                self._unreached(request.shard)
+            return True
+        needs_relay = not is_healthy and request.hops == FORWARD_HOPS_MAX and not self._is_linked(owner)
+        if needs_relay and (relay := self._relay_for(owner)):
+            request.forwarded_to = relay
+            return True
+        return has_link
+
+    def _is_linked(self, process: ManagerProcess) -> bool:
+        return direct_delay_ms(self._env, process) < DOWN_MS
+
     def _relay_for(self, owner: ManagerProcess) -> str | None:
         """A third manager that may reach an owner that we cannot."""
         linked = self._env.links.managers
-        names = sorted(name for name, link in linked.items() if name != owner.manager and not link.lapsed)
+        names = sorted(name for name, link in linked.items() if name != owner.manager and self._is_linked(link.process))
         self._relayed += 1
         return names[self._relayed % len(names)] if names else None
 
@@ -402,8 +442,7 @@ class Router:
         self.reconsider_all()
 
     def reconsider_all(self) -> None:
-        for shard in list(self._waiting):
-            self.reconsider(shard)
+        self._retries.add(self._waiting)
 
     def reconsider(self, shard: ShardKey) -> None:
         """The shard's owner may have changed: routes its waiting requests again."""
@@ -415,12 +454,27 @@ class Router:
     def recall(self, manager: str) -> None:
         """The link to a manager is down, or new: repeats what went over it or around it, under the same ids."""
         reachable = self._env.links.reachable
-        self._recall(lambda request, owner: manager in (request.forwarded_to, owner.manager) or not reachable(owner))
+        self._unlinked_ms.pop(manager, None)
+        self._recall(
+            lambda request, owner: (
+                not request.route and (manager in (request.forwarded_to, owner.manager) or not reachable(owner))
+            )
+        )
 
-    def go_around(self, manager: str) -> None:
-        """The link to a manager is silent: what our clients wait for goes through another one, if there is any."""
-        if any(not link.lapsed for link in self._env.links.managers.values()):
-            self._recall(lambda request, _: request.forwarded_to == manager and request.hops == FORWARD_HOPS_MAX)
+    def review_ways(self) -> None:
+        """Repeats what went over a route that has failed, or over a silent link to which there is an alternative."""
+        links = self._env.links.managers
+        failed = self.detours.review()
+        silent = {name for name, link in links.items() if not self._is_linked(link.process)}
+
+        def is_stuck(request: Request, owner: ManagerProcess) -> bool:
+            if request.route or request.forwarded_to not in silent:
+                return request.route in failed
+            has_relay = request.hops == FORWARD_HOPS_MAX and len(silent) < len(links)
+            return has_relay or self.detours.route_to(owner) is not None
+
+        if failed or silent:
+            self._recall(is_stuck)
             self.reconsider_all()
 
     def recall_from(self, is_former: Callable[[ShardKey, ManagerProcess], bool]) -> None:
@@ -432,6 +486,7 @@ class Router:
         for number in numbers:
             request, owner = self._forwarded.pop(number)
             request.forwarded, request.repeated = 0, True
+            self._retries.reorder()
             if not isinstance(request.command, Receive | Watch):  # one attempt may find nothing, and the next messages
                 self._recalled[number] = request, owner
             if type(request) is _ClientRequest or request.finished or not self._own(request):
@@ -445,7 +500,8 @@ class Router:
         """Whether a request of our own clients is open so long after the end of its long poll or of its wait."""
         since_ms, mine = self._env.now.monotonic_ms - by_ms, self._mine.get(shard)
         return mine is not None and any(
-            one.waiter is None and one.wait_until_ms + one.queued_ms <= since_ms for one in mine.values()
+            one.waiter is None and one.wait_until_ms + one.queued_ms - one.earlier_ms <= since_ms
+            for one in mine.values()
         )
 
     def busy_shards(self) -> list[ShardKey]:

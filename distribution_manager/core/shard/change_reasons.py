@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from distribution_manager.core.failover.decision import Failure
+
 # --- of a takeover -------------------------------------------------------------------------------------------------
 
 CREATED = "created"
 """The first owner of a new queue, or of a new shard."""
 RESTARTED = "owner restarted"
 """The same manager took the shard again, after a restart or after it had lost it."""
-GONE = "owner gone"
-"""A quorum of the shard's nodes saw the owner's link closed or silent, or suspected it; or the shard had none."""
+GONE = Failure.GONE.value
+"""The owner was missed, or the shard had none. Failure has the other reasons for a failover."""
 HANDOFF = "handoff"
 """Planned: the former owner asked for it."""
 RECOVERED = "recovered"
@@ -22,7 +24,7 @@ NO_ETCD = "owner without etcd"
 BY_HAND = "by hand"
 """An operator asked for it."""
 FAILURE = "failure"
-"""The primary was unreachable or silent."""
+"""The primary was unreachable, silent, or slow for long."""
 DISTANCE = "distance"
 """The primary was healthy, but far from the new owner."""
 LOAD = "load"

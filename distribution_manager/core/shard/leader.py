@@ -25,6 +25,7 @@ from distribution_manager.core.events import (
     ReplicaUnusable,
     Serving,
 )
+from distribution_manager.core.failover.succession import holder_of
 from distribution_manager.core.limits import (
     CLOCK_DOUBT_TIMEOUT_MS,
     HANDOFF_PAUSE_MS,
@@ -51,7 +52,6 @@ from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.results import Results
 from distribution_manager.core.shard.schedule_runs import ScheduleRuns
 from distribution_manager.core.shard.sequencer import Sequencer, UnderWay
-from distribution_manager.core.shard.succession import holder_of
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.shard.traffic import Traffic
 from distribution_manager.core.shard.waiting_receives import WaitingReceives
@@ -124,7 +124,7 @@ class Leader:
         self._receives = WaitingReceives()
         self._watchers: Watchers | None = None
         self._read_index = ReadIndex(env)
-        self._results = Results(env, self.replication, self.record.primary, fifo=metadata.fifo)
+        self._results = Results(env, self.replication, self.record.primary, self._sequencer.add, fifo=metadata.fifo)
         self.membership = Membership(
             env, self.replication, self._sequencer, takeover.record, takeover.revision, predecessor=takeover.predecessor
         )

@@ -33,6 +33,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored
+from distribution_manager.core.failover.succession import can_be_claimed
 from distribution_manager.core.limits import MEMBERSHIP_RETRY_MS, SET_LOGGED_TIMEOUT_MS, SETTLE_AFTER_MS
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.commit_pacer import Pacer
@@ -41,8 +42,9 @@ from distribution_manager.core.shard.membership_steps import MembershipStep, aft
 from distribution_manager.core.shard.replica_removal import ReplicaRemoval
 from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.sequencer import Sequencer
-from distribution_manager.core.shard.succession import can_be_claimed
 from shadowq.protocol.commands import Note, ReplicaSet, Tick
+
+ABANDONED_CHANGES_MAX = 8
 
 
 class RecordChange(NamedTuple):
@@ -83,6 +85,8 @@ class Membership:
         self._unsettled_until_ms = 0
         self._value = encode_record(predecessor or record)
         """The record's bytes in etcd, as last read. The next transaction compares them, and the revision."""
+        self._abandoned: tuple[tuple[int, bytes], ...] = ()
+        """What the last changes compared that a restore of etcd has ended. They may still be on their way."""
         self._env = env
         self._shard = replication.shard
         self._replication = replication
@@ -371,9 +375,13 @@ class Membership:
             self._value = found.value
             return self._begin(self._change)
         if record in (self.record, self._change.record):
+            if (found.mod_revision, found.value) in self._abandoned:  # a restored etcd gives its revisions out again
+                self.revision, self._value = found.mod_revision, found.value
+                return self._begin(self._change)
             return self._complete(record, found, self._change.cause, succeeded=outcome.succeeded)
         if record.epoch > self.record.epoch:
             return Deposed.DEPOSED
+        self._abandoned = ((self.revision, self._value), *self._abandoned)[:ABANDONED_CHANGES_MAX]
         self.revision, self._value = found.mod_revision, found.value
         return self._begin(RecordChange(self.record, change_reasons.RESTORED))
 

@@ -36,12 +36,13 @@ class ShardOwner:
 
     def __init__(self, env: Environment, takeover: Takeover, cause: str) -> None:
         """``cause``: why the shard is taken (see change_reasons.py)."""
-        self.first_revision = takeover.revision
+        self.first_token = (takeover.predecessor or takeover.record).token
         """Of the shard's record when the takeover began."""
         self.shard = shard = takeover.shard
         self.traffic = Traffic(env.now.monotonic_ms)
         self.state: Takeover | Leader | Lost = takeover
-        self._cause = cause
+        self.cause = cause
+        self.has_led = False
         self._env = env
         self._events_read = env.link_events.last
         self._arrived: list[Request] = []
@@ -210,7 +211,8 @@ class ShardOwner:
             self.lose()
         elif takeover.step is Step.DONE:
             assert metadata is not None
-            leader = self.state = Leader(self._env, takeover, metadata, self._cause, self.traffic)
+            leader = self.state = Leader(self._env, takeover, metadata, self.cause, self.traffic)
+            self.has_led = True
             arrived, self._arrived = self._arrived, []
             for request in arrived:
                 leader.take(request)

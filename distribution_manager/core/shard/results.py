@@ -7,7 +7,9 @@ Invariant: every replica computes the same results from the log. The choice of a
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
+from collections.abc import Callable
+from operator import attrgetter
 
 import msgspec
 
@@ -24,8 +26,11 @@ from distribution_manager.core.routing.request import Request, if_it_names_shard
 from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
 from distribution_manager.core.shard.replication_and_commit import Replication
-from shadowq.protocol.commands import Accept, Batch, Result, Summary
+from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Summary
+from shadowq.protocol.damage import STAND_IN_SENDERS, is_lost
 from shadowq.protocol.node_messages import Answered, AnswerState, Applied, Ask
+
+_SENDER = attrgetter("content.sender_id")
 
 
 class Awaited(msgspec.Struct, gc=False):
@@ -37,7 +42,12 @@ class Awaited(msgspec.Struct, gc=False):
 
 
 class Results:
-    def __init__(self, env: Environment, replication: Replication, primary: str, *, fifo: bool) -> None:
+    def __init__(
+        self, env: Environment, replication: Replication, primary: str, add: Callable[[Command], None], *, fifo: bool
+    ) -> None:
+        """``add`` puts a command of the owner's own into the log."""
+        self._add = add
+        self._fifo = fifo
         self.primary = primary
         self._env = env
         self._replication = replication
@@ -137,12 +147,28 @@ class Results:
 
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
         """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
+        if isinstance(result, Batch) and not STAND_IN_SENDERS.isdisjoint(map(_SENDER, result.messages)):
+            result = self._withhold_lost(result)
         if isinstance(result, Batch) and result.until_ms:
             request.visible_ms = result.until_ms - self._replication.clock_offset_ms
         if type(request.command) is Accept:
             request.finish(Verdict.DONE, result, summary)
         else:
             request.finish(Verdict.DONE, result, None if result is None else if_it_names_shards(summary))
+
+    def _withhold_lost(self, batch: Batch) -> Batch:
+        """Lost messages stay in flight, without a consumer. So the rest of a FIFO group waits."""
+        kept, closed_groups, handles = [], set(), defaultdict(list)
+        for one in batch.messages:
+            if _SENDER(one) in STAND_IN_SENDERS or (self._fifo and one.content.group_id in closed_groups):
+                handles[Act.WITHHOLD if is_lost(one.content) else Act.SKIP].append((one.key, one.delivery))
+                closed_groups.add(one.content.group_id)
+            else:
+                kept.append(one)
+        for item in handles.items():
+            self._add(Repair(*item))
+        self._env.flush_soon(self._replication.shard)
+        return Batch(kept, batch.until_ms if kept else 0)
 
     def heard(self, node: str) -> None:
         if node == self.primary:
@@ -198,6 +224,8 @@ class Results:
     def chase(self, *, opening: bool) -> None:
         """If results are late, another replica becomes the acting one. ``opening``: a first summary is awaited."""
         now_ms = self._env.now.monotonic_ms
+        if self._acting_is_slow():
+            self.choose()
         if opening or self._count_requests:
             since_ms = self._asked_ms
         elif self._awaited:
@@ -211,10 +239,19 @@ class Results:
             if self._replication.acting == before != "":
                 self.ask()
 
+    def _acting_is_slow(self) -> bool:
+        """Whether it lags, and another replica would answer sooner."""
+        env, acting = self._env, self._replication.acting
+        if not env.linked(acting) or not env.links.node_probes[acting].slowness_ms:
+            return False
+        others = (one.node for one in self._replication.current_voters())
+        healthy = (node for node in others if not env.links.node_probes[node].slowness_ms)
+        return any(env.distance_ms(node) + PRIMARY_DISTANCE_MARGIN_MS < env.distance_ms(acting) for node in healthy)
+
     # --- the primary -----------------------------------------------------------------------------------------------
 
     def next_primary(self) -> tuple[str, str] | None:
-        """The node that should become primary, and why: the primary is out of reach, silent, or far from this owner."""
+        """The node that should become primary, and why: the primary is out of reach, silent, slow or far away."""
         replication = self._replication
         if self._bypassed_ms is None or replication.acting in {"", self.primary}:
             return None
@@ -225,10 +262,11 @@ class Results:
         wait_ms = max(self._env.timeout_ms(node, PROMOTE_AFTER_MS) for node in replication.followers)
         if self._env.now.monotonic_ms - self._bypassed_ms < wait_ms:
             return None
-        return replication.acting, change_reasons.DISTANCE if healthy else change_reasons.FAILURE
+        is_only_far = healthy and not self._env.links.node_probes[self.primary].slowness_ms
+        return replication.acting, change_reasons.DISTANCE if is_only_far else change_reasons.FAILURE
 
     def _primary_is_healthy(self) -> bool:
-        """Whether the primary keeps up and has answered lately. A slow one stays primary."""
+        """Whether the primary keeps up and has answered lately."""
         silent_ms = self._env.now.monotonic_ms - self._primary_heard_ms
         return self._replication.keeps_up(self.primary) and silent_ms < PRIMARY_SILENT_MS
 

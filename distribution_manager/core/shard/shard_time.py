@@ -74,7 +74,24 @@ class ShardTime:
         floor_ms = self.floor_ms - self._env.now.monotonic_ms
         timely = {node: view for node, view in views.items() if view[1] >= floor_ms - CLOCK_SKEW_MAX_MS}
         offset_ms = agreed_offset(list((timely or views).values()), own_ms)
-        return offset_ms if self._env.version < versions.SHARD_TIME else max(self._acceptable(offset_ms), floor_ms)
+        if self._env.version < versions.SHARD_TIME:
+            return offset_ms
+        return max(self._acceptable(self._witnessed(offset_ms)), floor_ms)
+
+    def _witnesses(self) -> list[OffsetRange]:
+        """The times of the replicas that were told the time after the newest entry."""
+        last = max((answer.last for answer in self._answers.values()), default=None)
+        told = (name for name, answer in self._answers.items() if answer.last == last and answer.leeway_ms is not None)
+        return [self._views[name] for name in told]
+
+    def _witnessed(self, offset_ms: int) -> int:
+        """Stale replicas and Unix clocks do not know if the last owner has lost a moment. It is not made up.
+
+        A larger gap may be a witness's own fault, unless this machine's Unix clock confirms it.
+        """
+        latest_ms = max((greatest for _, greatest in self._witnesses()), default=offset_ms)
+        gap_ms = min(offset_ms - latest_ms, abs(self._own_offset_ms() - latest_ms))
+        return min(offset_ms, latest_ms) if gap_ms <= REPLICAS_APART_MS_MAX else offset_ms
 
     def _acceptable(self, offset_ms: int) -> int:
         """Replicas refuse a time far ahead of theirs. If that would leave no quorum, theirs counts, right or not."""
@@ -92,9 +109,7 @@ class ShardTime:
         least, greatest = self._views[node]
         if node not in self._answers or self._env.version < versions.SHARD_TIME:
             return least, greatest
-        last = max(answer.last for answer in self._answers.values())
-        told = (name for name, answer in self._answers.items() if answer.last == last and answer.leeway_ms is not None)
-        proven_ms = max((self._views[name][0] for name in told), default=least)
+        proven_ms = max((view[0] for view in self._witnesses()), default=least)
         lost_ms = min(max(proven_ms - least, 0), self._answers[node].leeway_ms or 0)
         return least + lost_ms, greatest + lost_ms
 

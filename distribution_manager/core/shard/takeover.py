@@ -39,12 +39,13 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import ABSENT, Compare, KeyValue, Outcome, Put, Transaction
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import RecordRestored, TombstoneMet
+from distribution_manager.core.failover.evidence import health_of
+from distribution_manager.core.failover.succession import has_failed, holder_of, may_be_taken_in_doubt, stands_aside
 from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SUCCESSOR_STAGGER_MS, TAKEOVER_RETRY_MS
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.shard.log_fetch import FETCH_ENTRIES_MAX, LogFetch  # noqa: F401 - 0.2 had it here
 from distribution_manager.core.shard.logged_members import as_logged, corrected, members_of
 from distribution_manager.core.shard.shard_time import ShardTime
-from distribution_manager.core.shard.succession import has_failed, holder_of
 from shadowq.protocol.commands import ReplicaSet, ShardKey
 from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS
 from shadowq.protocol.node_messages import (
@@ -126,8 +127,8 @@ class Takeover:
         """The manager that has outbid our present lock at a replica; when; and how many locks were outbid."""
         self._outbid_ms = 0
         self._outbids = 0
-        self._tied: set[str] = set()
-        """The replicas that have promised the epoch of our present lock to another."""
+        self._tied = False
+        """Whether a replica has promised the epoch of our present lock to another."""
         if granted:
             self._begin_fence()
         elif claim is not None:
@@ -142,7 +143,7 @@ class Takeover:
         elif isinstance(message, Log):
             self.on_log(node, message)
         elif isinstance(message, Stale):
-            self.on_stale(node, message)
+            self.on_stale(message)
         elif isinstance(message, Unsettled) and self.predecessor is not None and message.token == self.record.token:
             self._unsettled.add(node)
             if len(self.record.replicas) - len(self._unsettled) < quorum(len(self.record.replicas)):
@@ -180,7 +181,12 @@ class Takeover:
 
     # --- lock ------------------------------------------------------------------------------------------------------
 
-    def _begin_lock(self) -> None:
+    def _begin_lock(self, *, corrects_record: bool = False) -> None:
+        """A restored record is corrected even without a quorum of the newer set: nobody else may know of that."""
+        if not corrects_record and stands_aside(self._env, self.shard, self.record):
+            self.step = Step.LOST
+            self._env.wake(self.shard, self._env.now.monotonic_ms)
+            return
         self.step = Step.LOCK
         self._asked_ms = self._env.now.monotonic_ms
         self._transacting = True
@@ -203,7 +209,7 @@ class Takeover:
             return
         if outcome is not None and outcome.succeeded:
             self.record, self.revision, self._value = wanted, outcome.revision, encode_record(wanted)
-            self._fence_asked_ms, self._absent_keys, self._rival, self._tied = {}, [], None, set()
+            self._fence_asked_ms, self._absent_keys, self._rival, self._tied = {}, [], None, False
             self._begin_fence()
             return
         if outcome is not None and any(key in outcome.found for key in self._absent_keys):
@@ -256,14 +262,14 @@ class Takeover:
         """Whether the next lock has to wait. It would depose a rival that runs, which is useless without a quorum.
 
         A rival with the epoch of our lock resigns as soon as it reads the record, so nobody would serve while we wait.
-        Then a quorum's refusals are proof enough of new links.
+        That excuses only the first repetition, so that ties cannot become a duel.
         """
         links, now_ms = self._env.links, self._env.now.monotonic_ms
         if self._rival is None or self._rival == self._env.me or not links.is_seen_running(self._rival):
             return False
-        if len(self._tied) >= quorum(len(self.record.replicas)) or links.hears_quorum(
-            self.record, self._env.me, now_ms
-        ):
+        if self._tied and self._outbids == 1:
+            return False
+        if links.hears_quorum(self.record, self._env.me, now_ms):
             return self._outbids > 1 and now_ms - self._outbid_ms < SUCCESSOR_STAGGER_MS
         return now_ms - self._outbid_ms < OUTBID_WITHOUT_QUORUM_MS << self._outbids - 1
 
@@ -342,7 +348,7 @@ class Takeover:
             return True
         self.record = record
         self._env.report(RecordRestored(self.shard, self.record))
-        self._begin_lock()
+        self._begin_lock(corrects_record=True)
         return True
 
     @property
@@ -390,7 +396,7 @@ class Takeover:
             if incarnations.get(node) == answer.incarnation and not answer.retired
         }
 
-    def on_stale(self, node: str, message: Stale) -> None:
+    def on_stale(self, message: Stale) -> None:
         """A replica refuses our token.
 
         If it has promised this epoch or a later one, the record is read again. It will name another owner, or a
@@ -403,8 +409,7 @@ class Takeover:
             self._claim_refused(message)
         elif message.promised.epoch >= self.record.epoch:
             self._epoch_floor = max(self._epoch_floor, message.promised.epoch)
-            if message.promised.epoch == self.record.epoch:
-                self._tied.add(node)
+            self._tied |= message.promised.epoch == self.record.epoch
             if self.step is not Step.LOCK or not self._outbids:
                 self._outbid_ms, self._outbids = self._env.now.monotonic_ms, self._outbids + 1
             self.step, self._rival = Step.LOCK, holder_of(message) or self._rival
@@ -479,10 +484,20 @@ class Takeover:
             if self.has_met_tombstone:
                 self._env.report(TombstoneMet(self.shard))
         elif self.step is Step.FETCH:
-            if self._env.linked(self.log.source):
+            if self._env.linked(self.log.source) and not self._has_better_sources():
                 self._fetch()
             else:
                 self._begin_fence()
+
+    def _has_better_sources(self) -> bool:
+        """Whether the link to the chosen log is impaired, while those to a quorum are not."""
+        env = self._env
+        is_impaired = env.links.node_probes[self.log.source].delay_ms > 0
+        return (
+            is_impaired
+            and may_be_taken_in_doubt(env, self.shard, self.record)
+            and health_of(env, self.shard, self.record, env.me).is_good
+        )
 
     def _record_changed(self) -> bool:
         """Whether somebody has written another record since we took the lock: an operator may have accepted a store."""

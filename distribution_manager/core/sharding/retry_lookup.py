@@ -47,12 +47,13 @@ def recall_send(
         others = [] if is_for_home else [shard_key(int(queue_id_of(home), 16), number) for number in result.shards]
         awaited.update(others)
         awaited.remove(request.shard)
-        if not awaited and command.messages:
-            missing(result.attempt)
-        elif not awaited:
+        if not (awaited or command.messages):
             answered(request, verdict, result, summary)
-        for shard in others:
-            ask(shard, result.attempt)
+        with router.continuing(request):
+            if not awaited and command.messages:
+                missing(result.attempt)
+            for shard in others:
+                ask(shard, result.attempt)
 
     ask(home, 0)
 

@@ -121,7 +121,8 @@ class SendRouter:
             if len(command.calls) > FINGERPRINT_BYTES:  # the calls of a refused bundle come again, one by one
                 answered(request, verdict, Refused(Refusal.RETRIED) if is_full else result, summary)
             elif is_full or (type(result) is Sent and Refusal.RETRIED in result.messages):
-                self.retry(home, command, answered, key, origin)
+                with self._router.continuing(request):
+                    self.retry(home, command, answered, key, origin)
             else:
                 answered(request, verdict, result, summary)
 
@@ -159,9 +160,11 @@ class SendRouter:
             refused = type(result) is Refused and result.refusal in _TRY_ANOTHER
             others = [*(_unknown_open_shards(queue, summary) if learns and summary else ()), *shards[1:]]
             if refused and others:
-                self._offer(queue, others, command, answered, caller, learns=learns and summary is None)
+                with self._router.continuing(request):
+                    self._offer(queue, others, command, answered, caller, learns=learns and summary is None)
             elif result == Refused(Refusal.CLOSED):  # the home shard is never closed
-                self._offer(queue, [queue.home], command, answered, caller)
+                with self._router.continuing(request):
+                    self._offer(queue, [queue.home], command, answered, caller)
             else:
                 answered(request, verdict, result, summary)
 

@@ -23,6 +23,7 @@ from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
 from distribution_manager.frontends.grpc.codec import seconds_of
 from distribution_manager.frontends.grpc.load_reports import MEASURE_S, LoadMeter
 from distribution_manager.frontends.grpc.orca_pb2 import LoadReportRequest
+from shadowq.client.failover import PROBE_PADDING_HEADER, probe_padding
 from shadowq.v1 import SERVICE
 
 HEALTH = "grpc.health.v1.Health"
@@ -116,6 +117,8 @@ class OpenServices:
 
     async def _check(self, context: Any) -> None:
         if await self._asks_about_this_service(context):
+            if any(name == PROBE_PADDING_HEADER for name, _ in context.invocation_metadata()):
+                await context.send_initial_metadata([probe_padding()])  # large packets may be lost in one direction
             status = HealthCheckResponse.NOT_SERVING if self._in_doubt() else self._health
             await context.write(HealthCheckResponse(status=status).SerializeToString())
         else:

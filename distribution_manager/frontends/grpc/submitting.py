@@ -42,7 +42,14 @@ async def submit(caller: Caller, request: pb.SubmitRequest, metadata: Mapping[st
 
     async def send(call: Call, queue: QueueMetadata, batch: list[Content]) -> None:
         invocation = _invocation(caller, metadata, batch, len(request.tasks) - len(ids))
-        outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions, invocation)
+        if is_retry := invocation[1] > FIRST_ATTEMPT:
+            attempts.begin_retry(metadata, key)
+        try:
+            outcomes = await caller.gate.queues.send(queue, batch, caller.principal, caller.conditions, invocation)
+        except OverloadedError:
+            if is_retry:
+                attempts.withdraw_retry(metadata, key)
+            raise
         for content, outcome in zip(batch, outcomes, strict=True):
             if isinstance(outcome, InvalidMessageError):
                 raise invalid_task(len(ids), outcome)

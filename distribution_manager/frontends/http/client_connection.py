@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import select
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, Byt
 from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
+from shadowq.net.hang_ups import has_hung_up
 
 PIPELINED_MAX = 16
 """Reading pauses when this many requests wait. The requests of the last piece may exceed it."""
@@ -93,7 +93,7 @@ class Server(Protocol):
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
     def may_parse(self, connection: HttpConnection, size: int) -> bool: ...
-    def readiness(self) -> HttpResponse: ...
+    def readiness(self, request: HttpRequest) -> HttpResponse: ...
     def lines(self, version: str, *, stays: bool) -> str: ...
 
 
@@ -141,15 +141,7 @@ class HttpConnection(asyncio.Protocol):
         return self.transport is None
 
     def has_hung_up(self) -> bool:
-        """Asks the kernel. After a stall, the event loop reports a request before the hang-up that follows it."""
-        if self.transport is None or self.transport.is_closing():
-            return True
-        connection = self.transport.get_extra_info("socket")
-        if connection is None:
-            return False
-        poll = select.poll()
-        poll.register(connection.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
-        return bool(poll.poll(0))
+        return has_hung_up(self.transport)
 
     @property
     def waiting(self) -> int:
@@ -423,7 +415,7 @@ class HttpConnection(asyncio.Protocol):
             return
         try:
             if request.method == "GET" and request.target == READY_PATH:
-                self._respond(request, self._server.readiness())
+                self._respond(request, self._server.readiness(request))
             else:
                 self._work = self._server.application.begin(request, self._respond)
         except Exception:

@@ -17,6 +17,7 @@ from distribution_manager.frontends.http.byte_budget import ByteBudget
 from distribution_manager.frontends.http.client_connection import HttpConnection
 from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
+from shadowq.client.failover import PROBE_PADDING_HEADER, probe_padding
 from shadowq.protocol.limits import MIB
 
 ROUND_BODY_BYTES_MAX = 1 * MIB
@@ -102,8 +103,10 @@ class HttpServer:
             del self._held_back[connection]
             connection.parse_on()
 
-    def readiness(self) -> HttpResponse:
+    def readiness(self, request: HttpRequest) -> HttpResponse:
         headers = {"Content-Type": "text/plain; charset=utf-8"}
+        if PROBE_PADDING_HEADER in request.headers:
+            headers.update([probe_padding()])  # large packets may be lost in one direction
         if reason := self.not_ready():
             return HttpResponse(f"not ready: {reason}\n".encode(), headers, 503)
         return HttpResponse(b"ready\n", headers)

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ENTRY_COST, SLOW_CALL_COST
 from distribution_manager.core.overload.fair_queue import DELETES, OTHERS, RECEIVES, SENDS, FlowId
+from distribution_manager.frontends.http.messages import HttpRequest
 from distribution_manager.frontends.sqs import models
 from distribution_manager.frontends.sqs.call import Call, name_in
+from distribution_manager.frontends.sqs.json_codec import TARGETS
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, QUEUE_NAME_CHARACTERS_MAX, RECEIVE_MESSAGES_MAX
 
 PRIORITIES = {
@@ -14,14 +18,29 @@ PRIORITIES = {
     "DeleteMessage": DELETES,
     "ChangeMessageVisibility": DELETES,
 }
+PEEKED_BYTES_MAX = 512
+"""SDKs write the queue's URL near the beginning or the end of a request."""
+_find_name = re.compile(rb'"QueueUrl": ?"(?:[^"]*/)?([\w.-]{1,%d})"' % QUEUE_NAME_CHARACTERS_MAX).search
+_TARGET_PRIORITIES = {target: PRIORITIES[one.action] for target, one in TARGETS.items() if one.action in PRIORITIES}
+
+
+def peeked_flow(request: HttpRequest, access_key_id: str) -> FlowId | None:
+    """As ``flow_of``, for a JSON request that is not decoded. None: it has to be."""
+    priority, body = _TARGET_PRIORITIES.get(request.headers.get("x-amz-target", "")), request.body
+    if priority is None or body[:1] != b"{":
+        return None
+    found = _find_name(body, 0, PEEKED_BYTES_MAX) or _find_name(body, len(body) - PEEKED_BYTES_MAX)
+    return None if found is None else (access_key_id, found[1].decode(), priority)
 
 
 def cost_of(call: Call) -> int:
-    """For a call that joins no bundle."""
+    """For a call that joins no bundle, or is not decoded yet. Until then, a batch counts as full."""
     asked = call.asked
     if call.action not in PRIORITIES:
         return SLOW_CALL_COST + call.body_bytes
-    if type(asked) is models.ReceiveMessageRequest:
+    if asked is None:
+        entries = BATCH_MESSAGES_MAX if call.record.operation.endswith("Batch") else 0
+    elif type(asked) is models.ReceiveMessageRequest:
         entries = min(max(asked.max_number_of_messages or 1, 1), RECEIVE_MESSAGES_MAX)
     else:
         entries = min(len(getattr(asked, "entries", None) or ()), BATCH_MESSAGES_MAX)

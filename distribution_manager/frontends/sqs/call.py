@@ -46,6 +46,7 @@ from distribution_manager.queues.retry_headers import Invocation, invocation_of
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord, shortened
 from distribution_manager.usage.counts import Counts
+from shadowq.protocol.commands import FIRST_ATTEMPT
 from shadowq.protocol.limits import VISIBILITY_SECONDS_MAX
 from shadowq.text.quoting import excerpt
 
@@ -108,8 +109,8 @@ class SharedWork(msgspec.Struct):
 class Call(msgspec.Struct, eq=False):
     """One request. ``action``: the permission that it needs. ``conditions``: what policies may ask about it.
 
-    ``query``: whether it came over the Query protocol. ``asked``: its parameters. ``number``: see Origin.
-    ``began_s``: by ``time.perf_counter``.
+    ``query``: whether it came over the Query protocol. ``asked``: its parameters, or None while it waits undecoded.
+    ``number``: see Origin. ``began_s``: by ``time.perf_counter``.
     """
 
     shared: Shared
@@ -140,13 +141,19 @@ class Call(msgspec.Struct, eq=False):
     """Set if the call has waited, and then has gone alone."""
     bundle: SharedWork | None = None
     """Set if the call has been in a bundle that can be cancelled."""
+    is_begun_retry: bool = False
 
     @property
     def has_hung_up(self) -> bool:
         return self.record.status == HUNG_UP
 
     def invocation(self, content: str) -> Invocation:
-        return invocation_of(self.request.headers, self.principal.access_key_id, content)
+        """For a command that is about to be submitted."""
+        invocation = invocation_of(self.request.headers, self.principal.access_key_id, content)
+        if invocation[1] > FIRST_ATTEMPT and not self.is_begun_retry:
+            self.is_begun_retry = True
+            self.queues.refused_attempts.begin_retry(self.request.headers, self.principal.access_key_id)
+        return invocation
 
     def begin_change(self) -> Invocation:
         """For an operation that could undo a later one. Raises SqsError if its client has given it up."""

@@ -19,11 +19,12 @@ from urllib.parse import unquote
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
+from distribution_manager.core.overload.fair_queue import RECEIVES
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.application import Cancellable, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
 from distribution_manager.frontends.sqs import errors, json_codec, models, query_codec
-from distribution_manager.frontends.sqs.admission import cost_of, flow_of
+from distribution_manager.frontends.sqs.admission import cost_of, flow_of, peeked_flow
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator, condition_keys
 from distribution_manager.frontends.sqs.call import Call, Shared
 from distribution_manager.frontends.sqs.config import SqsConfig
@@ -39,7 +40,6 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import HUNG_UP, TEXT_CHARACTERS_MAX, RequestLog, RequestRecord
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
-from shadowq.protocol.errors import RejectedError
 from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import Bottleneck
 from shadowq.telemetry.logs import printable
@@ -84,8 +84,6 @@ class SqsEndpoint:
         self.body_seconds_max = config.body_seconds_max
         self._queues = queues
         self._scheduler = queues.driver.core.cpu_scheduler
-        self._shedding = queues.driver.core.shedding
-        self._early_refusals = EarlyRefusals(queues, observe, request_log)
         self._shared = Shared(queues, config, now_ms, request_log)
         self._authenticator = authenticator
         self._everyone = Principal(config.account)
@@ -96,6 +94,7 @@ class SqsEndpoint:
         self._inflater = Inflater(config.body_bytes_max)
         self._requests = itertools.count(1)
         self._responses = Responses(queues.driver, observe, request_log, traced, meter)
+        self._early_refusals = EarlyRefusals(queues, self._responses)
         self._bundles = Bundles(queues.driver, self._request_prefix, self.run_alone, self._responses.answer_bundle)
 
     def handle(self, request: HttpRequest) -> Later[HttpResponse]:
@@ -116,10 +115,12 @@ class SqsEndpoint:
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
-            if self._shedding.refused_early and not query and self._early_refusals.takes(request, record, respond):
+            flow = None if query or self._scheduler.is_open() else peeked_flow(request, record.key)
+            if flow is not None and self._early_refusals.takes(flow, request, record, respond):
                 return None
             body = self._inflater.body_of(request)
-            operation, asked = self._decode(request, body, record, query=query)
+            waits_undecoded = flow is not None and flow[2] != RECEIVES  # a receive's cost is in its parameters
+            operation, asked = self._decode(request, body, record, query=query, name_only=waits_undecoded)
             call = Call(
                 self._shared,
                 self._queues,
@@ -136,46 +137,49 @@ class SqsEndpoint:
                 Counts(1),
                 len(body),
             )
-            trace = None if self._traced is None else self._traced.sample(call)
         except Exception as error:
             response = error_response(request, error, record)
             self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
-        if len(body) > KEPT_BODY_BYTES and request.connection is not None:
-            request.body = request.body[:KEPT_BODY_BYTES]
-        bundling = operation.bundling
-        if bundling is not None and (trace is not None or not bundling.suits(asked)):
-            bundling = None
+        bundling = None if asked is None else _prepare(call, operation)
         cost = cost_of(call) if bundling is None else CALL_COST + len(body)
-        if not self._scheduler.begins_now(cost):
-            flow = flow_of(call)
-            call.named_queue = flow[1]
-            call.ticket = Ticket(partial(self._after_wait, call, bundling, trace), len(body))
-            is_new = partial(self._queues.refused_attempts.is_new, request.headers, principal.access_key_id)
-            self._queues.driver.enqueue(call.ticket, flow, cost, is_new)
-            return None if record.unix_s else call
-        if bundling is None:
-            return self.run_alone(call, trace)
-        self._bundles.add(bundling, call)
-        return call
+        if self._scheduler.begins_now(cost):
+            return self._run(call, bundling) or call
+        flow = flow or flow_of(call)
+        call.named_queue = flow[1]
+        call.ticket = Ticket(partial(self._after_wait, call), len(body))
+        is_new = partial(self._queues.refused_attempts.is_new, request.headers, principal.access_key_id)
+        self._queues.driver.enqueue(call.ticket, flow, cost, is_new)
+        return None if record.unix_s else call
 
-    def _after_wait(
-        self, call: Call, bundling: Bundling | None, trace: Sampled | None, refusal: Bottleneck | None
-    ) -> None:
+    def _after_wait(self, call: Call, refusal: Bottleneck | None) -> None:
+        """Decoding waits for the turn: a call then holds less memory, and is in the CPU's cache when it runs."""
         call.ticket = None
         if refusal is not None:
             self._responses.refuse(call, OverloadedError(refusal))
             return
+        operation = OPERATIONS[call.record.operation]
         try:
             call.principal = call.principal.latest()
-        except RejectedError as error:
+            if call.asked is None:
+                call.asked = json_codec.decode_request(operation, call.request.body)
+        except Exception as error:
             self._responses.fail(call, error)
             return
-        if bundling is None:
-            call.work_alone = self.run_alone(call, trace)
-        else:
-            self._bundles.add(bundling, call)
+        call.work_alone = self._run(call, _prepare(call, operation))
+
+    def _run(self, call: Call, bundling: Bundling | None) -> Later[None] | None:
+        """Returns the work of a call that goes alone."""
+        try:
+            trace = None if self._traced is None else self._traced.sample(call)
+        except Exception as error:
+            self._responses.fail(call, error)
+            return None
+        if bundling is None or trace is not None:
+            return self.run_alone(call, trace)
+        self._bundles.add(bundling, call)
+        return None
 
     async def _assume_role(self, sts: WebIdentity, request: HttpRequest, record: RequestRecord) -> HttpResponse:
         began_s = time.perf_counter()
@@ -238,8 +242,8 @@ class SqsEndpoint:
         return self._authenticator.authenticate(request), condition_keys(request)
 
     def _decode(
-        self, request: HttpRequest, body: bytes, record: RequestRecord, *, query: bool
-    ) -> tuple[ApiOperation, models.ApiRequest]:
+        self, request: HttpRequest, body: bytes, record: RequestRecord, *, query: bool, name_only: bool
+    ) -> tuple[ApiOperation, models.ApiRequest | None]:
         """The record gets the operation's name even if the parameters cannot be read."""
         if query:
             form, path = query_codec.parse_form(request.query, body), unquote(request.path)
@@ -250,7 +254,7 @@ class SqsEndpoint:
         operation = json_codec.decode_operation(request.headers.get("x-amz-target", ""))
         record.operation = operation.name
         _check_size(operation, body)
-        return operation, json_codec.decode_request(operation, body)
+        return operation, None if name_only else json_codec.decode_request(operation, body)
 
     def _new_record(self, number: int, request: HttpRequest | None, client: str) -> RequestRecord:
         record = RequestRecord(request_id_of(self._request_prefix, number), client)
@@ -258,6 +262,14 @@ class SqsEndpoint:
             end = slice(-TEXT_CHARACTERS_MAX, None)  # a proxy adds its client there
             record.forwarded_for = printable(request.headers.getall("x-forwarded-for")[-1][end])[end]
         return record
+
+
+def _prepare(call: Call, operation: ApiOperation) -> Bundling | None:
+    """Frees the body of a decoded call. Returns how it can be bundled."""
+    if call.body_bytes > KEPT_BODY_BYTES and call.request.connection is not None:
+        call.request.body = call.request.body[:KEPT_BODY_BYTES]
+    bundling = operation.bundling
+    return bundling if bundling is not None and bundling.suits(call.asked) else None
 
 
 def _check_size(operation: ApiOperation, body: bytes) -> None:

@@ -109,6 +109,8 @@ class Responses:
     def refuse(self, call: Call, error: OverloadedError) -> None:
         """There may be more refusals than successes, so those in JSON share their text."""
         request, record = call.request, call.record
+        if call.is_begun_retry:
+            call.queues.refused_attempts.withdraw_retry(request.headers, call.principal.access_key_id)
         error = call.queues.refused_attempts.refuse(error, request.headers, call.principal.access_key_id)
         if call.query:
             response = error_response(request, error, record)
@@ -122,8 +124,14 @@ class Responses:
                 logged.our_fault,
             )
         call.log()
-        self.observe(record.operation, OVERLOADED, [record.seconds], call.queue_name)
+        self.count_refused(record.operation, call.queue_name or call.named_queue, [record.seconds])
         call.respond(request, response)
+
+    def count_refused(self, operation: str, named_queue: str, seconds: list[float]) -> None:
+        queue = named_queue if named_queue in self.driver.core.directory.queue_ids else ""
+        self.observe(operation, OVERLOADED, seconds, queue)
+        if self.meter is not None:
+            self.meter.count_refused(queue, len(seconds))
 
     def fail(self, call: Call, error: Exception | asyncio.CancelledError) -> None:
         """After a hang-up or a bug, the connection gets an exception, and closes."""

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from shadow_nodes.core.machine.backlog.message import Message
 from shadow_nodes.core.machine.state import State
 from shadowq.protocol.commands import Content, OutboxMessage
+from shadowq.protocol.damage import is_lost
 from shadowq.protocol.ids import NOTICE_COUNTER, message_id
 from shadowq.protocol.tasks import Status
 
@@ -46,7 +47,8 @@ def _fits(text: str, pattern: str) -> bool:
 def notify(state: State, task: Message, status: Status, target: str) -> None:
     identity = (task.session, task.counter | NOTICE_COUNTER, task.index)
     body = msgspec.json.encode(status.for_clients()).decode()
-    notice = Content(body, sender_id=state.table.content(task).sender_id)
+    content = state.table.content(task)
+    notice = Content(body, sender_id="" if is_lost(content) else content.sender_id)
     if target.endswith(".fifo"):
         notice = replace(notice, group_id=task.group_id or status.message_id, deduplication_id=message_id(*identity))
     _pass_on(state, identity, notice, target)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine import retention_and_purge, size_limits
 from shadow_nodes.core.machine.backlog import memory_window
-from shadow_nodes.core.machine.backlog.stored_content import whole
+from shadow_nodes.core.machine.backlog.stored_content import whole, whole_or_unreachable
 from shadow_nodes.core.machine.checkpoints import checkpoint
 from shadow_nodes.core.machine.checkpoints.btree import PAGE_MEMORY_BYTES
 from shadow_nodes.core.machine.checkpoints.rows import NoRows, RowReader
@@ -45,10 +45,12 @@ from shadowq.protocol.browsing import Browse, Browsed
 from shadowq.protocol.commands import (
     Accept,
     Bars,
+    Batch,
     Cancel,
     ChangeVisibility,
     Command,
     Configure,
+    Content,
     Delete,
     Describe,
     Entry,
@@ -84,6 +86,7 @@ from shadowq.protocol.commands import (
     Tick,
     Upgrade,
 )
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX, RESULTS_BYTES_MAX
 from shadowq.protocol.log_pages import OperationOutcome, Repeated, Taken
 from shadowq.protocol.node_messages import LOG_START, Consumption, Position
@@ -100,7 +103,16 @@ class Machine:
     ``reader`` reads the rows of its checkpoints. A machine that makes none needs no reader.
     """
 
-    __slots__ = ("_applied_since_checkpoint", "_base", "_run", "applied", "dead_letters", "extra_outcomes", "upgraded")
+    __slots__ = (
+        "_applied_since_checkpoint",
+        "_base",
+        "_run",
+        "applied",
+        "dead_letters",
+        "extra_outcomes",
+        "unread_seq",
+        "upgraded",
+    )
 
     def __init__(self, reader: RowReader | None = None) -> None:
         self.applied: Position = LOG_START
@@ -112,6 +124,8 @@ class Machine:
         self._applied_since_checkpoint = False
         self.upgraded = False
         """It went over to newer rules after the last checkpoint. So a restart would need the older ones."""
+        self.unread_seq = 0
+        """The last entry whose results lack their contents because one of them is damaged."""
         self._run: SendRun | None = None
         self._base = State(reader or NoRows())
         """The state without the sends of ``_run``. Use it only for what they cannot change."""
@@ -223,7 +237,10 @@ class Machine:
             state.table.free_garbage()
         may_lack_contents = wants_results and state.sessions.has_large_results
         if may_lack_contents and sum(map(session_results.contents_bytes, results)) <= RESULTS_BYTES_MAX:
-            return list(map(session_results.with_contents, results))
+            try:
+                return list(map(session_results.with_contents, results))
+            except DamagedError:
+                self.unread_seq = entry.seq
         return results
 
     def _once(
@@ -396,12 +413,34 @@ class Machine:
             delayed += len(bucket) - delivered
         return in_flight, delayed, next_ms
 
-    def answer(self, session_id: int, counter: int) -> tuple[bool, Result | None]:
-        """(whether the operation's result is known, the result)."""
+    def answer(self, session_id: int, counter: int, *, skips_damage: bool = False) -> tuple[bool, Result | None]:
+        """(whether the operation's result is known, the result). ``skips_damage``: see UNREACHABLE_SENDER."""
         session = self._state.sessions.by_id.get(session_id)
         if session is None or counter < session.answered_below or counter not in session.results:
             return False, None
-        return True, session_results.with_contents(session.results[counter])
+        try:
+            return True, session_results.with_contents(session.results[counter])
+        except DamagedError:
+            result = session.results[counter]
+            if skips_damage and self.version >= versions.LOST_MESSAGES and type(result) is Batch:
+                return True, Batch(list(map(whole_or_unreachable, result.messages)), result.until_ms)
+            return False, None
+
+    @property
+    def has_arrivals(self) -> bool:
+        """Whether it has messages that came after the last checkpoint."""
+        return bool(self._state.table.arrivals)
+
+    def has_just_deleted(self, key: int) -> bool:
+        """Since the last checkpoint."""
+        return key in self._state.table.deleted or key < self._state.table.purged_below
+
+    def in_outbox(self, number: int) -> OutboxMessage | None:
+        """Its content may be a stored one."""
+        return next((one for one in self._state.outbox.after(number - 1, 1) if one.number == number), None)
+
+    def content_in_memory(self, key: int) -> Content | None:
+        return self._state.table.in_memory(key)
 
     def fenced_calls(self) -> list[bytes]:
         """The fingerprints of the sends that have a bar."""
@@ -458,6 +497,11 @@ class Machine:
     def kept_results_bytes(self) -> int:
         """The large contents that it would copy into the rows of sessions."""
         return session_results.copied_bytes(self._state)
+
+    def read_copied(self) -> None:
+        """Reads what a checkpoint copies from row to row. Raises DamagedError: it has to wait for the repair."""
+        session_results.read_copied(self._state)
+        self._state.outbox.read_copied()
 
     def take_changes(self) -> RowChanges:
         """The rows that changed since the last call. The caller writes Checkpoint(self.applied, changes)."""

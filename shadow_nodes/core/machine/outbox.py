@@ -28,7 +28,9 @@ from shadow_nodes.core.machine.checkpoints.rows import Kind, NoRows, RowReader, 
 from shadow_nodes.core.store_interface import LateRow, RowChanges
 from shadowq.protocol import versions
 from shadowq.protocol.commands import OUTSIDE, Content, OutboxMessage
+from shadowq.protocol.damage import lost_content
 from shadowq.protocol.errors import UnreadableError
+from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import MIB
 
 KEPT_BYTES_MAX = 512
@@ -42,6 +44,7 @@ _decode_message = msgspec.msgpack.Decoder(OutboxMessage).decode
 class Outbox:
     __slots__ = (
         "_dead_letters_block",
+        "_has_stand_ins",
         "_rows",
         "_writing",
         "blocked",
@@ -58,6 +61,7 @@ class Outbox:
     def __init__(self, first: int = 1, id_: int = 0, version: int = 1, rows: RowReader | None = None) -> None:
         self._rows = rows or NoRows()
         self._dead_letters_block = version < versions.NONBLOCKING_DEAD_LETTERS
+        self._has_stand_ins = version >= versions.LOST_MESSAGES
         self.id = id_
         self.messages: deque[OutboxMessage] = deque()
         self.first = first
@@ -137,10 +141,18 @@ class Outbox:
         start = max(number + 1 - self.first, 0)
         return list(islice(self.messages, start, start + max(limit, 0)))
 
-    def changed_rows(self) -> int:
-        return self.next - max(self.checkpoint_next, self.first) + (self.first != self.checkpoint_first)
+    def changed_rows(self, version: int) -> int:
+        rows = self.next - max(self.checkpoint_next, self.first)
+        if version >= versions.LOST_MESSAGES:
+            rows += rows if self._has_stand_ins else len(self.messages)
+        return rows + (self.first != self.checkpoint_first)
 
-    def take_changes(self, changes: RowChanges) -> None:
+    def read_copied(self) -> None:
+        """Reads the contents that ``take_changes`` needs, and keeps none. Raises DamagedError."""
+        for message in islice(reversed(self.messages), self.next - max(self.checkpoint_next, self.first)):
+            whole(message)
+
+    def take_changes(self, changes: RowChanges, version: int) -> None:
         """The store may have these changes, or not, at any time until ``checkpoint_written``."""
         self._writing = range(max(self.checkpoint_next, self.first), self.next)
         if self.unwritten_bytes + self.unwritten_stored_bytes <= ENCODED_AT_ONCE_BYTES_MAX:
@@ -149,8 +161,13 @@ class Outbox:
         else:
             messages = self._change(self._writing, self._in_either_row)
             changes.late.extend([LateRow(Kind.OUTBOX, one.number, partial(_row_value, one)) for one in messages])
+        kinds = [Kind.OUTBOX]
+        if version >= versions.LOST_MESSAGES:
+            kinds.append(Kind.OUTBOX_STAND_IN)
+            lacking, self._has_stand_ins = messages if self._has_stand_ins else self.messages, True
+            changes.puts.extend([(Kind.OUTBOX_STAND_IN, one.number, stand_in_row(one)) for one in lacking])
         if self.first != self.checkpoint_first:
-            changes.drop.append((Kind.OUTBOX, self.first))
+            changes.drop.extend([(kind, self.first) for kind in kinds])
         self.checkpoint_first = self.first
         self._all_taken()
 
@@ -190,6 +207,10 @@ class Outbox:
             return message
         read = partial(_read_moving, content.read, self._rows, message.number)
         return replace(message, content=replace(content, read=read))
+
+
+def stand_in_row(message: OutboxMessage) -> bytes:
+    return encode(replace(message, content=lost_content(message_id(*message.message_id), message.content.group_id)))
 
 
 def _row_value(message: OutboxMessage) -> bytes:

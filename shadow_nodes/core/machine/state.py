@@ -46,6 +46,7 @@ from shadowq.protocol.commands import (
     Settings,
     Statuses,
 )
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.ids import message_id
 from shadowq.protocol.limits import DEDUPLICATION_WINDOW_MS, KIB, MOVED_PER_ENTRY_BYTES_MAX, RECEIVE_ATTEMPT_WINDOW_MS
 
@@ -264,11 +265,11 @@ class State:
         return change(content)
 
     def content_for_result(self, message: Message, *, read_ahead: bool = True) -> Content:
-        """A StoredContent, if the content is large and the last checkpoint has it."""
+        """A StoredContent, if the last checkpoint has the content, and it is large or damaged."""
         if read_ahead:
             self.table.read_ahead(message)
         content = self._small_or_stored(message, read_ahead=False)
-        if size_of(content) >= LARGE_BYTES:
+        if size_of(content) >= LARGE_BYTES or type(content) is StoredContent:
             self.sessions.has_large_results = True
         return content
 
@@ -280,7 +281,10 @@ class State:
         if not self.wants_results:
             self.sessions.has_large_results = True
             return [stored(task.group_id, task.size_bytes, partial(table.read, task.key)) for task in tasks]
-        contents = list(table.contents(tasks))
+        try:
+            contents = list(table.contents(tasks))
+        except DamagedError:
+            return list(map(self.content_for_result, tasks))
         self.sessions.has_large_results |= any(size_of(one) >= LARGE_BYTES for one in contents)  # by a trace header
         return contents
 
@@ -288,7 +292,10 @@ class State:
         """A newer content than the checkpoint is in memory anyway, and the log since then is short."""
         table, size_bytes = self.table, message.size_bytes
         if size_bytes < LARGE_BYTES or message.key >= table.checkpoint_key:
-            content = table.content(message, read_ahead=read_ahead)
+            try:
+                content = table.content(message, read_ahead=read_ahead)
+            except DamagedError:  # the entry can be applied without it
+                return stored(message.group_id, size_bytes, partial(table.read, message.key))
             size_bytes = size_of(content)  # a message of version 1 has no size
             if size_bytes < LARGE_BYTES or message.key >= table.checkpoint_key:
                 return content

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.machine.checkpoints.rows import AcceptedRow, HeaderRow, KeptBatch, Kind, MessageRow, SessionRow
 from shadow_nodes.core.machine.idempotency.expiring_records import Duplicate
-from shadow_nodes.core.store_interface import LogEntry, Row
+from shadow_nodes.core.store_interface import NOT_INTACT, LogEntry, Row
 from shadow_nodes.storage.data_directory import DATABASE
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.sqlite_files import format_of
@@ -60,7 +60,7 @@ class FirstFormatStore(SqliteStore):
     def read_log(self, shard: ShardKey, after_seq: int, up_to_seq: int, limit_bytes: int) -> list[LogEntry]:
         entries = super().read_log(shard, after_seq, up_to_seq, limit_bytes)
         with self.guarding("converting the log"):
-            return [replace(entry, data=_entry(entry.data)) for entry in entries]
+            return [one if one.data in NOT_INTACT else replace(one, data=_entry(one.data)) for one in entries]
 
     def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
         chunks = super().read_outcomes(shard, after_seq, up_to_seq)
@@ -70,7 +70,7 @@ class FirstFormatStore(SqliteStore):
     def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
         with self.guarding("converting rows"):
             for kind, key, value in super().read_rows(shard, without):
-                row = _row(kind, value)
+                row = None if value in NOT_INTACT else _row(kind, value)
                 yield kind, key, value if row is None else encode(row)
 
 

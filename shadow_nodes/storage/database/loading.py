@@ -34,7 +34,9 @@ def load(connection: sqlite3.Connection, layout: Layout, *, separate_log: bool =
         stored = layout.unseal_shard(space, body)
         if separate_log:
             counts, drops = stored.row_counts(), dict(stored.drops)
-            state = ShardState(space, stored.record(), [], None, counts, drops, stored.references, stored.packed_to)
+            state = ShardState(
+                space, stored.record(), [], None, counts, drops, stored.references, stored.packed_to, stored.epochs
+            )
         else:
             state = _load_shard(connection, layout, space, stored, leftovers)
         shards[stored.shard] = state
@@ -88,7 +90,8 @@ def _load_tail(connection: sqlite3.Connection, space: int, stored: StoredShard, 
                 break  # trimmed and erased
             raise UnreadableError(f"shard {stored.shard}: log entry {seq} is missing")
         previous_id, _, epoch, _, crc, data = row
-        if not intact(crc, log_crc, (id_, previous_id, space, epoch, seq), data):
+        fits = epoch == stored.last.epoch and (type(previous_id), type(data)) == (int, bytes)
+        if not (fits or intact(crc, log_crc, (id_, previous_id, space, epoch, seq), data)):  # data can be repaired
             raise CorruptError(f"shard {stored.shard}: log entry {seq} is damaged")
         if epoch != stored.last.epoch:
             raise UnreadableError(f"shard {stored.shard}: log entry {seq} is of epoch {epoch}, not {stored.last.epoch}")

@@ -14,6 +14,7 @@ from itertools import pairwise
 
 import msgspec
 
+from shadow_nodes.core.store_interface import DAMAGED
 from shadow_nodes.storage.log.log_part import LOG_PART_BYTES, LogPart, join_parts, split_parts
 
 PACK_ROWS_MAX = 48
@@ -72,8 +73,11 @@ class OpenPack:
         return stored
 
 
-def packed(rows: dict[int, bytes], after_key: float) -> dict[int, bytes]:
-    """The rows of one kind, by key. Packs take the place of those after the key that fit into one."""
+def packed(rows: dict[int, bytes], after_key: float, *, only_parts: bool) -> dict[int, bytes]:
+    """The rows of one kind, by key. Packs take the place of those after the key that fit into one.
+
+    ``only_parts``: each value needs a checksum of its own, as a LogPart has.
+    """
     keys = sorted(rows)
     start = bisect_right(keys, after_key)
     stored = {key: rows[key] for key in keys[:start]}
@@ -84,7 +88,7 @@ def packed(rows: dict[int, bytes], after_key: float) -> dict[int, bytes]:
             del values[fitting:]
         end = start + len(values)
         may_pack = min(fitting, len(values)) >= PACK_ROWS_MIN and keys[end - 1] - keys[start] == len(values) - 1
-        if may_pack and (pack := _pack_of(values)):
+        if may_pack and (not only_parts or type(values[0]) is LogPart) and (pack := _pack_of(values)):
             stored[keys[end - 1]] = pack
         else:
             stored.update(zip(keys[start:end], values, strict=True))
@@ -98,6 +102,15 @@ def _pack_of(values: list[bytes]) -> Pack | None:
         return Pack(_encode(values))
     joined = join_parts(values) if types == {LogPart} else None
     return None if joined is None else Pack(_encode(joined))
+
+
+def damaged_pack(stored: bytes) -> Pack | None:
+    """A pack that has DAMAGED for each row of this one, whose checksum is wrong. None: its rows cannot be counted."""
+    try:
+        count = len(OpenPack(Pack(stored), 0).keys)
+    except msgspec.MsgspecError:
+        return None
+    return Pack(_encode([DAMAGED] * count)) if PACK_ROWS_MIN <= count <= PACK_ROWS_MAX else None
 
 
 def pack_ranges(keys: list[int]) -> Iterator[tuple[int, int]]:

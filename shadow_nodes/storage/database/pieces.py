@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from zlib import crc32
 
-from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadow_nodes.core.store_interface import DAMAGED, UNREAD
 from shadowq.protocol.limits import KIB
 
 PIECE_BYTES = 650
@@ -27,14 +27,12 @@ class InPieces(bytes):
     __slots__ = ()
 
     def joined(self, pieces: list[object]) -> bytes:
-        """The value. Raises UnreadableError if pieces are missing, CorruptError if one is damaged."""
+        """The value, or one of NOT_INTACT."""
         size_bytes, crc = _WHOLE.unpack(self)
         if len(pieces) * PIECE_BYTES < size_bytes:
-            raise UnreadableError("a piece of a row is missing")
+            return UNREAD
         value = b"".join(piece for piece in pieces if isinstance(piece, bytes))
-        if crc32(value) != crc:
-            raise CorruptError("a piece of a row is damaged")
-        return value
+        return value if crc32(value) == crc else DAMAGED
 
 
 def cut(value: bytes) -> tuple[InPieces, list[bytes]]:

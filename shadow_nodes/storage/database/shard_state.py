@@ -32,6 +32,8 @@ class ShardState(msgspec.Struct, frozen=True, gc=False):
     """See StoredShard."""
     packed_to: dict[int, int] = {}
     """See StoredShard."""
+    folded_epochs: list[Position] | None = None
+    """See ``StoredShard.epochs``."""
 
     @property
     def last_id(self) -> int:
@@ -56,6 +58,7 @@ class ShardState(msgspec.Struct, frozen=True, gc=False):
             self.references,
             self.rows,
             self.packed_to,
+            self.folded_epochs,
         )
 
     def _from(self, seq: int) -> Iterator[Span]:

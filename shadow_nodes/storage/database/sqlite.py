@@ -7,8 +7,9 @@ each commit, so reads never wait for a write.
 Invariants:
 - Opening a store changes nothing. Its files are first changed by ``start_writing``, or by the first write.
 - A read returns what was written, or raises an error. After an error the store refuses all calls. After a CorruptError
-it is condemned, and never opened again. After any other error, opening it again finds everything that was durable.
-- A full disk is no such error. The transaction is rolled back, its frames after the log's end are cleared, and the
+it is condemned, and never written again. After any other error, opening it again finds everything that was durable.
+- Damage to single rows and entries is no such error: see ``Store``.
+- Nor is a full disk. The transaction is rolled back, its frames after the log's end are cleared, and the
 store can still be used.
 """
 
@@ -27,18 +28,29 @@ from itertools import islice, repeat
 from math import inf
 from operator import itemgetter
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
-from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
+from shadow_nodes.core.machine.checkpoints.rows import Kind
+from shadow_nodes.core.store_interface import DAMAGED, LogEntry, ReplicaRecord, Row, RowKey, ShardWrite, StoreIdentity
 from shadow_nodes.storage.chunks import first_values, in_chunks
-from shadow_nodes.storage.data_directory import DATABASE, WAL, WAL_INDEX, DirectoryLock, condemn, make_data_directory
+from shadow_nodes.storage.data_directory import (
+    DATABASE,
+    WAL,
+    WAL_INDEX,
+    DirectoryLock,
+    OpenFile,
+    condemn,
+    make_data_directory,
+)
 from shadow_nodes.storage.database import sqlite_files
 from shadow_nodes.storage.database.loading import load
 from shadow_nodes.storage.database.packs import PACK_ROWS_MAX, OpenPack, Pack
 from shadow_nodes.storage.database.pieces import InPieces
 from shadow_nodes.storage.database.tables import (
     ANY_KIND,
+    DAMAGE_KIND,
     PAGE_BYTES,
     SEPARATE_LOG_VERSION,
     Layout,
@@ -48,6 +60,7 @@ from shadow_nodes.storage.database.tables import (
     intact,
     is_full,
     log_crc,
+    only_these_rows,
     outcome_crc,
     packs_with,
     row_value,
@@ -60,8 +73,9 @@ from shadow_nodes.storage.disk_reserve import Reserve
 from shadow_nodes.storage.log.log_part import LogPart
 from shadow_nodes.storage.write_buffer import Projection
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
+from shadowq.protocol.errors import CorruptError, DamagedError, NoRoomError, UnreadableError
 from shadowq.protocol.node_messages import Position
+from shadowq.runtime import disk
 
 CHECKPOINT_FRAMES = 1_000
 """The log is folded into the database whenever it has grown by this many frames (4 MiB)."""
@@ -71,11 +85,15 @@ RECLAIM_SHARE = 0.5
 """A transaction that changes rows reclaims space for longer, by this part of its time. So erasing keeps up with it."""
 RECLAIM_FRAMES_MAX = 16 * CHECKPOINT_FRAMES
 """While a snapshot is read, the log cannot be folded. Once it has this many frames, reclaiming space waits."""
+RENEWED_SHARDS_MAX = 500
+VACUUMED_PAGES_MAX = 256
+"""In one step of a scrub."""
 READ_ENTRIES = 32
 """Log entries that one query reads."""
 _LOG_ROWS = "SELECT id, previous_id, space, epoch, seq, crc, data FROM log"
 _ALL_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? ORDER BY kind, key"
 _LATER_ROWS = "SELECT kind, key, crc, value FROM rows WHERE space = ? AND kind > ? ORDER BY kind, key"
+_ROWS_AFTER = "SELECT kind, key, crc, value FROM rows WHERE space = ? AND (kind, key) > (?, ?) ORDER BY kind, key"
 _NEXT_ROW = "SELECT key, crc, value FROM rows WHERE space = ? AND kind = ? AND key BETWEEN ? AND ? ORDER BY key LIMIT 1"
 _ROW_WITH_PIECES = (
     "SELECT crc, value, piece FROM rows LEFT JOIN pieces USING (space, kind, key)"
@@ -100,13 +118,21 @@ class SqliteStore:
     next_write_is_long = False
     reclaims_by_itself = False
 
-    def __init__(self, path_dir: Path | str, lock: DirectoryLock | None = None, *, separate_log: bool = False) -> None:
+    def __init__(
+        self,
+        path_dir: Path | str,
+        lock: DirectoryLock | None = None,
+        *,
+        separate_log: bool = False,
+        salvaging: bool = False,
+    ) -> None:
         """Opens the store, or creates it if the directory has none.
 
         ``lock``: the directory's lock, if the caller already holds it. The store releases it if the opening succeeds.
         ``separate_log``: it is a part of a LogStore, and changed only by ``project``, ``stage`` and ``unstage``.
+        ``salvaging``: it may be condemned, and is only read.
         """
-        self._separate_log = separate_log
+        self._separate_log, self._salvaging = separate_log, salvaging
         self.path_dir = Path(path_dir)
         make_data_directory(self.path_dir)
         self.directory_lock = DirectoryLock(self.path_dir) if lock is None else lock
@@ -121,6 +147,8 @@ class SqliteStore:
         self._spare_pages = 0
         self._mark_value = MarkValue(LogState.EMPTY)
         self._index_descriptor = -1
+        self._file: OpenFile | None = None
+        """The database. Closing it would release SQLite's locks, so it stays open as long as the connections."""
         self._writing = False
         """Whether the writing connection and the mark are open. Then all that was read is durable."""
         self.reserve = Reserve(self.path_dir)
@@ -145,7 +173,7 @@ class SqliteStore:
     def _open(self) -> None:
         version = SEPARATE_LOG_VERSION if self._separate_log else self.layout.version
         sqlite_files.prepare(self.path_dir, version)
-        self._examined = sqlite_files.examine(self.path_dir, version)
+        self._examined = sqlite_files.examine(self.path_dir, version, salvaging=self._salvaging)
         self._had_log = (self.path_dir / WAL).exists()
         self._reader = sqlite_files.connect(self.path_dir / DATABASE, writing=False)
         try:
@@ -165,6 +193,8 @@ class SqliteStore:
             with self.guarding("opening"):
                 opened = sqlite_files.open_writer(self.path_dir, *self._examined, self.reserve.give_up)
             self._writer, self._mark, self._mark_value = opened
+            if self._separate_log:  # also the pages of large values. With the log in here, that would double the writes
+                self._writer.execute("PRAGMA secure_delete = ON")
             self._writing = True
 
     @property
@@ -192,6 +222,13 @@ class SqliteStore:
         if writes or identity is not None:
             self._write_with_reserve(change, spills=any(write.has_late_rows for write in writes))
 
+    def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
+        def change(transaction: StoreTransaction) -> None:
+            transaction.rewrite(shard, entries, rows)
+            transaction.finish(0)
+
+        self._write_with_reserve(change)
+
     def project(self, changes: list[Projection], identity: StoreIdentity, commit: int, log_segments: list[int]) -> None:
         """Takes over the state after a commit of the separate log. ``log_segments``: see Meta."""
 
@@ -218,6 +255,10 @@ class SqliteStore:
     def referred_bytes(self) -> dict[int, int]:
         """By segment of the separate log: the bytes of values that rows have there."""
         return dict(self._contents.referred.size_bytes)
+
+    def folded_epochs(self, shard: ShardKey) -> list[Position] | None:
+        """See StoredShard."""
+        return self._contents.shards[shard].folded_epochs
 
     def has_shard(self, shard: ShardKey) -> bool:
         return shard in self._contents.shards
@@ -281,7 +322,7 @@ class SqliteStore:
         """Commits the transaction, then makes its result visible to readers.
 
         ``spills``: its pages need not wait in memory for the commit.
-        After any exception except NoRoomError, the store cannot be used any more.
+        After any exception except NoRoomError and DamagedError, the store cannot be used any more.
         """
         with self._write_lock:
             self.start_writing()
@@ -299,6 +340,9 @@ class SqliteStore:
                     if is_full(error):
                         self._roll_back()
                         raise NoRoomError("the disk is full") from error
+                    if isinstance(error, DamagedError):
+                        self._roll_back()
+                        raise
                     with suppress(sqlite3.Error):
                         writer.execute("ROLLBACK")
                     self._failure = self._failure or OSError("a write failed, so the store cannot be used any more")
@@ -307,7 +351,7 @@ class SqliteStore:
                 self._checkpoint()
 
     def _roll_back(self) -> None:
-        """Undoes a write that found no room. Raises sqlite3.Error, OSError."""
+        """Undoes a write that found no room, or a damaged value to copy. Raises sqlite3.Error, OSError."""
         if self._writer.in_transaction:
             self._writer.execute("ROLLBACK")
         self._contents.leftovers.roll_back()
@@ -320,8 +364,9 @@ class SqliteStore:
 
     def _committed(self, transaction: StoreTransaction) -> None:
         frames, first, second, salts = self._index_end()
-        self._mark_value = MarkValue(LogState.WRITTEN, frames, salts, (first, second))
-        self._mark.write(self._mark_value)
+        if frames:  # a transaction that changes nothing leaves an empty log empty
+            self._mark_value = MarkValue(LogState.WRITTEN, frames, salts, (first, second))
+            self._mark.write(self._mark_value)
         if frames < self._frames:
             self._checkpoint_at_frames = CHECKPOINT_FRAMES
         self._frames = frames
@@ -363,17 +408,19 @@ class SqliteStore:
             statement = f"{_LOG_ROWS} WHERE id IN ({placeholders}) ORDER BY id"
             with self._read_lock, closing(self._reader.execute(statement, [id_ for id_, _ in part])) as cursor:
                 for (place, at), (id_, previous_id, space, epoch, seq, crc, data) in zip(part, cursor, strict=False):
-                    if not intact(crc, log_crc, (id_, previous_id, space, epoch, seq), data):
-                        raise CorruptError(f"shard {shard}: log entry {at.seq} is damaged")
-                    if (id_, epoch, seq) != (place, at.epoch, at.seq):
+                    is_intact = intact(crc, log_crc, (id_, previous_id, space, epoch, seq), data)
+                    if id_ != place or (is_intact and (epoch, seq) != (at.epoch, at.seq)):
                         raise UnreadableError(f"shard {shard}: log entry {at.seq} is missing")
-                    entries.append(LogEntry(epoch, seq, data, at.attempt))
-                    size_bytes += len(data)
+                    entries.append(LogEntry(at.epoch, at.seq, data if is_intact else DAMAGED, at.attempt))
+                    size_bytes += len(entries[-1].data)
                     if size_bytes >= limit_bytes:
                         return entries
             if entries[-1:] == [] or entries[-1].seq != part[-1][1].seq:
                 raise UnreadableError(f"shard {shard}: a log entry up to {part[-1][1].seq} is missing")
         return entries
+
+    def damaged_entry(self, shard: ShardKey, seq: int) -> None:
+        """Only a LogStore has the checksums for that."""
 
     def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
         return [value for _, value in self.outcome_chunks(shard, after_seq, up_to_seq)]
@@ -385,12 +432,12 @@ class SqliteStore:
         chunks: list[tuple[int, bytes]] = []
         if state is None:
             return chunks
-        with self.guarding("reading outcomes"):
+        with self.guarding("reading outcomes"), only_these_rows():
             statement = "SELECT seq, crc, value FROM outcomes WHERE space = ? AND seq > ? ORDER BY seq"
             with self._read_lock, closing(self._reader.execute(statement, (state.space, after_seq))) as cursor:
                 for seq, crc, value in cursor:
                     if not intact(crc, outcome_crc, state.space, seq, value):
-                        raise CorruptError(f"shard {shard}: the outcomes up to entry {seq} are damaged")
+                        raise DamagedError(f"shard {shard}: the outcomes up to entry {seq} are damaged")
                     chunks.append((seq, value))
                     if seq >= up_to_seq:
                         break
@@ -403,7 +450,7 @@ class SqliteStore:
 
     def read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
         self.check_usable()
-        with self.guarding("reading a row"):
+        with self.guarding("reading a row"), only_these_rows():
             value = self._read_row(shard, kind, key)
             if value is not None:
                 return value
@@ -440,7 +487,7 @@ class SqliteStore:
         if state is None:
             return {}
         keys = sorted(key for key in keys if key >= state.drops.get(kind, key))
-        with self.guarding("reading rows"), self._read_lock:
+        with self.guarding("reading rows"), only_these_rows(), self._read_lock:
             # first the packs: a write may take a row out of its pack meanwhile, but it packs no single row
             packs = packs_with(self._reader, state.space, kind, keys) if kind in state.packed_to else ()
             in_packs = {key: pack.value(key) for pack, found in packs for key in found}
@@ -455,7 +502,7 @@ class SqliteStore:
                 return first_values(merge(plain, in_packs.items(), key=itemgetter(0)), limit_bytes)
 
     def _refuse_hidden_row(self, shard: ShardKey, kind: int, key: int) -> None:
-        """Raises CorruptError if the row exists, though the search did not find it.
+        """Raises DamagedError if the row may exist, though the search did not find it.
 
         A damaged inner page can mislead a search. Reading all keys of the space still finds the row.
         """
@@ -465,8 +512,26 @@ class SqliteStore:
         near = "SELECT key, crc, value FROM rows WHERE space = ? AND +kind = ? AND +key BETWEEN ? AND ?"
         with self._read_lock:
             found = self._reader.execute(near, (state.space, kind, key, key + PACK_ROWS_MAX - 1)).fetchall()
-        if any(key in rows_in(row[0], checked_value(state.space, kind, *row)) for row in found):
-            raise CorruptError(f"shard {shard}: row ({kind}, {key}) is out of place")
+        values = [(row[0], row_value(state.space, kind, *row)) for row in found]
+        if state.rows.get(DAMAGE_KIND) or any(value is None for _, value in values):
+            raise DamagedError(f"shard {shard}: row ({kind}, {key}) may be among damaged ones")
+        if any(value is not None and key in rows_in(last_key, value) for last_key, value in values):
+            raise DamagedError(f"shard {shard}: row ({kind}, {key}) is out of place")
+
+    def rows_after(self, shard: ShardKey, after: RowKey, rows_max: int, limit_bytes: int) -> list[Row]:
+        """A connection of its own has no cached pages, and keeps no other reader waiting."""
+        self.check_usable()
+        state = self._contents.shards.get(shard)
+        if state is None:
+            return []
+        path = self.path_dir / DATABASE
+        with (
+            self.guarding("reading rows"),
+            only_these_rows(),
+            closing(sqlite_files.connect(path, writing=False)) as connection,
+        ):
+            rows = _rows_after(connection, state.space, state.drops, after)
+            return next(in_chunks(islice(rows, rows_max), limit_bytes), [])
 
     def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
         """Uses a connection of its own. Errors may also be raised while the rows are read."""
@@ -476,6 +541,55 @@ class SqliteStore:
         except KeyError:
             return
         yield from rows
+
+    def begin_scrub(self) -> Iterator[None]:
+        with self.guarding("scrubbing"):
+            self._file = self._file or OpenFile(self.path_dir / DATABASE)
+            disk.drop_cache(self._file.descriptor)
+        yield
+
+    def end_scrub(self) -> Iterator[int]:
+        """Writes the shards' records again, from memory."""
+        shards = iter(list(self._contents.shards))
+        while some := list(islice(shards, RENEWED_SHARDS_MAX)):
+            with self._transaction() as transaction:
+                self._writer.execute("PRAGMA shrink_memory")  # SQLite would not write what its cache has already
+                transaction.shards |= {key: state for key in some if (state := self._contents.shards.get(key))}
+                transaction.finish(0)
+            yield 0
+
+    def expunge(self, before_ms: int | None) -> Iterator[bool]:
+        """Erases the leftovers, gives back all free pages, and empties the log. Format 2 cannot give pages back."""
+        while (self._contents.leftovers or self._contents.abandoned) and self.reclaim_space():
+            yield True
+        with self._write_lock, self.guarding("expunging"):
+            self.start_writing()
+            pages = sqlite_files.spare_pages(self._writer, 0)
+        for _ in range(0, pages, VACUUMED_PAGES_MAX):
+            with self._transaction() as transaction:
+                transaction.finish(0)
+                for _ in range(VACUUMED_PAGES_MAX):
+                    self._writer.execute("PRAGMA incremental_vacuum(1)").close()
+            yield True
+        yield self._empty_log() and self._separate_log
+
+    def _empty_log(self) -> bool:
+        """False: a snapshot is being read, or the database cannot grow."""
+        with self._write_lock, self._read_lock, self.guarding("expunging"):
+            value = self._mark_value
+            try:
+                if self._row_scans or not sqlite_files.fold(
+                    self.path_dir, self._writer, self._mark, value, value, make_room=lambda: False
+                ):
+                    self._mark.write_durably(value)
+                    return False
+            except sqlite3.OperationalError as error:
+                if not is_full(error):
+                    raise
+                return False
+            self._mark_value, self._frames = MarkValue(LogState.EMPTY), 0
+            self._checkpoint_at_frames = CHECKPOINT_FRAMES
+            return True
 
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         """Raises KeyError if the store does not have the shard. Close the iterator if you do not read it to its end."""
@@ -525,16 +639,12 @@ class SqliteStore:
         last: tuple[int, int] | None = None
         try:
             yield 0, 0, b""
-            with self.guarding("reading rows"):
+            with self.guarding("reading rows"), only_these_rows():
                 rows = connection.execute(_ALL_ROWS, (space,))
                 while (row := next(rows, None)) is not None:
-                    kind, key, crc, stored_value = row
-                    value = row_value(space, kind, key, crc, stored_value)
-                    if type(value) is InPieces:
-                        value = _joined(connection, space, kind, key)
-                    values = {} if value is None else rows_in(key, value)
+                    (kind, key), values = row[:2], _values_of(connection, space, *row)
                     if not values or (last is not None and (kind, next(iter(values))) <= last):
-                        raise CorruptError(f"shard {stored.shard}: row ({kind}, {key}) is damaged or out of place")
+                        raise DamagedError(f"shard {stored.shard}: row ({kind}, {key}) is out of place")
                     last = (kind, key)
                     if kind in without:
                         count += _rows_of_kind(connection, space, stored, kind)
@@ -543,6 +653,8 @@ class SqliteStore:
                     count += 1
                     if key >= drops.get(kind, key):
                         yield from zip(repeat(kind), values, values.values())
+                    elif kind == Kind.OUTBOX and DAMAGED in values.values():
+                        raise DamagedError(f"shard {stored.shard}: row ({kind}, {key}) may have had another key")
                 if count != stored.rows:
                     raise UnreadableError(f"shard {stored.shard}: {count} of {stored.rows} rows are there")
         except sqlite3.ProgrammingError:
@@ -594,6 +706,8 @@ class SqliteStore:
         try:
             with self._checking_structure(action):
                 yield
+        except DamagedError:
+            raise
         except CorruptError as error:
             self._failure = error
             condemn(self.path_dir, str(error))
@@ -655,11 +769,34 @@ class SqliteStore:
             self._mark.close()
         for connection in [*self._row_scans, self._reader]:
             connection.close()
+        self._file = None
         if not (self._writing or self._had_log):
             (self.path_dir / WAL).unlink(missing_ok=True)  # SQLite created it, only to read
         if self._index_descriptor >= 0:
             os.close(self._index_descriptor)
             self._index_descriptor = -1
+
+
+def _values_of(connection: sqlite3.Connection, space: int, kind: int, key: int, *stored: Any) -> dict[int, bytes]:
+    """The rows for which a row of the table stands. ``stored``: its checksum and value. Raises DamagedError."""
+    value: bytes | None = checked_value(space, kind, key, *stored)
+    if type(value) is InPieces:
+        value = _joined(connection, space, kind, key)
+    return {} if value is None else rows_in(key, value)
+
+
+def _rows_after(connection: sqlite3.Connection, space: int, drops: dict[int, int], after: RowKey) -> Iterator[Row]:
+    rows = connection.execute(_ROWS_AFTER, (space, *after))
+    while (row := next(rows, None)) is not None:
+        (kind, last_key), values = row[:2], _values_of(connection, space, *row)
+        if (kind, last_key) <= after:
+            raise DamagedError(f"row ({kind}, {last_key}) of space {space} is out of place")
+        if last_key < drops.get(kind, last_key):
+            after = kind, drops[kind] - 1
+            rows = connection.execute(_ROWS_AFTER, (space, *after))
+        else:
+            yield from ((kind, key, value) for key, value in values.items() if (kind, key) > after)
+            after = kind, last_key
 
 
 def _joined(connection: sqlite3.Connection, space: int, kind: int, key: int) -> bytes | None:

@@ -55,7 +55,7 @@ from shadow_nodes.storage.database.wal_mark import (
 from shadow_nodes.storage.database.wal_scan import DATABASE_HEADER_BYTES, FRAME_HEADER_BYTES, WalScan, scan_wal
 from shadow_nodes.storage.database.wal_scan import HEADER_BYTES as WAL_HEADER_BYTES
 from shadow_nodes.storage.last_write_marker import overwriting_database
-from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.protocol.errors import CorruptError, IncompleteError, UnreadableError
 from shadowq.runtime import disk
 from shadowq.runtime.private_files import FILE_MODE
 
@@ -141,7 +141,9 @@ def prepare(path_dir: Path, format_version: int = FORMAT_VERSION) -> None:
         create(path_dir, format_version)
 
 
-def examine(path_dir: Path, format_version: int = FORMAT_VERSION) -> tuple[MarkValue, WalScan]:
+def examine(
+    path_dir: Path, format_version: int = FORMAT_VERSION, *, salvaging: bool = False
+) -> tuple[MarkValue, WalScan]:
     """Checks the files before SQLite gets them, and changes nothing. Returns the mark and the log's scan.
 
     The format's version is checked first, since another release may have other rules for everything else.
@@ -154,11 +156,11 @@ def examine(path_dir: Path, format_version: int = FORMAT_VERSION) -> tuple[MarkV
     scan = scan_wal(path_dir / WAL)
     if database.exists():
         _refuse_other_formats(database, scan, format_version)
-    if condemned.exists():
+    if condemned.exists() and not salvaging:
         raise CorruptError(f"it was found damaged before: {condemned.read_text('utf-8', 'replace').strip()}")
     for path in (database, path_dir / MARK):
         if not path.exists():
-            raise UnreadableError(f"{path.name} is missing")
+            raise IncompleteError(f"{path.name} is missing")
     if scan.fault is not None:
         raise scan.fault
     value = read_mark(path_dir / MARK)
@@ -270,11 +272,11 @@ def _refuse_other_formats(path: Path, scan: WalScan, format_version: int) -> Non
     with path.open("rb") as file:
         header = scan.database_header or file.read(DATABASE_HEADER_BYTES)
     if len(header) < DATABASE_HEADER_BYTES:
-        raise UnreadableError(f"{DATABASE} has only {len(header)} bytes")
+        raise IncompleteError(f"{DATABASE} has only {len(header)} bytes")
     (version,) = _UNSIGNED.unpack_from(header, 60)
     (application_id,) = _UNSIGNED.unpack_from(header, 68)
     if not header.startswith(_MAGIC) or application_id != APPLICATION_ID:
-        raise UnreadableError(f"{DATABASE} is not the database of a ShadowQ store")
+        raise IncompleteError(f"{DATABASE} is not the database of a ShadowQ store")
     if version != format_version:
         known = f"{FIRST_FORMAT_VERSION} to {SEPARATE_LOG_VERSION}"
         raise UnreadableError(f"{DATABASE} has format {version}, and this release reads formats {known} only")
@@ -298,14 +300,14 @@ def _refuse_part_of_database(path: Path, scan: WalScan) -> None:
             f"{DATABASE} was taken out of WAL mode; in sqlite3, PRAGMA journal_mode = WAL undoes that"
         )
     if not header.startswith(_MAGIC) or constant != (PAGE_BYTES, 2, 2, 0, [64, 32, 32], 4, 1):
-        raise UnreadableError(f"the header of {DATABASE} differs from what was written")
+        raise IncompleteError(f"the header of {DATABASE} differs from what was written")
     if scan.pages:
         file_pages = size_bytes // PAGE_BYTES
         missing = set(range(file_pages + 1, scan.pages + 1)) - scan.page_numbers - {LOCK_PAGE}
         if missing:
-            raise UnreadableError(f"{DATABASE} lacks page {min(missing)}: it has {file_pages}")
+            raise IncompleteError(f"{DATABASE} lacks page {min(missing)}: it has {file_pages}")
     elif header[24:28] != header[92:96] or pages * PAGE_BYTES > size_bytes:
-        raise UnreadableError(f"{DATABASE} has {size_bytes} bytes instead of {pages} pages")
+        raise IncompleteError(f"{DATABASE} has {size_bytes} bytes instead of {pages} pages")
 
 
 def refuse_other_tables(connection: sqlite3.Connection) -> None:
@@ -328,7 +330,7 @@ def refuse_broken_structure(path_dir: Path, doubt: UnreadableError) -> None:
         raise CorruptError(f"{doubt}; {' '.join(found.split())}") from doubt
 
 
-def spare_pages(connection: sqlite3.Connection) -> int:
+def spare_pages(connection: sqlite3.Connection, kept: int | None = None) -> int:
     """How many free pages the database should give back. Raises sqlite3.Error."""
-    spare: int = connection.execute("PRAGMA freelist_count").fetchone()[0] - FREE_PAGES_KEPT
+    spare: int = connection.execute("PRAGMA freelist_count").fetchone()[0] - (FREE_PAGES_KEPT if kept is None else kept)
     return spare if spare > 0 and connection.execute("PRAGMA auto_vacuum").fetchone()[0] else 0

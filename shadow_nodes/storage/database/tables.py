@@ -23,11 +23,12 @@ from zlib import crc32
 
 import msgspec
 
-from shadow_nodes.core.store_interface import ReplicaRecord, RowKey, StoreIdentity
-from shadow_nodes.storage.database.packs import OpenPack, Pack, pack_ranges
+from shadow_nodes.core.machine.checkpoints.rows import MESSAGE_KINDS
+from shadow_nodes.core.store_interface import DAMAGED, ReplicaRecord, RowKey, StoreIdentity
+from shadow_nodes.storage.database.packs import OpenPack, Pack, damaged_pack, pack_ranges
 from shadow_nodes.storage.database.pieces import InPieces
 from shadow_nodes.storage.log.log_part import LogPart
-from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.protocol.errors import CorruptError, DamagedError, UnreadableError
 from shadowq.protocol.node_messages import FormerStore, Position, StoreAge, Token
 from shadowq.protocol.recovery import FIRST_STANDING, Standing
 
@@ -46,6 +47,9 @@ IN_PACK = 2 << 32
 """The same for a Pack."""
 ANY_KIND = -1
 """Rows that release 0.1 has written are counted under this kind: it knew only their sum."""
+DAMAGE_KIND = 127
+"""A space gets a DAMAGED row of this kind when a write passes over a damaged row, and may have deleted it. So its rows
+never pass for complete again."""
 SPAN_ENTRIES_MAX = 100
 """So many row ids fit into a span's cell without an overflow page."""
 SPAN_BYTES_MAX = 1024 * 1024
@@ -106,10 +110,13 @@ class Meta(msgspec.Struct, array_like=True, frozen=True):
     commit: int = 0
     log_segments: list[int] = []
     standing: Standing = FIRST_STANDING
+    keys: tuple[str, ...] = ()
 
     @property
     def identity(self) -> StoreIdentity:
-        return StoreIdentity(self.incarnation, self.age, self.written_ms, self.former, self.seen, self.standing)
+        return StoreIdentity(
+            self.incarnation, self.age, self.written_ms, self.former, self.seen, self.standing, self.keys
+        )
 
 
 class References(msgspec.Struct, array_like=True, frozen=True):
@@ -142,6 +149,8 @@ class StoredShard(msgspec.Struct, array_like=True, frozen=True):
     """What ``rows`` is the sum of. A pack counts as one row."""
     packed_to: dict[int, int] = {}
     """By kind: no pack has a greater key. Other kinds have no packs."""
+    epochs: list[Position] | None = None
+    """The first position of each token in a separate log. None from releases before 0.4."""
 
     def row_counts(self) -> dict[int, int]:
         return {ANY_KIND: self.rows} if self.rows_by_kind is None else self.rows_by_kind
@@ -254,13 +263,15 @@ def outcome_crc(space: int, seq: int, value: bytes) -> int:
 
 
 def row_crc(space: int, kind: int, key: int, value: bytes) -> int:
+    """What stands for damage gets a wrong one, so that earlier releases do not take it for data."""
     if type(value) is LogPart:
         return IN_LOG + crc32(_pack_row_key(space, kind, key) + value, 1)
     if type(value) is InPieces:
         return IN_PIECES + crc32(_pack_row_key(space, kind, key) + value, 2)
     if type(value) is Pack:
-        return IN_PACK + crc32(_pack_row_key(space, kind, key) + value, 3)
-    return crc32(value, crc32(_pack_row_key(space, kind, key)))
+        is_damaged = value.endswith(DAMAGED) and value == damaged_pack(value)
+        return IN_PACK + (crc32(_pack_row_key(space, kind, key) + value, 3) ^ is_damaged)
+    return crc32(value, crc32(_pack_row_key(space, kind, key))) ^ (value == DAMAGED)
 
 
 def row_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes | None:
@@ -281,10 +292,15 @@ def row_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes
 
 
 def checked_value(space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes:
-    """As ``row_value``. Raises CorruptError."""
+    """As ``row_value``, but a damaged message is DAMAGED, and so is each one of a damaged pack.
+
+    Raises DamagedError for other rows. The damage may be in the key, and only a message is missed when it is gone.
+    """
     value = row_value(space, kind, key, crc, stored)
+    if value is None and kind in MESSAGE_KINDS and (type(key), type(crc), type(stored)) == (int, int, bytes):
+        value = damaged_pack(stored) or (DAMAGED if crc < IN_PACK else None)
     if value is None:
-        raise CorruptError(f"row ({kind}, {key}) of space {space} is damaged")
+        raise DamagedError(f"row ({kind}, {key}) of space {space} is damaged")
     return value
 
 
@@ -294,12 +310,15 @@ def rows_in(key: int, value: bytes) -> dict[int, bytes]:
 
 
 def packs_with(
-    connection: sqlite3.Connection, space: int, kind: int, keys: list[int]
+    connection: sqlite3.Connection, space: int, kind: int, keys: list[int], check: Callable[..., bytes] = checked_value
 ) -> Iterator[tuple[OpenPack, list[int]]]:
-    """Each pack that has some of these sorted keys, and which it has. Raises CorruptError."""
+    """Each pack that has some of these sorted keys, and which it has. Raises as ``check`` does."""
     for first, last in pack_ranges(keys) if keys else ():
         for key, crc, stored in connection.execute(_PACKS, (space, kind, first, last)).fetchall():
-            pack = OpenPack(Pack(checked_value(space, kind, key, crc, stored)), key)
+            value = check(space, kind, key, crc, stored)
+            if type(value) is not Pack:
+                continue
+            pack = OpenPack(value, key)
             if found := keys[bisect_left(keys, pack.keys.start) : bisect_left(keys, pack.keys.stop)]:
                 yield pack, found
 
@@ -326,6 +345,18 @@ def sqlite_errors(action: str) -> Iterator[None]:
         raise translated(error, action) from error
     except (msgspec.MsgspecError, UnicodeDecodeError, struct.error) as error:
         raise UnreadableError(f"{action}: stored data cannot be decoded: {error}") from error
+
+
+@contextmanager
+def only_these_rows() -> Iterator[None]:
+    """A page that is broken or cannot be read raises DamagedError. The rows of other pages may be the last copies."""
+    try:
+        yield
+    except sqlite3.Error as error:
+        code = getattr(error, "sqlite_errorcode", 0)
+        if code & 0xFF == sqlite3.SQLITE_CORRUPT or code == sqlite3.SQLITE_IOERR_READ:
+            raise DamagedError(f"a page of the database: {error}") from error
+        raise
 
 
 _ERRNO = {

@@ -24,7 +24,9 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
+from shadow_nodes.core.machine.checkpoints.rows import MESSAGE_KINDS
 from shadow_nodes.core.store_interface import (
+    DAMAGED,
     LateRow,
     LogEntry,
     ReplicaRecord,
@@ -38,6 +40,7 @@ from shadow_nodes.storage.database.packs import OpenPack, Pack, packed
 from shadow_nodes.storage.database.pieces import WASTEFUL_BYTES, cut
 from shadow_nodes.storage.database.shard_state import ShardState
 from shadow_nodes.storage.database.tables import (
+    DAMAGE_KIND,
     IN_LOG,
     PACKS_MARK,
     PAGE_BYTES,
@@ -49,6 +52,7 @@ from shadow_nodes.storage.database.tables import (
     Span,
     Staged,
     checked_value,
+    log_crc,
     outcome_crc,
     pack_log_key,
     packs_with,
@@ -66,6 +70,7 @@ from shadow_nodes.storage.log.segment_use import SegmentUse
 from shadow_nodes.storage.transitions import after_write, apply_changes, check_erase
 from shadow_nodes.storage.write_buffer import Unfolded
 from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 
@@ -178,6 +183,7 @@ class StoreTransaction:
         self._leftovers = contents.leftovers
         self._log: list[Any] = []
         self._spans: list[Any] = []
+        self._damaged_spaces: set[int] = set()
         self._spans_closed = 0
         """How many spans were closed. Erasing each of them will take a step of ``reclaim_space``."""
         self.shards: dict[ShardKey, ShardState | None] = {}
@@ -219,7 +225,7 @@ class StoreTransaction:
             )
         self.shards[write.shard] = ShardState(state.space, record, spans, tail, state.rows, state.drops)
 
-    def project(self, shard: ShardKey, record: ReplicaRecord | None, change: Unfolded) -> None:
+    def project(self, shard: ShardKey, record: ReplicaRecord | None, change: Unfolded, epochs: list[Position]) -> None:
         if change.erased:
             self._erase(shard)
         if record is None:
@@ -234,7 +240,16 @@ class StoreTransaction:
         log_start = record.log_start.seq
         if log_start > state.record.log_start.seq:
             self._connection.execute("DELETE FROM outcomes WHERE space = ? AND seq <= ?", (state.space, log_start))
-        self.shards[shard] = replace(state, record=record)
+        self.shards[shard] = replace(state, record=record, folded_epochs=epochs)
+
+    def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
+        state = self._contents.shards[shard]
+        for entry in entries:
+            *before, (id_, _) = state.entries(entry.seq - 2, entry.seq)
+            before = before or self._connection.execute("SELECT previous_id FROM log WHERE id = ?", (id_,)).fetchall()
+            key = (id_, before[0][0], state.space, entry.epoch, entry.seq)
+            insert(self._connection, "REPLACE INTO log VALUES ", 7, [*key, log_crc(key, entry.data), entry.data])
+        self.shards[shard] = self._change_rows(state, by_kind(rows), {}, [])
 
     def identify(self, identity: StoreIdentity) -> None:
         self.meta = replace(self.meta, **msgspec.structs.asdict(identity))
@@ -352,7 +367,7 @@ class StoreTransaction:
             state = self._drop_rows(state, kind, below)
         for kind in sorted(puts.keys() | deletes.keys()):
             state = self._change_kind(state, kind, puts.get(kind, {}), deletes.get(kind, []))
-        return state
+        return self._with_damage_marked(state)
 
     def _put_late(self, state: ShardState, rows: list[LateRow]) -> ShardState:
         for chunk in made_in_chunks(rows):
@@ -404,7 +419,7 @@ class StoreTransaction:
         """None of these rows exists. Those after ``last_key`` may be packed."""
         references, packed_to = referring(state.references, kind, rows), state.packed_to
         if self._contents.may_pack and last_key < inf:
-            rows = packed(rows, last_key)
+            rows = packed(rows, last_key, only_parts=kind in MESSAGE_KINDS)
             if pack_keys := [key for key, value in rows.items() if type(value) is Pack]:
                 if not packed_to:
                     self._connection.execute(f"CREATE TABLE IF NOT EXISTS {PACKS_MARK}")
@@ -432,7 +447,22 @@ class StoreTransaction:
         if kind not in state.packed_to:
             return ()
         first, last = state.drops.get(kind, -inf), state.packed_to[kind]
-        return packs_with(self._connection, state.space, kind, [key for key in keys if first <= key <= last])
+        return packs_with(
+            self._connection, state.space, kind, [key for key in keys if first <= key <= last], self._value
+        )
+
+    def _value(self, space: int, kind: int, key: int, crc: int, stored: bytes) -> bytes:
+        """As ``checked_value``, but the write goes on: it is also that of other shards."""
+        try:
+            return checked_value(space, kind, key, crc, stored)
+        except DamagedError:
+            self._damaged_spaces.add(space)
+            return DAMAGED
+
+    def _with_damage_marked(self, state: ShardState) -> ShardState:
+        if state.space not in self._damaged_spaces:
+            return state
+        return self._change_kind(state, DAMAGE_KIND, {0: DAMAGED}, [])
 
     def take_in(self, shard: ShardKey, segment: int, read: Callable[[LogPart], bytes]) -> None:
         """Copies the values that the shard and its copy have in this segment of the log into the database."""
@@ -453,7 +483,7 @@ class StoreTransaction:
         ).items():
             rows[kind] = rows.get(kind, 0) + len(values) - self._delete_rows(state.space, kind, values)
             self._insert_rows(state.space, kind, values | self._insert_pieces(state.space, kind, values))
-        return replace(state, rows=rows, references=references)
+        return self._with_damage_marked(replace(state, rows=rows, references=references))
 
     def _insert_pieces(self, space: int, kind: int, values: dict[int, bytes]) -> dict[int, bytes]:
         """Cuts the values that would waste room in their rows. Returns what these rows get instead."""
@@ -473,16 +503,16 @@ class StoreTransaction:
     def _parts(
         self, condition: str, parameters: Sequence[int], drops: dict[int, int]
     ) -> list[tuple[int, int, LogPart]]:
-        """The rows of a space that refer to the log, except dropped ones. Raises CorruptError.
+        """The rows of a space that refer to the log, except dropped ones.
 
         The condition is one of the table's rows: a pack is found by its last key.
         """
         found: list[tuple[int, int, LogPart]] = []
         statement = f"SELECT space, kind, key, crc, value FROM rows WHERE {condition}"
         for space, kind, last_key, crc, stored in self._connection.execute(statement, parameters):
-            rows = rows_in(last_key, checked_value(space, kind, last_key, crc, stored))
-            if last_key >= drops.get(kind, last_key):
-                found += [(kind, key, value) for key, value in rows.items() if type(value) is LogPart]
+            value = self._value(space, kind, last_key, crc, stored)
+            if value != DAMAGED and last_key >= drops.get(kind, last_key):
+                found += [(kind, key, one) for key, one in rows_in(last_key, value).items() if type(one) is LogPart]
         return found
 
     def _release_below(self, space: int, kind: int, first: int, below: int, references: dict[int, References]) -> None:
@@ -500,7 +530,7 @@ class StoreTransaction:
     def _single_parts(self, state: ShardState, kind: int, keys: Iterable[int]) -> list[LogPart]:
         """The LogParts of these single rows.
 
-        Raises CorruptError. A damaged row must not be deleted unseen: it may be a pack, whose other rows are needed.
+        A damaged row must not be deleted unseen: it may be a pack, whose other rows are needed.
         """
         last = state.packed_to.get(kind, -inf)
         for found in state.references.values():

@@ -20,7 +20,7 @@ from zlib import crc32
 
 from shadow_nodes.storage.data_directory import MARK, WAL
 from shadow_nodes.storage.database.wal_scan import WalScan
-from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.protocol.errors import CorruptError, IncompleteError, UnreadableError
 from shadowq.runtime import disk
 
 _FORMAT = struct.Struct("<8sII8sIII")
@@ -53,7 +53,7 @@ def read_mark(path: Path) -> MarkValue:
     """Raises CorruptError, UnreadableError, OSError."""
     packed = path.read_bytes()
     if len(packed) != _FORMAT.size:
-        raise UnreadableError(f"{MARK} has {len(packed)} bytes instead of {_FORMAT.size}")
+        raise IncompleteError(f"{MARK} has {len(packed)} bytes instead of {_FORMAT.size}")
     if crc32(packed[:-4]) != int.from_bytes(packed[-4:], "little"):
         raise CorruptError(f"{MARK} is damaged")
     magic, state, frames, salts, first, second, _ = _FORMAT.unpack(packed)
@@ -69,14 +69,14 @@ def refuse_lost_frames(mark: MarkValue, scan: WalScan) -> None:
     if not scan.salts:
         if mark.state is LogState.FOLDING:
             return
-        raise UnreadableError(f"{WAL} is missing or empty; it had {mark.frames} frames")
+        raise IncompleteError(f"{WAL} is missing or empty; it had {mark.frames} frames")
     if scan.salts != mark.salts:
         restarts = (_first_salt(scan.salts) - _first_salt(mark.salts)) % (2 * _HALF)
         if 0 < restarts < _HALF:
             return  # SQLite restarted the log after moving it into the database, and the newer mark was not written
         raise UnreadableError(f"{WAL} is older than the one that was written last")
     if scan.frames < mark.frames:
-        raise UnreadableError(f"{WAL} ends after {scan.frames} of {mark.frames} frames")
+        raise IncompleteError(f"{WAL} ends after {scan.frames} of {mark.frames} frames")
     if scan.checksums.get(mark.frames) != mark.checksum:
         raise UnreadableError(f"frame {mark.frames} of {WAL} is not the one written")
 

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from shadow_nodes.storage.data_directory import WAL
-from shadowq.protocol.errors import CorruptError, ShadowQError, UnreadableError
+from shadowq.protocol.errors import CorruptError, IncompleteError, ShadowQError
 
 HEADER_BYTES = 32
 FRAME_HEADER_BYTES = 24
@@ -76,7 +76,7 @@ def _scan(file: BinaryIO) -> WalScan:
         return NO_WAL  # the file was created, but its header was never synced
     magic, version, page_bytes, _, salts, first, second = _HEADER.unpack(header)
     if (magic, version) != (_MAGIC, _VERSION):
-        return NO_WAL._replace(fault=UnreadableError(f"{WAL} is not a write-ahead log of a known kind"))
+        return NO_WAL._replace(fault=IncompleteError(f"{WAL} is not a write-ahead log of a known kind"))
     chain = checksum(header[:24], (0, 0))
     if chain != (first, second):
         return NO_WAL._replace(fault=CorruptError(f"the header of {WAL} is damaged"))

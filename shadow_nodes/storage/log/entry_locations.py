@@ -10,13 +10,14 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from itertools import pairwise, repeat
 
-from shadow_nodes.core.store_interface import ReplicaRecord
 from shadow_nodes.storage.log.log_part import Place, segment_of
-from shadowq.protocol.errors import UnreadableError
 from shadowq.protocol.node_messages import Position
 
+NOWHERE: Place = 0
+"""The place of an entry whose commit cannot be found. No segment has this number."""
 RUN_ENTRIES_MAX = 1_000
 """Entries leave the memory one run at a time."""
 RUN_HEAD_BYTES, ENTRY_HEAD_BYTES = 100, 45
@@ -125,19 +126,56 @@ class LogPlaces:
     def epochs(self, log_start_seq: int) -> list[Position]:
         """The first position of each token after the log's start."""
         firsts: list[Position] = []
-        for run in self._runs_from(log_start_seq + 1):
+        for run in (runs := self._runs_from(log_start_seq + 1)):
             if run.end_seq <= log_start_seq:
                 continue
             if not firsts or (firsts[-1].epoch, firsts[-1].attempt) != (run.epoch, run.attempt):
                 firsts.append(run.position(max(run.first_seq, log_start_seq + 1)))
+                if (run.epoch, run.attempt) == (runs[-1].epoch, runs[-1].attempt):  # a token's entries are adjacent
+                    break
         return firsts
 
-    def refuse_holes(self, record: ReplicaRecord) -> None:
-        """Raises UnreadableError if these are not all entries of the log that the record describes."""
-        last = record.log_start
-        for run in self.runs:
-            if run.first_seq > last.seq + 1:
-                break
-            last = run.position(run.end_seq)
-        if last != record.last:
-            raise UnreadableError(f"shard {record.shard}: the log ends at {last} instead of {record.last}")
+    def has_all(self, after_seq: int, last: Position) -> bool:
+        found = [run for run in self.runs if run.end_seq > after_seq and run.places[0] != NOWHERE]
+        return sum(run.end_seq - max(after_seq, run.first_seq - 1) for run in found) == last.seq - after_seq
+
+    def conform(self, epochs: list[Position], last_seq: int) -> None:
+        """Makes these the entries of a log with these ``epochs``, after a replay that may have missed commits.
+
+        An entry that it lacks, or has with another token, is NOWHERE.
+        """
+        runs: list[Run] = []
+        for first, after in pairwise([*epochs, Position(0, last_seq + 1, 0)]):
+            same = (run for run in self._runs_from(first.seq) if run.position(first.seq) == first)
+            seq = first.seq
+            for run in (*filter(None, (run.part(first.seq, after.seq - 1) for run in same)), Run(after)):
+                if run.first_seq > seq:
+                    runs.append(Run(Position(first.epoch, seq, first.attempt)))
+                    runs[-1].places.extend(repeat(NOWHERE, run.first_seq - seq))
+                runs.append(run)
+                seq = run.end_seq + 1
+        self.runs = [run for run in runs if run.places]
+
+    def complete(self, start: Position, last: Position, faults: Collection[Place]) -> bool:
+        """Makes these the entries after ``start`` up to ``last``, after a replay without the commits at ``faults``.
+
+        It is for a log whose tokens an earlier release has not recorded.
+        A gap between entries of one token has that token: its entries are NOWHERE. Returns False, and changes nothing,
+        if a token is unknown. That is also so where it changes across a fault: the skipped commit may have cut the log.
+        """
+        runs: list[Run] = []
+        known, next_place = Position(last.epoch, last.seq + 1, last.attempt), None
+        for run in (*reversed([run for run in self.runs if run.end_seq > start.seq]), None):
+            end = start if run is None else run.position(run.end_seq)
+            missing = known.seq - 1 - end.seq
+            if missing >= 0 and (end.epoch, end.attempt) != (known.epoch, known.attempt):
+                if missing or next_place is None or (run and any(run.places[-1] < at < next_place for at in faults)):
+                    return False
+            elif missing > 0:
+                runs.append(Run(Position(end.epoch, end.seq + 1, end.attempt)))
+                runs[-1].places.extend(repeat(NOWHERE, missing))
+            if run is not None:
+                runs.append(run)
+                known, next_place = run.position(run.first_seq), run.places[0]
+        self.runs = runs[::-1]
+        return True

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
-from itertools import accumulate, groupby
+from itertools import accumulate, groupby, islice
 
 from zlib_ng.zlib_ng import crc32
 
@@ -82,14 +82,19 @@ def split_parts(joined: bytes) -> list[LogPart]:
 
 def as_parts(values: list[bytes], data: bytes, data_place: Place) -> list[bytes]:
     """The values, with LogParts in the place of those that an entry has, in this order."""
-    places = _places_of(values, data, data_place)
-    parts: list[bytes] = list(map(LogPart, map(_PART.pack, places, map(len, values), map(crc32, values))))
+    parts = parts_at(values, _places_of(values, data, data_place))
     return parts + values[len(parts) :]
+
+
+def parts_at(values: list[bytes], places: Iterable[Place]) -> list[bytes]:
+    """It takes no more places than there are values."""
+    return list(map(LogPart, map(_PART.pack, islice(places, len(values)), map(len, values), map(crc32, values))))
 
 
 def _places_of(values: list[bytes], data: bytes, data_place: Place) -> Iterable[Place]:
     """Of the first values, as far as the entry has them. Those of one operation follow each other."""
-    if len(values) > 1 and (start := _find(values[0], data, 0)) >= 0 and data.startswith(b"".join(values), start):
+    start = _find(values[0], data, 0) if len(values) > 1 else -1
+    if start >= 0 and data.startswith(values[1], start + len(values[0])) and data.startswith(b"".join(values), start):
         return accumulate(map(len, values[:-1]), initial=data_place + start)
     places, end, has = [], 0, data.startswith
     for value in values:

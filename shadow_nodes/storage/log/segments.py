@@ -6,6 +6,7 @@ entries any more. Its file may then become a new segment, since overwriting cost
 Invariants:
 - Commits have consecutive numbers. Segments go missing only where the store does not need the heads any more.
 - After a crash, at most the last commit is incomplete. A broken commit with a later one behind it proves damage.
+- Damage to a commit's data costs only those entries. A damaged head is passed over if the store has taken it over.
 - The *mark* names a commit that was durable. If the log ends earlier, acknowledged commits are lost. The mark is
 written without a sync: after a power loss it may be older than the log, but never newer.
 - Each segment has a random salt, which its commits repeat. So neither what the file had before, nor what a client has
@@ -21,15 +22,18 @@ import struct
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from errno import ENOSPC
+from errno import EBADMSG, EIO, ENOENT, ENOSPC
+from itertools import takewhile
+from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
+from shadow_nodes.core.store_interface import DAMAGED, UNREAD, DamagedCopy
 from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, OpenFile, sync_directory
 from shadow_nodes.storage.log.log_part import LogPart, Place, offset_of, place_at, segment_of
-from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
+from shadowq.protocol.errors import CorruptError, IncompleteError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import KIB, MIB
 from shadowq.runtime import disk
 from shadowq.runtime.private_files import FILE_MODE
@@ -64,6 +68,8 @@ _ENTRY_HEAD = struct.Struct("<II")
 """Bytes of the entry's data, crc32 of the data, begun with the segment's salt."""
 _MARK = struct.Struct("<QI")
 """The number of a commit, crc32."""
+_UNREAD_ERRORS = frozenset({EIO, EBADMSG, ENOENT})
+"""Errors that concern one place on the disk. A file system's own checksums give one of the first two."""
 EVERY_SEGMENT = 1 << 62
 """Greater than all numbers of segments."""
 
@@ -89,24 +95,29 @@ class _Segment:
     """``end``: the offset of the next commit. ``file``: None while it is not open.
 
     ``zeroed``: blocks before this offset need no zeros: see ZEROS_AHEAD_BYTES.
+    ``faults``: by offset, why no commit could be read there. With one at 0, only LogParts can be read.
     """
 
     def __init__(self, path: Path) -> None:
-        """Raises CorruptError, UnreadableError, OSError."""
+        """Raises UnreadableError if the file was renamed; OSError."""
         self.path = path
         self.file: OpenFile | None = None
         self.size_bytes = os.fstat(self.descriptor).st_size
-        packed = os.pread(self.descriptor, _SEGMENT_HEAD.size, 0)
-        if len(packed) < _SEGMENT_HEAD.size or not packed.startswith(_MAGIC):
-            raise UnreadableError(f"{path.name} is not a log segment")
+        self.faults: dict[int, Exception] = {}
+        self.end = self.last_began = self.zeroed = BLOCK_BYTES
+        packed = self._read(_SEGMENT_HEAD.size, 0).ljust(_SEGMENT_HEAD.size, b"\0")
         head: tuple[bytes, int, bytes, int] = _SEGMENT_HEAD.unpack(packed)
-        _, self.number, self.salt, crc = head
-        if crc != crc32(packed[:-4]):
-            raise CorruptError(f"the header of {path.name} is damaged")
+        magic, self.number, self.salt, crc = head
+        self.seed = crc32(self.salt)
+        if magic != _MAGIC:
+            self.faults.setdefault(0, IncompleteError(f"{path.name} is not a log segment"))
+        elif crc != crc32(packed[:-4]):
+            self.faults[0] = CorruptError(f"the header of {path.name} is damaged")
+        if self.faults:
+            with suppress(ValueError):
+                self.number = int(path.name.removeprefix(SEGMENTS[:-1]), 16)
         if path.name != _name(self.number):
             raise UnreadableError(f"{path.name} was {_name(self.number)}")
-        self.seed = crc32(self.salt)
-        self.end = self.last_began = self.zeroed = BLOCK_BYTES
 
     @property
     def descriptor(self) -> int:
@@ -114,37 +125,53 @@ class _Segment:
         self.file = self.file or OpenFile(self.path)
         return self.file.descriptor
 
-    def commits(self, *, check_data: bool) -> Iterator[Commit]:
-        """Its commits up to the first broken one. Raises CorruptError if others follow; OSError."""
-        while (found := self._commit_at(self.end, check_data=check_data)) is not None:
-            self.last_began = self.end
-            commit, self.end = found
+    def _read(self, size_bytes: int, offset: int) -> bytes:
+        try:
+            return os.pread(self.descriptor, size_bytes, offset)
+        except OSError as error:
+            if error.errno not in _UNREAD_ERRORS:
+                raise
+            self.faults[offset] = error
+            return b""
+
+    def commits(self, maybe_torn_from: float = inf) -> Iterator[Commit]:
+        """Those whose heads are intact. Raises OSError.
+
+        The last one is left out if its data is broken and its number is ``maybe_torn_from`` or more.
+        """
+        following = None if 0 in self.faults else self._next_commit(self.end)
+        while following is not None:
+            commit, began, end = following
+            following = self._next_commit(_next_block(end))
+            if began > self.end:
+                self.faults.setdefault(self.end, CorruptError(f"{self.path.name}: the commit at {self.end} is damaged"))
+            if (
+                following is None
+                and commit.number >= maybe_torn_from
+                and not self._intact(offset_of(commit.place), end)
+            ):
+                return
+            self.last_began, self.end = began, _next_block(end)
             yield commit
-        for offset in range(self.end + BLOCK_BYTES, self.size_bytes, BLOCK_BYTES):
-            if os.pread(self.descriptor, 8, offset) == self.salt and self._commit_at(offset, check_data=False):
-                raise CorruptError(f"{self.path.name}: the commit at {self.end} is damaged")
 
-    def _commit_at(self, offset: int, *, check_data: bool) -> tuple[Commit, int] | None:
-        """The commit at this offset, and the offset after it. None: there is none, or it is broken."""
-        packed = os.pread(self.descriptor, _COMMIT_HEAD.size, offset)
-        if len(packed) < _COMMIT_HEAD.size or not packed.startswith(self.salt):
-            return None
-        _, number, head_bytes, data_bytes, crc = _COMMIT_HEAD.unpack(packed)
-        end = offset + _COMMIT_HEAD.size + head_bytes + data_bytes
-        if end > self.size_bytes:
-            return None
-        head = os.pread(self.descriptor, head_bytes, offset + _COMMIT_HEAD.size)
-        if crc != crc32(head, crc32(packed[:-4])):
-            return None
-        place = offset + _COMMIT_HEAD.size + head_bytes
-        if check_data and not self._intact(os.pread(self.descriptor, data_bytes, place)):
-            return None
-        return Commit(number, head, place_at(self.number, place)), _next_block(end)
+    def _next_commit(self, first_offset: int) -> tuple[Commit, int, int] | None:
+        """The first commit from there on whose head is intact, and where it begins and ends."""
+        for offset in range(first_offset, self.size_bytes, BLOCK_BYTES):
+            packed = self._read(_COMMIT_HEAD.size, offset)
+            if len(packed) < _COMMIT_HEAD.size or not packed.startswith(self.salt):
+                continue
+            _, number, head_bytes, data_bytes, crc = _COMMIT_HEAD.unpack(packed)
+            data_offset = offset + _COMMIT_HEAD.size + head_bytes
+            if data_offset + data_bytes <= self.size_bytes:
+                head = self._read(head_bytes, offset + _COMMIT_HEAD.size)
+                if crc == crc32(head, crc32(packed[:-4])):
+                    return Commit(number, head, place_at(self.number, data_offset)), offset, data_offset + data_bytes
+        return None
 
-    def _intact(self, data: bytes) -> bool:
-        """Whether these are undamaged entries."""
-        offset = 0
-        while offset < len(data):
+    def _intact(self, start: int, end: int) -> bool:
+        """Whether undamaged entries are between these offsets."""
+        data, offset = os.pread(self.descriptor, end - start, start), 0
+        while offset + _ENTRY_HEAD.size <= len(data):
             data_bytes, crc = _ENTRY_HEAD.unpack_from(data, offset)
             offset += _ENTRY_HEAD.size
             if crc32(data[offset : offset + data_bytes], self.seed) != crc:
@@ -172,6 +199,7 @@ class SegmentLog:
         self.newest_segment = 0
         """The number of the one that gets the next commit; 0: there is none yet."""
         self._mark = -1
+        self._reused_after = 0
         self._durable = 0
         """The number that the mark had when the log was opened."""
         self._dropped = False
@@ -183,6 +211,8 @@ class SegmentLog:
         self._held_back = False
         """Whether somebody was reading when segments were given up."""
         self.last_commit = 0
+        self.faults: dict[Place, Exception] = {}
+        """Where ``commits`` has passed over some, and why."""
         for path in sorted(path_dir.glob(SEGMENTS)):
             segment = _Segment(path)
             segment.file = None
@@ -196,24 +226,43 @@ class SegmentLog:
         left out. Raises UnreadableError if a commit from ``needed_from`` on is missing, or the log's end; CorruptError,
         OSError.
         """
-        last = 0
+        mark_fault = None
+        try:
+            self._durable = self._read_mark() if self._segments else 0
+        except (CorruptError, IncompleteError) as error:
+            mark_fault = error  # the commits can still be salvaged
+        last, last_segment, durable = 0, 0, max(self._durable, needed_from - 1)
         for segment in self._segments.values():
             if segments and segment.number < segments[-1] and segment.number not in segments:
                 continue
-            for commit in segment.commits(check_data=segment is self._newest):
+            for commit in segment.commits(durable + 1 if segment is self._newest else inf):
                 if commit.number > max(last + 1, needed_from):
-                    raise UnreadableError(f"the log lacks commit {max(last + 1, needed_from)}")
-                last = commit.number
+                    lacking = IncompleteError(f"the log lacks commit {max(last + 1, needed_from)}")
+                    raise next(reversed(segment.faults.values()), lacking)
+                if commit.number > last + 1 and last_segment == segment.number - 1 and last and not segment.faults:
+                    place = place_at(last_segment, self._segments[last_segment].end)
+                    self.faults[place] = IncompleteError(f"the log lacks commit {last + 1}")
+                last, last_segment = commit.number, segment.number
                 yield commit
+            for offset, fault in segment.faults.items():
+                if segment is self._newest and not 0 < offset < segment.end:
+                    raise fault  # it may hide the last commits
+                self.faults[place_at(segment.number, offset)] = fault
             if segment is not self._newest:
                 segment.file = None
-        self._durable = self._read_mark() if self._segments else 0
-        if last < (durable := max(self._durable, needed_from - 1)):
-            raise UnreadableError(f"the log ends at commit {last}, but commit {durable} was durable")
+        if mark_fault is not None:
+            raise mark_fault
+        if last < durable:
+            raise IncompleteError(f"the log ends at commit {last}, but commit {durable} was durable")
         self.last_commit = last
         if self._dropped:
             self._newest.end = self._newest.last_began
             self.last_commit -= 1
+
+    def note_missing(self, segments: Iterable[int]) -> None:
+        """Those of them that do not exist are ``faults``."""
+        for number in sorted(set(segments).difference(self._segments, [0])):
+            self.faults[place_at(number, 0)] = IncompleteError(f"{_name(number)} is missing")
 
     def drop_last(self) -> None:
         """Call it for the last commit that ``commits`` yields: the next one takes its place."""
@@ -228,9 +277,9 @@ class SegmentLog:
         try:
             packed = (self._path_dir / SEGMENT_MARK).read_bytes()
         except FileNotFoundError:
-            raise UnreadableError(f"{SEGMENT_MARK} is missing") from None
+            raise IncompleteError(f"{SEGMENT_MARK} is missing") from None
         if len(packed) != _MARK.size:
-            raise UnreadableError(f"{SEGMENT_MARK} has {len(packed)} bytes instead of {_MARK.size}")
+            raise IncompleteError(f"{SEGMENT_MARK} has {len(packed)} bytes instead of {_MARK.size}")
         number = int.from_bytes(packed[:8], "little")
         if packed != _packed_mark(number):
             raise CorruptError(f"{SEGMENT_MARK} is damaged")
@@ -268,14 +317,14 @@ class SegmentLog:
 
     # --- writing and reading ---------------------------------------------------------------------------------------
 
-    def append(self, head: bytes, entries: list[bytes]) -> Place:
+    def append(self, head: bytes, entries: list[bytes], *, begins_segment: bool = False) -> Place:
         """Writes a commit, durably. Returns the place of the first entry.
 
         Raises NoRoomError, and then nothing has changed; OSError.
         """
         data_bytes = sum(map(len, entries)) + len(entries) * _ENTRY_HEAD.size
         commit_bytes = _COMMIT_HEAD.size + len(head) + data_bytes
-        if not self._segments or self._newest.end + commit_bytes > self._newest.size_bytes:
+        if begins_segment or not self._segments or self._newest.end + commit_bytes > self._newest.size_bytes:
             self._begin_segment(BLOCK_BYTES + commit_bytes)
         segment, number = self._newest, self.last_commit + 1
         parts = [b"", head]
@@ -308,28 +357,47 @@ class SegmentLog:
         segment.end = segment.last_began
 
     def read(self, place: Place) -> bytes:
-        """The data of an entry. Raises CorruptError if it is damaged, UnreadableError if it is gone, OSError."""
-        segment, offset = self._segment_at(place), offset_of(place)
-        file = self._open(segment)
-        head = file.read(_ENTRY_HEAD.size, offset)
-        if len(head) == _ENTRY_HEAD.size:
-            data_bytes, crc = _ENTRY_HEAD.unpack(head)
-            if offset + data_bytes <= segment.size_bytes:
-                data = file.read(data_bytes, offset + _ENTRY_HEAD.size)
-                if crc32(data, segment.seed) == crc:
-                    return data
-        raise CorruptError(f"the log entry at {place:#x} is damaged")
+        """The data of an entry, or one of NOT_INTACT. Raises OSError."""
+        segment, head = self._segments.get(segment_of(place)), self._read(place, _ENTRY_HEAD.size)
+        if segment is None or head is None:
+            return UNREAD
+        data_bytes, crc = _ENTRY_HEAD.unpack(head)
+        if offset_of(place) + data_bytes > segment.size_bytes:
+            return DAMAGED
+        data = self._read(data_place(place), data_bytes)
+        return UNREAD if data is None else data if crc32(data, segment.seed) == crc else DAMAGED
+
+    def read_unchecked(self, place: Place, data_bytes: int) -> DamagedCopy | None:
+        """Raises OSError."""
+        if (stored := self._read(place, _ENTRY_HEAD.size + data_bytes)) is None:
+            return None
+        (_, crc), seed = _ENTRY_HEAD.unpack_from(stored), self._segments[segment_of(place)].seed
+        return DamagedCopy(stored[_ENTRY_HEAD.size :], lambda data: crc32(data, seed) == crc)
+
+    def commit_with(self, place: Place) -> Commit | None:
+        """The last one with an intact head that begins before this place in its segment."""
+        with suppress(KeyError, OSError, UnreadableError):
+            commits = _Segment(self._segments[segment_of(place)].path).commits()
+            return max(takewhile(lambda commit: commit.place <= place, commits), default=None)
+        return None
 
     def read_part(self, part: LogPart) -> bytes:
-        """A row's value. Raises CorruptError if it is damaged, UnreadableError if it is missing, OSError."""
+        """A row's value, or one of NOT_INTACT. Raises OSError."""
         place, size_bytes, crc = part.unpacked()
-        segment = self._segment_at(place)
-        value = self._open(segment).read(size_bytes, offset_of(place))
-        if len(value) < size_bytes:
-            raise UnreadableError(f"{segment.path.name} is shorter than it was")
-        if crc32(value) != crc:
-            raise CorruptError(f"a payload in {segment.path.name} is damaged")
-        return value
+        value = self._read(place, size_bytes)
+        return UNREAD if value is None else value if crc32(value) == crc else DAMAGED
+
+    def _read(self, place: Place, size_bytes: int) -> bytes | None:
+        segment = self._segments.get(segment_of(place))
+        if self._closed:
+            raise OSError("the log is closed")
+        try:
+            data = b"" if segment is None else self._open(segment).read(size_bytes, offset_of(place))
+        except OSError as error:
+            if error.errno not in _UNREAD_ERRORS:
+                raise
+            return None
+        return data if len(data) == size_bytes else None
 
     def _open(self, segment: _Segment) -> OpenFile:
         file = segment.file
@@ -343,13 +411,33 @@ class SegmentLog:
         if len(self._opened) > OPEN_FILES_MAX and (oldest := self._segments.get(self._opened.popleft())) is not None:
             oldest.file = None
 
-    def _segment_at(self, place: Place) -> _Segment:
-        segment = self._segments.get(segment_of(place))
-        if segment is None:
-            if self._closed:
-                raise OSError("the log is closed")
-            raise UnreadableError(f"{_name(segment_of(place))} is missing")
-        return segment
+    @property
+    def full_segments(self) -> list[int]:
+        return list(self._segments)[:-1]
+
+    def is_older(self, number: int, unix_ms: int) -> bool:
+        """Whether it exists, and was last written before this time."""
+        with suppress(KeyError, FileNotFoundError):
+            return self._segments[number].path.stat().st_mtime * 1000 < unix_ms
+        return False
+
+    def drop_cache(self, number: int) -> None:
+        """Also forgets the open file, which may have been removed. Reads notice whatever is wrong."""
+        if segment := self._segments.get(number):
+            segment.file = None
+            with suppress(OSError):
+                file = OpenFile(segment.path)
+                disk.drop_cache(file.descriptor)
+
+    def has_intact_heads(self, number: int) -> bool:
+        """Whether a start would find all commits of this full segment, which has entries."""
+        try:
+            fresh = _Segment(self._segments[number].path)
+            deque(fresh.commits(), maxlen=0)
+        except (OSError, UnreadableError):
+            return False
+        was_whole = number not in map(segment_of, self.faults)
+        return was_whole and not fresh.faults and fresh.end == self._segments[number].end
 
     @contextmanager
     def reading(self, newest: int = EVERY_SEGMENT) -> Iterator[None]:
@@ -360,16 +448,16 @@ class SegmentLog:
         finally:
             self._readers.remove(newest)
 
-    def refuse_missing(self, segments: Iterable[int]) -> None:
-        """Raises UnreadableError if one of these is not there."""
-        missing = set(segments).difference(self._segments)
-        if missing:
-            raise UnreadableError(f"{_name(min(missing))} is missing")
-
     @property
     def may_give_up_more(self) -> bool:
         """Whether readers have kept segments from going, and have finished."""
         return self._held_back and not self._readers
+
+    def stop_reusing(self) -> None:
+        """No file that exists now becomes a new segment, whose gaps would keep its data. Raises OSError."""
+        self._reused_after = self.newest_segment
+        for spare in self._spares():
+            spare.unlink()
 
     def keep_only(self, needed: Container[int]) -> dict[int, int]:
         """Gives up all other segments, except the newest, and those that somebody reads. Raises OSError.
@@ -383,10 +471,11 @@ class SegmentLog:
         for number in [number for number in full if number not in needed]:
             del full[number]
             segment = self._segments.pop(number)
-            if segment.size_bytes == self._segment_bytes:
-                segment.path.rename(self._path_dir / f"{_SPARE}-{number:016x}")
-            else:
-                segment.path.unlink()
+            with suppress(FileNotFoundError):
+                if segment.path.stat().st_size == self._segment_bytes and number > self._reused_after:
+                    segment.path.rename(self._path_dir / f"{_SPARE}-{number:016x}")
+                else:
+                    segment.path.unlink()
         for spare in self._spares()[SPARES_MAX if self.has_room else 0 :]:
             spare.unlink()
         return full
@@ -444,7 +533,10 @@ class SegmentLog:
         path = self._path_dir / _name(number)
         creating.rename(path)
         sync_directory(self._path_dir)
-        return _Segment(path)
+        segment = _Segment(path)
+        if segment.faults:
+            raise segment.faults[0]
+        return segment
 
     def _write_file(self, path: Path, content: bytes, size_bytes: int) -> None:
         spares = self._spares()

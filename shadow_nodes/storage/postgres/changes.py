@@ -14,7 +14,15 @@ from functools import partial
 
 import msgspec
 
-from shadow_nodes.core.store_interface import LateRow, ReplicaRecord, Row, RowChanges, ShardWrite, StoreIdentity
+from shadow_nodes.core.store_interface import (
+    LateRow,
+    LogEntry,
+    ReplicaRecord,
+    Row,
+    RowChanges,
+    ShardWrite,
+    StoreIdentity,
+)
 from shadow_nodes.storage.chunks import by_kind, keys_by_kind, made_in_chunks
 from shadow_nodes.storage.postgres import jobs
 from shadow_nodes.storage.postgres.connection import Statement, Step
@@ -127,7 +135,7 @@ class Changes:
         before = before or self._new_space(ReplicaRecord(key))
         installed = staged if number == write.install else None
         checkpoint = None if installed is None else installed.record.checkpoint
-        record = after_write(before.record, write, partial(_position_at, before.epochs), checkpoint)
+        record = after_write(before.record, write, partial(position_at, before.epochs), checkpoint)
         if installed is not None:
             self._abandon(before)
             before, self._staged[key] = installed, None
@@ -142,6 +150,10 @@ class Changes:
         if write.trim is not None:
             self._drop(shard, ENTRIES, record.log_start.seq + 1)
             self._drop(shard, OUTCOMES, record.log_start.seq + 1)
+
+    def rewrite(self, key: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
+        logged = [(ENTRIES, entry.seq, msgspec.msgpack.encode(entry)) for entry in entries]
+        self._put(self._catalog.shards[key], logged + rows)
 
     def stage(self, key: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
         staged_number, staged = self._staged_of(key)
@@ -273,7 +285,7 @@ def _stored_bytes(values: dict[int, bytes]) -> int:
     return sum(map(len, values.values())) + len(values) * ROW_OVERHEAD_BYTES
 
 
-def _position_at(epochs: list[Position], seq: int) -> Position:
+def position_at(epochs: list[Position], seq: int) -> Position:
     first = epochs[bisect_right(epochs, seq, key=lambda first: first.seq) - 1]
     return Position(first.epoch, seq, first.attempt)
 
@@ -286,4 +298,4 @@ def _epochs_after(before: list[Position], write: ShardWrite, record: ReplicaReco
     first_seq = record.log_start.seq + 1
     if first_seq > record.last.seq:
         return []
-    return [_position_at(epochs, first_seq), *(first for first in epochs if first.seq > first_seq)]
+    return [position_at(epochs, first_seq), *(first for first in epochs if first.seq > first_seq)]

@@ -22,7 +22,7 @@ def describe(space: int, kind: int, values: dict[int, bytes]) -> list[Statement]
         header = decode_header(values[0])
         name = queue_name(header.queue)
     except (*DECODING_ERRORS, ValueError):
-        return []
+        return [forget(space)]
     times = header.unix_offset_ms, header.now_ms, header.settings.retention_ms
     tail = header.tail.passed[0], header.tail.rest[0]
     return [forget(space), (PUT_HEADER, (space, name, header.purged_below, *times, *tail))]

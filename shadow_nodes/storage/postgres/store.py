@@ -3,7 +3,7 @@
 Model: each write is one transaction (changes.py) that happens exactly once (database.py). Shards' records are also in
 memory. A thread deletes garbage, a page at a time, and watches the database while the node is idle.
 Invariants: the mark (mark.py) has counted a write before the write returns. After any error but a full disk, the store
-refuses every call. Damage is noted in the database, and the next start puts the store aside.
+refuses every call. Damage beyond single values is noted in the database, and the next start puts the store aside.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
-from shadow_nodes.core.store_interface import LogEntry, ReplicaRecord, Row, ShardWrite, StoreIdentity
+from shadow_nodes.core.store_interface import DAMAGED, LogEntry, ReplicaRecord, Row, RowKey, ShardWrite, StoreIdentity
 from shadow_nodes.storage.chunks import first_values, in_chunks
 from shadow_nodes.storage.postgres import tables
-from shadow_nodes.storage.postgres.changes import Catalog, Changes
+from shadow_nodes.storage.postgres.changes import Catalog, Changes, position_at
 from shadow_nodes.storage.postgres.connection import Connection, DatabaseUnavailableError
 from shadow_nodes.storage.postgres.database import Database
 from shadow_nodes.storage.postgres.mark import Mark
-from shadow_nodes.storage.postgres.tables import ENTRIES, KEY_END, OUTCOMES, Phase, Shard, scan
+from shadow_nodes.storage.postgres.tables import ENTRIES, KEY_END, KEY_MIN, OUTCOMES, Phase, Shard, scan
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.errors import CorruptError, NoRoomError, ShadowQError, UnreadableError
+from shadowq.protocol.errors import CorruptError, DamagedError, NoRoomError, ShadowQError, UnreadableError
 from shadowq.protocol.node_messages import Position
 
 POLL_SECONDS = 0.5
@@ -103,6 +103,10 @@ class PostgresStore:
             if identity is not None:
                 changes.set_identity(identity)
 
+    def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
+        with self._transaction() as changes:
+            changes.rewrite(shard, entries, rows)
+
     def stage(self, shard: ShardKey, number: int, checkpoint: Position, rows: list[Row]) -> None:
         with self._transaction() as changes:
             changes.stage(shard, number, checkpoint, rows)
@@ -141,18 +145,28 @@ class PostgresStore:
             page = list(scan(self._database.read, shard.keys(ENTRIES, seq, end), bytes_max=left_bytes))
             if not page or page[-1][1] != seq + len(page) - 1:
                 raise UnreadableError(f"shard {record.shard}: the log lacks an entry after {seq - 1}")
-            for _, _, value in page:
-                entries.append(tables.decode(value, LogEntry, "a log entry"))
+            for _, key, value in page:
+                if value == DAMAGED:
+                    position = position_at(shard.epochs, key)
+                    entries.append(LogEntry(position.epoch, key, DAMAGED, position.attempt))
+                else:
+                    entries.append(tables.decode(value, LogEntry, "a log entry"))
                 left_bytes -= len(entries[-1].data)
             seq += len(page)
         return entries
+
+    def damaged_entry(self, shard: ShardKey, seq: int) -> None:
+        """Only a LogStore has the checksums for that."""
 
     def read_outcomes(self, shard: ShardKey, after_seq: int, up_to_seq: int) -> list[bytes]:
         with self._using():
             found, read = self._shard(shard), self._database.read
             before = scan(read, found.keys(OUTCOMES, after_seq + 1, up_to_seq))
             last = scan(read, found.keys(OUTCOMES, max(after_seq + 1, up_to_seq)), rows_max=1)
-            return [value for _, _, value in (*before, *last)]
+            chunks = [value for _, _, value in (*before, *last)]
+        if DAMAGED in chunks:
+            raise DamagedError(f"shard {shard}: outcomes after entry {after_seq} are damaged")
+        return chunks
 
     def read_rows(self, shard: ShardKey, without: Collection[int] = ()) -> Iterable[Row]:
         """The caller makes no checkpoint of the shard meanwhile. If the shard is erased, the rows just end."""
@@ -165,6 +179,15 @@ class PostgresStore:
                         return
                     tables.check_count(self._database.read, found, kind, count)
 
+    def rows_after(self, shard: ShardKey, after: RowKey, rows_max: int, limit_bytes: int) -> list[Row]:
+        with self._using():
+            found = self._shard(shard)
+            for kind in (kind for kind in found.row_kinds if kind >= after[0]):
+                keys = found.keys(kind, after[1] + 1 if kind == after[0] else KEY_MIN)
+                if rows := list(scan(self._database.read, keys, rows_max, limit_bytes)):
+                    return rows
+            return []
+
     def read_row(self, shard: ShardKey, kind: int, key: int) -> bytes | None:
         return self.read_ahead(shard, kind, [key], 1).get(key)
 
@@ -175,6 +198,20 @@ class PostgresStore:
 
     def _shard(self, shard: ShardKey) -> Shard:
         return self._catalog.shards.get(shard) or Shard(ReplicaRecord(shard), 0, [], {})
+
+    def begin_scrub(self) -> Iterator[None]:
+        """The files and caches are the server's."""
+        return iter(())
+
+    def end_scrub(self) -> Iterator[int]:
+        return iter(())
+
+    def expunge(self, before_ms: int | None) -> Iterator[bool]:
+        """The housekeeper does it. Dead rows and the WAL are the server's."""
+        waiting = dict(self._catalog.garbage)
+        for place, garbage in waiting.items():
+            while (left := self._catalog.garbage.get(place)) and left.first < garbage.end:
+                yield True
 
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         """Raises KeyError if the store does not have the shard."""

@@ -18,7 +18,7 @@ from zlib import crc32
 
 import msgspec
 
-from shadow_nodes.core.store_interface import ReplicaRecord, Row
+from shadow_nodes.core.store_interface import DAMAGED, ReplicaRecord, Row
 from shadow_nodes.storage.postgres.connection import Rows, Statement
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.protocol.limits import MIB
@@ -131,7 +131,7 @@ def select_page(columns: str, keys: KeyRange, rows_max: int, bytes_max: int) -> 
 
 
 def scan(read: Read, keys: KeyRange, rows_max: int = KEY_END, bytes_max: int = KEY_END) -> Generator[Row, None, int]:
-    """The values of a range in order, up to the one that reaches a bound. Returns how many. Raises CorruptError."""
+    """The values of a range in order, up to the one that reaches a bound. Returns how many."""
     count = 0
     while keys.first < keys.end and count < rows_max and bytes_max > 0:
         page_rows, page_bytes = min(rows_max - count, PAGE_ROWS_MAX), min(bytes_max, PAGE_BYTES_MAX)
@@ -145,7 +145,7 @@ def scan(read: Read, keys: KeyRange, rows_max: int = KEY_END, bytes_max: int = K
 
 
 def look_up(read: Read, shard: Shard, kind: int, keys: list[int], bytes_max: int) -> dict[int, bytes]:
-    """The values of these keys, up to the one that reaches the bound. Raises CorruptError."""
+    """The values of these keys, up to the one that reaches the bound."""
     floor = shard.floors.get(kind, KEY_MIN)  # an unfinished write may have committed the kind's first rows
     keys = [key for key in keys if floor <= key < KEY_END]  # a client's receipt handle may name any number
     if not keys:
@@ -155,10 +155,7 @@ def look_up(read: Read, shard: Shard, kind: int, keys: list[int], bytes_max: int
 
 
 def _checked(space: int, kind: int, rows: Rows) -> dict[int, bytes]:
-    for key, crc, value in rows:
-        if crc != value_crc(space, kind, key, value):
-            raise CorruptError(f"{table_of(kind)}: ({space}, {kind}, {key}) is damaged")
-    return {key: value for key, _, value in sorted(rows)}
+    return {key: value if crc == value_crc(space, kind, key, value) else DAMAGED for key, crc, value in sorted(rows)}
 
 
 def check_count(read: Read, shard: Shard, kind: int, count: int) -> None:

@@ -58,7 +58,7 @@ def _etcd(facts: Facts) -> Iterator[str]:
     if len(facts.etcd_members) == 1:
         yield "etcd had only one member, so it held no election."
         return
-    for fault in facts.faults:
+    for fault in (one for one in facts.faults if one.kind != "gray"):  # there, a member may go on answering
         if fault.etcd_lost is None:
             yield "It is not known whether etcd lost a member."
         elif not fault.etcd_lost:

@@ -1,4 +1,4 @@
-"""The cluster of docs/production.md on loopback, made by that page's commands, and the shell of its operator.
+"""The cluster of docs/production.md on loopback, made by ``shadowq init``, and the shell of its operator.
 
 Model: the machine qN.example.org is the address 127.0.N.1 and a folder. The pages' ports become free ones. A thread
 does systemd's work: it runs each unit for which stand_ins.sh has made a file, and restarts one that ends.
@@ -28,6 +28,7 @@ from tests.waiting import POLL_S, wait_for
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = Path(sys.executable).parent
+INIT = f"python -P {Path(__file__).with_name('loopback_init.py')}"
 UNITS = ("etcd", "node", "manager")
 PORTS = ("9324", "9424", "9524", "2379", "2380")
 RESTART_S = 1.0
@@ -42,7 +43,6 @@ def blocks_of(page: str) -> dict[str, list[str]]:
     return {heading: blocks for heading, blocks in zip(parts[::2], found, strict=True) if blocks}
 
 
-PRODUCTION = {heading[0]: blocks[0] for heading, blocks in blocks_of("production.md").items()}
 PAGE = blocks_of("disasters.md")
 
 
@@ -60,8 +60,10 @@ class Machine:
         """An empty machine gets this one's name."""
         self.power_off()
         shutil.rmtree(self.folder, ignore_errors=True)
-        for path in ("root", "etc", "var/lib/shadowq"):
+        for path in ("root", "etc/systemd/system", "opt/shadowq", "usr/local/bin"):
             (self.folder / path).mkdir(parents=True)
+        (self.folder / "opt/shadowq/bin").symlink_to(PROGRAMS)
+        (self.folder / "usr/local/bin/etcd").symlink_to(find_etcd())
         self.boot()
 
     def boot(self) -> None:
@@ -127,7 +129,7 @@ class Site:
         (self.desk / "venv/bin/activate").write_text(f"PATH={PROGRAMS}:$PATH")
         inherited = {name: value for name, value in os.environ.items() if name.startswith(("PATH", "PYTHON"))}
         own = {"HOME": str(folder), "MACHINES": str(folder), "USER": "me", "AWS_EC2_METADATA_DISABLED": "true"}
-        own["ETCD_PROGRAMS"] = str(find_etcd().parent)
+        own |= {"ETCD_PROGRAMS": str(find_etcd().parent), "PORTS": json.dumps(self._ports)}
         self._shell = stack.enter_context(
             subprocess.Popen(["bash"], stdin=subprocess.PIPE, env=inherited | own, bufsize=0, start_new_session=True)
         )
@@ -136,10 +138,9 @@ class Site:
         self._type("set -Eu; trap 'failed=$?; [ -z ${BASH_SOURCE-} ] || return $failed' ERR")
 
     def start(self) -> None:
-        """Afterwards the shell knows only what the page on disasters defines."""
-        (before,) = PAGE["Before you start"]
-        self.run(before + PRODUCTION["3"] + PRODUCTION["4"] + PRODUCTION["5"] + PRODUCTION["7"].splitlines()[0])
-        self.run("unset new_key certify CLUSTER host region")
+        (token,) = blocks_of("production.md")["Create an operator token"]
+        self.run("".join([*PAGE["Before you start"], *PAGE["Add machines"], token]))
+        self.run("shadowq keys create shop --allow '*:orders*' --json > shop.json")
         self.wait_until_complete()
 
     def _type(self, line: str) -> None:
@@ -149,7 +150,7 @@ class Site:
         """The exit status of the first command that fails, at which they end, and what they have printed."""
         commands = re.sub(r"q(\d)\.example\.org", r"127.0.\1.1", commands)
         commands = re.sub(f":({'|'.join(PORTS)})", lambda found: f":{self._ports[found[1]]}", commands)
-        commands = commands.replace("DNS:$3", "$(alt_names $3)").replace("/mnt/", f"{self._folder}/")
+        commands = commands.replace("shadowq init", INIT).replace("/mnt/", f"{self._folder}/")
         (self._folder / "commands").write_text(commands)
         status, printed = self._folder / "status", self._folder / "printed"
         status.write_text("")

@@ -24,7 +24,7 @@ scp() {
 systemctl() {
   local unit file
   for unit in "${@:2}"; do
-    [[ $unit == --now || $unit == --signal=KILL ]] && continue
+    [[ $unit == --now || $unit == --quiet || $unit == --signal=KILL ]] && continue
     [[ $unit =~ ^shadowq-(etcd|node|manager)$ ]] || return 5
     file=$MACHINE/${unit#shadowq-}
     case "$1 $2" in
@@ -38,8 +38,6 @@ systemctl() {
 }
 
 chown() { [ -e "${*: -1}" ]; }
+useradd() { :; }
 
-# etcd checks a peer's certificate against the address that it calls from.
-alt_names() { if [[ $1 == 127.* ]]; then echo "IP:$1,IP:127.0.0.1"; else echo "DNS:$1"; fi; }
-
-export -f systemctl chown
+export -f ssh systemctl chown useradd

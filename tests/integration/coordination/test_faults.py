@@ -64,6 +64,13 @@ def etcd_version() -> str:
     return output.split("etcd Version:", 1)[1].split()[0]
 
 
+def history(port: int, last_revision: int) -> dict[bytes, int]:
+    """The revision of every value that etcd has had, read without a watch."""
+    with etcd3.client(port=port, timeout=5) as client:
+        reads = (etcdrpc.RangeRequest(key=b"\0", range_end=b"\0", revision=r) for r in range(1, last_revision + 1))
+        return {pair.value: pair.mod_revision for read in reads for pair in client.kvstub.Range(read, 5).kvs}
+
+
 async def test_killed_and_restarted_under_load(bench: Bench, caplog: pytest.LogCaptureFixture) -> None:
     etcd = bench.etcd()
     await etcd.start()
@@ -91,9 +98,11 @@ async def test_killed_and_restarted_under_load(bench: Bench, caplog: pytest.LogC
     seen = [change.value for change in follower.changes]
     assert len(seen) == len(set(seen)), "a change was repeated"
     at = {change.value: change.mod_revision for change in follower.changes}
-    assert {value: at.get(value) for value in writers.done} == writers.done, (
-        "every successful put is seen, at its revision"
-    )
+    stored = history(etcd.client_port, max(writers.done.values()))
+    assert {v: at.get(v) for v in writers.done} == {v: stored.get(v) for v in writers.done}, "as in etcd's history"
+    if etcd_version() not in ETCD_THAT_LOSES_DATA:  # a watch cannot notice the loss of a put that it has not yet seen
+        assert writers.done.items() <= at.items(), "every successful put is seen, at its revision"
+    assert dict(list(writers.done.items())[-50:]).items() <= at.items(), "and so is every put after the last kill"
     assert not writers.rejected & at.keys(), "a rejected put is never seen"
     assert at.keys() <= writers.done.keys() | writers.unknown
     assert writers.unknown, "the outcome of puts in flight at kill -9 is unknown"

@@ -94,7 +94,7 @@ class AllowedLosses:
             if self._world.is_deleted(shard):
                 continue
             self._check_asked_for(shard, entry)
-            if send not in applied:
+            if send not in applied and not self._is_under_way(shard, entry):
                 self._check_recent(shard, entry)
                 by_owner[shard, entry.attempt] += sends_of(entry)[send]
                 node = self._world.nodes[entry.first_node]
@@ -108,6 +108,12 @@ class AllowedLosses:
         for op in self._world.history.of("send"):
             if op.id in self._early and op.id not in applied:
                 op.status = "unknown"
+
+    def _is_under_way(self, shard: ShardKey, entry: Entry) -> bool:
+        """Whether the run has ended while the last owner was replicating it."""
+        log = self._watch.applied[shard]
+        held = self._world.nodes[entry.first_node].core.replicas.get(shard)
+        return held is not None and max(log) < entry.seq <= held.log.last.seq and entry.attempt == log[max(log)].attempt
 
     def _check_asked_for(self, shard: ShardKey, entry: Entry) -> None:
         """The newest settings in the owner's log say that the queue is asynchronous."""

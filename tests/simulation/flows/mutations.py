@@ -15,7 +15,9 @@ def _fault(profile: str, name: str, path: str, before: str, after: str) -> Mutat
 
 FLOW_MUTATIONS = (
     _fault("repairs", "a moved message stays", REPAIRING, "completion.end(state, task, Phase.MOVED, REASON)", "pass"),
-    _fault("repairs", "a message in flight is taken", REPAIRING, "elif task.phase is Phase.IN_FLIGHT:", "elif False:"),
+    _fault(
+        "repairs", "a message in flight is taken", REPAIRING, "elif task.phase is Phase.IN_FLIGHT and", "elif False and"
+    ),
     _fault(
         "repairs",
         "a restored queue forgets what it has accepted",

@@ -17,6 +17,7 @@ from distribution_manager.core.queue_config.queue_attributes import redrive_poli
 from distribution_manager.queues.redrive_runner import BATCH_MAX
 from shadowq.protocol.browsing import Browse, Cursor, Filter
 from shadowq.protocol.commands import Accept, Act, Command, OutboxMessage, Received, Redrive, Repair, ShardKey
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.limits import EXPIRE_PER_ENTRY_MAX
 from tests.cluster.loop import MS
 from tests.simulation.clients import Client
@@ -138,8 +139,13 @@ class Operator(Client):
         if replica is None or replica.installing or replica.quarantined:
             return []
         count = messages_max if self._flows.large else self.random.choice((1, 5, messages_max))
-        page = replica.machine.page(Browse(0, Cursor(), Filter(), count, contents), replica.shard_ms(node.now()))
-        node.core._pending.touch(replica)  # its cache of pages has changed
+        try:
+            page = replica.machine.page(Browse(0, Cursor(), Filter(), count, contents), replica.shard_ms(node.now()))
+        except DamagedError as error:  # as in NodeDriver.query: the node answers 503
+            node.core.repairs.met(error)
+            return []
+        finally:
+            node.core._pending.touch(replica)  # its cache of pages has changed
         self.found |= {(queue.home, one.message.key): one.message.message_id for one in page.found}
         return [one.message for one in page.found]
 

@@ -6,6 +6,7 @@ look at a node does what the node needs next. So a node that has crashed gets ag
 
 from __future__ import annotations
 
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, NamedTuple
 from unittest.mock import patch
@@ -22,6 +23,7 @@ from shadow_nodes.core.store_interface import Row
 from shadow_nodes.transfer.restore_routes import SNAPSHOT_NUMBER, _loaded
 from shadowq.protocol.commands import Accept, Restore, Settle, ShardKey, encode
 from shadowq.protocol.copies import LogEntry
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.ids import SESSION_BITS
 from shadowq.protocol.node_messages import Position
 from shadowq_tools.backup import restore
@@ -105,9 +107,10 @@ class _QueueRestore:
     def _find_snapshot(self) -> tuple[Position, list[list[Row]]] | None:
         for node in self._nodes:
             if node.alive and self.former.home in node.store._shards:
-                record, chunks = node.store.snapshot(self.former.home, node.chunk_bytes)
+                record, chunks = node.core.checked.snapshot(self.former.home, node.chunk_bytes)
                 if 0 < record.checkpoint.seq <= self._end_seq:
-                    return record.checkpoint, list(chunks)
+                    with suppress(DamagedError):
+                        return record.checkpoint, list(chunks)
         return None
 
     def step(self) -> bool:

@@ -11,6 +11,7 @@ from random import Random
 from distribution_manager.core.cluster.records import Drain, encode_record, node_drain_key
 from distribution_manager.core.cluster.transactions import Put, Transaction
 from tests.cluster.loop import MS, SECOND
+from tests.simulation.gray.matrix import AMOUNTS
 from tests.simulation.manager_process import ManagerProcess
 from tests.simulation.network import Place
 from tests.simulation.outages.members import Members
@@ -81,6 +82,19 @@ class OutageFaults(RareFaults):
 
         return undo
 
+    def _region_mtu(self, random: Random, fault: Fault) -> Undo:
+        return self._limit("mtu", self._ways_of_region(random, fault), random.choice((576, *AMOUNTS["mtu"])))
+
+    def _region_thin(self, random: Random, fault: Fault) -> Undo:
+        return self._limit("thin", self._ways_of_region(random, fault), random.choice((10_000, *AMOUNTS["thin"])))
+
+    def _region_firewall(self, random: Random, fault: Fault) -> Undo:
+        return self._limit("firewall", [way for way in self._ways_of_region(random, fault) if random.random() < 0.5], 0)
+
+    def _limit(self, kind: str, ways: Ways, amount: int) -> Undo:
+        self.world.network.limits |= {(kind, way): amount for way in ways}
+        return self.world.network.lift_limits
+
     def _region_flapping(self, random: Random, fault: Fault) -> Undo:
         ways, world = self._ways_of_region(random, fault), self.world
         dark_us, back_us = FLAPS_US[0] if fault.regions else random.choice(FLAPS_US)
@@ -114,6 +128,17 @@ class OutageFaults(RareFaults):
 
     def _owner_pause(self, random: Random, fault: Fault) -> Undo | bool:
         return self._pause(self._owner(random, fault))
+
+    def _owner_throttled(self, random: Random, fault: Fault) -> Undo:
+        owner, pause_us = self._owner(random, fault), random.choice(AMOUNTS["throttled"]) * MS
+
+        def pause() -> None:
+            if self.world.working and (resume := self._pause(owner)):
+                self._lasting(pause_us, resume)
+
+        for after_us in range(0, fault.lasts_us - pause_us, pause_us + 20 * MS):
+            self.world.loop.later(after_us, pause)
+        return lambda: None
 
     def _nodes_pause(self, random: Random, fault: Fault) -> Undo:
         """All nodes stall at once, so none has heard from any manager when it goes on."""

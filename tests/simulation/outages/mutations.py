@@ -61,7 +61,7 @@ CLAIM_MUTATIONS = (
     ),
     _mutation(
         "an asynchronous queue is taken on suspicion",
-        f"{MANAGER}/shard/succession.py",
+        f"{MANAGER}/failover/succession.py",
         " and not is_asynchronous(queue)",
         "",
         "an_asynchronous_queue_keeps_its_owner_through_a_short_silence",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from functools import partial
 from itertools import count
@@ -48,6 +49,7 @@ class LoadedWorld(CostlyWorld):
     def __init__(
         self, capacities: Capacities, queues: int = 2, trip_ms: int | None = 40, tracing: bool = False, **plan: Any
     ) -> None:
+        gc.collect()  # an earlier world holds gigabytes in few objects, so the collector would not run
         if trip_ms is not None:
             plan["latency_us"] = {a: {b: 100 if a == b else trip_ms * MS // 2 for b in REGIONS} for a in REGIONS}
         super().__init__(line_plan(queues=queues, codec=True, **plan), capacities, tracing)

@@ -179,15 +179,13 @@ def test_a_damaged_store_is_replaced_and_logged_as_an_error(processes: list[Proc
     mark[9] ^= 1
     (tmp_path / "mark").write_bytes(mark)
     processes.append(Process(tmp_path))
-    line = processes[1].until("replaced by an empty one")
+    line = processes[1].until("the new one is empty")
     assert (line["level"], line["node"], line["region"]) == ("error", "n1", "r1")
     with urlopen(f"http://127.0.0.1:{processes[1].port()}/healthz") as answer:
         assert json.load(answer)["store_replaced"]
 
 
-def test_damage_found_while_loading_moves_the_store_aside_at_the_next_start(
-    processes: list[Process], tmp_path: Path
-) -> None:
+def test_a_node_starts_with_a_damaged_replica(processes: list[Process], tmp_path: Path) -> None:
     """Rows are read only when the replicas are loaded."""
     store = LogStore(tmp_path)
     checkpoint = Checkpoint(Position(1, 1, 0), RowChanges([(0, 0, b"row")]))
@@ -197,13 +195,8 @@ def test_damage_found_while_loading_moves_the_store_aside_at_the_next_start(
         connection.execute("UPDATE rows SET value = x'00'")
         connection.commit()
     processes.append(Process(tmp_path))
-    status, stderr = processes[0].end()
-    assert (status, stderr.count("\n")) == (1, 1)
-    assert "is damaged" in stderr
-    assert "start this node again" in stderr
-    processes.append(Process(tmp_path))
-    processes[1].until("replaced by an empty one")
-    processes[1].port()
+    processes[0].port()
+    assert not any(tmp_path.glob("corrupt-*"))
 
 
 @pytest.mark.parametrize(

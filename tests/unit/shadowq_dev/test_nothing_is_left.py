@@ -66,7 +66,7 @@ def test_deleted_queues_leave_nothing_behind() -> None:
         (stays,) = node.replicas.values()
 
         async def sizes() -> tuple[object, ...]:
-            keys = sorted(key for key in etcd._items if not key.startswith(("ages/", "calls/", "latency/")))
+            keys = sorted(key for key in etcd._items if not key.startswith(("ages/", "calls/", "fences/", "latency/")))
             return keys, len(node.replicas), len(node.store.read_records()), len(stays.machine.sources)
 
         async def traces() -> set[str]:

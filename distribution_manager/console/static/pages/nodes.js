@@ -1,7 +1,8 @@
 // The processes of the cluster: nodes, managers and etcd.
 
 import { may, post } from "../api.js";
-import { mebibytes, number, percent } from "../format.js";
+import { mebibytes, number, percent, time } from "../format.js";
+import { useLive } from "../live.js";
 import { confirmAct } from "../parts/dialogs.js";
 import { Badge, Card, Heading, stateBadge } from "../parts/elements.js";
 import { Table } from "../parts/table.js";
@@ -28,6 +29,27 @@ const forget = (node) => confirmAct({
   act: () => post("forget", { node }).then(() => `The cluster has forgotten ${node}.`),
 });
 
+const STORAGE_PAUSE_MS = 5_000;
+const trouble = (count) => (count ? html`<${Badge} tone="bad">${number(count)}<//>` : "0");
+
+function Storage() {
+  const nodes = useLive("storage", {}, STORAGE_PAUSE_MS).value?.nodes;
+  const rows = nodes?.map((one) => ({ ...one, name: one.node, lost: one.lost.length }));
+  return rows && html`
+    <${Card} title="Data at rest">
+      <${Table} label="Data at rest" rows=${rows} empty="No node answers." columns=${[
+        { title: "Node", value: "name", kind: "name" },
+        { title: "Encryption keys", show: (_, row) => row.keys_in_use.join(", "), kind: "code" },
+        { title: "Last scrub", value: "scrubbed_ms", show: (moment) => (moment ? time(moment) : "–") },
+        { title: "Running scrub", show: (_, { scrub }) => mebibytes(scrub?.read_bytes), kind: "number" },
+        { title: "Damaged", value: "damaged", show: trouble, kind: "number" },
+        { title: "Repaired", value: "repaired", show: number, kind: "number" },
+        { title: "Resynced", value: "resynced", show: number, kind: "number" },
+        { title: "Lost", value: "lost", show: trouble, kind: "number" },
+      ]} />
+    <//>`;
+}
+
 export function Nodes({ cluster }) {
   const acts = (_, { name, state }) => html`
     ${state !== "up" && may("administer") && html`
@@ -46,6 +68,7 @@ export function Nodes({ cluster }) {
         { title: "Acts", show: acts, kind: "acts" },
       ]} />
     <//>
+    <${Storage} />
     <${Card} title="Managers">
       <${Table} label="Managers" rows=${cluster.managers} empty="No manager is registered." columns=${[
         ...PROCESS,

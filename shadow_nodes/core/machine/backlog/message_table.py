@@ -68,7 +68,7 @@ class MessageTable:
     _writing: dict[int, Content] = field(default_factory=dict)
     """Those of the checkpoint that is being written."""
     _entries: list[tuple[int, int]] = field(default_factory=list)
-    """(first key, seq) of the entries since the last checkpoint, except those that have added no message."""
+    """(first key, seq) of the entries since ``_new`` was last empty, except those that have added no message."""
     changed: set[int] = field(default_factory=set)
     """Messages that have another delivery now, or have entered or left the window."""
     deleted: list[int] = field(default_factory=list)
@@ -93,7 +93,9 @@ class MessageTable:
     def next_entry(self, seq: int) -> None:
         """Later messages come from this entry."""
         entries = self._entries
-        if entries and entries[-1][0] == self.next_key:
+        if not self._new:
+            entries.clear()
+        elif entries and entries[-1][0] == self.next_key:
             entries.pop()
         entries.append((self.next_key, seq))
 
@@ -157,6 +159,8 @@ class MessageTable:
         times_ms: Sequence[int],
     ) -> list[Message]:
         """As ``make_visible``, but each message has a send and an entry of its own."""
+        if not self._new:
+            self._entries.clear()
         messages = self.make_visible(contents, session, 0, 0)
         for message, counter, sent_ms in zip(messages, counters, times_ms, strict=True):
             message.counter, message.index, message.sent_ms = counter, 0, sent_ms
@@ -237,9 +241,11 @@ class MessageTable:
 
     def read(self, key: int) -> Content:
         """The content of a message that exists, or did at the last checkpoint. It changes nothing: for any thread."""
+        return self.in_memory(key) or decode_content(self._rows.read(Kind.CONTENT, key))
+
+    def in_memory(self, key: int) -> Content | None:
         message = self.messages.get(key)
-        content = (message and message.content) or self._new.get(key) or self._writing.get(key)
-        return content or decode_content(self._rows.read(Kind.CONTENT, key))
+        return (message and message.content) or self._new.get(key) or self._writing.get(key)
 
     def contents(self, messages: Sequence[Message]) -> Iterator[Content]:
         """Reads several at a time, and keeps none."""

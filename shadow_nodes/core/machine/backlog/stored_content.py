@@ -16,6 +16,8 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from shadowq.protocol.commands import Content, OutboxMessage, Received
+from shadowq.protocol.damage import UNREACHABLE_SENDER
+from shadowq.protocol.errors import DamagedError
 from shadowq.protocol.limits import KIB
 
 LARGE_BYTES = 4 * KIB
@@ -50,3 +52,10 @@ def whole(message: Carrier) -> Carrier:
     """The message with its content. Raises CorruptError, UnreadableError, OSError."""
     content = message.content
     return replace(message, content=content.read()) if type(content) is StoredContent else message
+
+
+def whole_or_unreachable(message: Received) -> Received:
+    try:
+        return whole(message)
+    except DamagedError:
+        return replace(message, content=Content("", group_id=message.content.group_id, sender_id=UNREACHABLE_SENDER))

@@ -56,7 +56,7 @@ def changed_rows(state: State) -> int:
         state.table.changed_rows()
         + state.tail.changed_rows()
         + state.sessions.changed_rows()
-        + state.outbox.changed_rows()
+        + state.outbox.changed_rows(state.version)
         + state.duplicates.changed_rows()
         + state.attempts.changed_rows()
         + state.call_log.changed_rows()
@@ -136,7 +136,7 @@ def _take_messages(state: State, changes: RowChanges) -> None:
 
 
 def _take_outbox(state: State, changes: RowChanges) -> None:
-    state.outbox.take_changes(changes)
+    state.outbox.take_changes(changes, state.version)
     accepted = state.accepted
     for source in sorted(accepted.changed):
         last, stamp = accepted.last[source], accepted.stamps.get(source, 0)

@@ -76,9 +76,16 @@ class Kind(enum.IntEnum):
     SEND_BAR = 14
     RECEIVE_BAR = 15
     """The key is its number: see attempt_fences.py. Since version 3."""
+    OUTBOX_STAND_IN = 16
+    """What replaces the OUTBOX row with this key, if that is damaged on every replica. Since version 4."""
 
 
-READ_ON_DEMAND = frozenset({Kind.CONTENT, Kind.PAGE, Kind.PASSED_PAGE, Kind.TASK_PAGE, Kind.INDEX_PAGE, Kind.CALL_PAGE})
+OUTBOX_KINDS = frozenset({Kind.OUTBOX, Kind.OUTBOX_STAND_IN})
+MESSAGE_KINDS = OUTBOX_KINDS | {Kind.CONTENT}
+"""Such a row has one message, is the same on all replicas, and can be repaired alone."""
+READ_ON_DEMAND = frozenset(
+    {Kind.CONTENT, Kind.PAGE, Kind.PASSED_PAGE, Kind.TASK_PAGE, Kind.INDEX_PAGE, Kind.CALL_PAGE, Kind.OUTBOX_STAND_IN}
+)
 """Loading leaves these out: they grow with the backlog, or with the traffic."""
 
 

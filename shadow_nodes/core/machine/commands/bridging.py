@@ -91,12 +91,15 @@ def _consume(state: State, count: int) -> list[Received]:
         if not isinstance(result, Batch) or not result.messages:
             break
         (one,) = result.messages
-        if command is _BORROW_ONE and isinstance(task := state.find(one.key), Task):
-            completion.end(state, task, Phase.MOVED, EXPORTED)
+        message = state.find(one.key)
+        if command is _BORROW_ONE and isinstance(message, Task):
+            completion.end(state, message, Phase.MOVED, EXPORTED)
         refused = delete_and_visibility.delete(state, Delete([(one.key, one.delivery)]))
         assert refused is None, "the message has just been received"
         consumed.append(whole(one))
-        size_bytes += content_bytes(consumed[-1].content)
+        # a replay may find a stand-in, and has to make the same batch
+        known_bytes = message.size_bytes if message and state.version >= versions.LOST_MESSAGES else 0
+        size_bytes += known_bytes or content_bytes(consumed[-1].content)
     return consumed
 
 

@@ -12,6 +12,7 @@ import hashlib
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
+from shadow_nodes.core.machine.tasks import lost_messages
 from shadowq.protocol.commands import (
     NO_QUEUE_RECORD,
     NO_REPLICA_SET,
@@ -35,6 +36,7 @@ def restore(state: State, command: Restore) -> None:
         state.settings = replace(state.settings, dead_letter_queue=dead_letter_queue)
     if state.task_mode:
         state.index.retimed = 0
+        lost_messages.release_all(state)
         if command.new_name:
             state.index.inherited_below = state.table.next_key
     for source in list(filter(OUTBOX_NAME.fullmatch, state.accepted.last)):  # others, such as replays, keep their names

@@ -59,6 +59,15 @@ def _may_refer(state: State, key: int) -> bool:
     return key in state.table.messages or (state.version >= versions.BOUNDED_PAYLOADS and state.find(key) is not None)
 
 
+def read_copied(state: State) -> None:
+    """Reads the contents that ``save`` needs. Raises DamagedError, and then the state is as good as before."""
+    for session in state.sessions.by_id.values() if state.sessions.has_large_results else ():
+        for counter, result in session.kept():
+            if isinstance(result, Batch):
+                messages = [one if _stays_stored(state, one) else whole(one) for one in result.messages]
+                session.results[counter] = Batch(messages, result.until_ms)
+
+
 def save(state: State, session: SessionState) -> list[tuple[int, KeptResult | None]]:
     """The results for the session's row. Those in memory then need no row that this checkpoint deletes."""
     rows: list[tuple[int, KeptResult | None]] = []
@@ -75,11 +84,13 @@ def save(state: State, session: SessionState) -> list[tuple[int, KeptResult | No
     return rows
 
 
+def _stays_stored(state: State, one: Received) -> bool:
+    return size_of(one.content) >= LARGE_BYTES and state.find(one.key) is not None
+
+
 def _outlasting(state: State, one: Received) -> Received:
-    size_bytes = size_of(one.content)
-    if size_bytes >= LARGE_BYTES and state.find(one.key) is not None:
-        return _referring(state, one, size_bytes)
-    return whole(one)
+    """Only for a checkpoint that is certain: the content may have no row before it."""
+    return _referring(state, one, size_of(one.content)) if _stays_stored(state, one) else whole(one)
 
 
 def _referring(state: State, one: Received, size_bytes: int) -> Received:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from shadow_nodes.core.machine.state import State
-from shadow_nodes.core.machine.tasks import completion, enqueue, priority_lanes
+from shadow_nodes.core.machine.tasks import completion, enqueue, lost_messages, priority_lanes
 from shadow_nodes.core.machine.tasks.task_index import Task
 from shadow_nodes.core.machine.tasks.timers import OUTBOX_FULL_MESSAGES
 from shadowq.protocol import versions
@@ -24,6 +24,9 @@ REASON = "an operator"
 def repair(state: State, command: Repair) -> Items | Refused:
     if state.version < versions.TASKS:
         return Refused(Refusal.NOT_UPGRADED)
+    if command.act in {Act.SKIP, Act.WITHHOLD}:
+        lost_messages.take_back(state, command)
+        return Items([None] * len(command.handles))
     state.enter_task_mode()
     enqueue.adopt_within_budget(state, all_of_it=True)
     if state.plain_count:
@@ -45,7 +48,7 @@ def _repair_one(state: State, command: Repair, key: int, number: int) -> Refusal
         if task.delivery.number != number:
             return Refusal.HANDLE_EXPIRED
         _release(state, task)
-    elif task.phase is Phase.IN_FLIGHT:
+    elif task.phase is Phase.IN_FLIGHT and not lost_messages.is_withheld(state, task):
         return Refusal.NOT_WAITING
     elif command.act is Act.DELETE:
         completion.end(state, task, Phase.CANCELLED, REASON)

@@ -115,6 +115,20 @@ def test_key_files(tmp_path: Path) -> None:
     assert SecretCipher.read(path).open("AKIA1", SecretCipher([PHRASE]).seal("AKIA1", SECRET)) == SECRET
 
 
+@pytest.mark.parametrize("mark", ["", "\ufeff"])
+def test_a_comment_only_decrypts(tmp_path: Path, mark: str, caplog: pytest.LogCaptureFixture) -> None:
+    path, comment = tmp_path / "key", f"{mark}# The managers' key, since last December"
+    path.write_text(f"{comment}\n{PHRASE}\n  # short\n")
+    cipher, only_key = SecretCipher.read(path), SecretCipher([PHRASE])
+    assert (cipher.ids, caplog.text) == (only_key.ids, "")
+    only_comment = SecretCipher([comment])
+    assert "only comments" in caplog.text
+    for version in 2, 3, 4:
+        assert only_key.open("A", cipher.seal("A", SECRET, version)) == SECRET
+        assert cipher.open("A", only_comment.seal("A", SECRET, version)) == SECRET
+    assert [cipher.key_of("A", only_comment.seal("A", SECRET, 3))] == only_comment.ids != cipher.ids
+
+
 # --- the ring ------------------------------------------------------------------------------------------------------
 
 

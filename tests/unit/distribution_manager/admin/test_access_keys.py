@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import Any
 
 import pytest
@@ -15,6 +18,7 @@ from distribution_manager.admin.access_keys import AccessKeysApi
 from distribution_manager.admin.route_dispatch import add_routes
 from distribution_manager.core.cluster.records import AccessKeyRecord, encode_record
 from distribution_manager.core.cluster.transactions import Put, Transaction
+from shadowq.admin import routes
 from shadowq.client.admin import AdminClient, ClusterError
 from shadowq.text.terminal import FAILED
 from shadowq_tools import cli
@@ -129,3 +133,11 @@ def test_grants_need_both_parts(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         cli.main(["keys", "create", "me", "--allow", "SendMessage"])
     assert "is not ACTIONS:QUEUES" in capsys.readouterr().err
+
+
+async def test_an_abandoned_creation_is_dropped(manager: MemoryManager, address: str) -> None:
+    """The manager stalls while it is sent and given up. Later, it could revive a key that was revoked meanwhile."""
+    with closing(HTTPConnection(address)) as abandoned:
+        abandoned.request("POST", routes.CREATE_KEY.path, json.dumps(KEY))
+    await asyncio.to_thread(AdminClient([f"http://{address}"]).create_access_key, KEY | {"access_key_id": "AKIA2"})
+    assert list(manager.core.directory.access_keys) == ["AKIA2"]

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import socket
 import subprocess
+import sys
 from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
+from distribution_manager.core.cluster.link_probe import LinkProbe
+from distribution_manager.links import dialling, packet_size
 from distribution_manager.links.node_links import NodeLinks
 from shadowq.net.certificates import client_tls, server_tls
+from shadowq.net.name_resolution import Endpoint
+from shadowq.protocol.link_reports import DOWN_MS, PACKET_SIZE, Impairment
 from tests.unit.distribution_manager.links.links_harness import FakeNode, Journal
 from tests.waiting import until
 
@@ -90,3 +97,29 @@ async def test_a_peer_that_refuses_is_named_by_its_address(
         address = f"127.0.0.1:{listener.getsockname()[1]}"
     make_links(client_tls=client_tls(*files)).set_targets({"n1": address})
     await until(lambda: f"no link to n1 at {address}: cannot connect to {address}: Connection refused" in caplog.text)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it reads the segment size of a connection")
+async def test_a_handshake_that_loses_large_packets_names_their_size(make_links, certificates, monkeypatch):
+    async def serve(reader, writer):
+        with closing(writer), suppress(OSError):
+            await reader.read(1)
+            if writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= 1_200 - 40:
+                writer.write(b"H")
+            await reader.read()
+
+    for module in dialling, packet_size:
+        monkeypatch.setattr(module, "DIAL_TIMEOUT_S", 0.3)
+    tls = server_tls(*(str(certificates / name) for name in ("node.pem", "node.key", "ca.pem")))
+    files = [str(certificates / name) for name in ("ca.pem", "manager.pem", "manager.key")]
+    links, probe = make_links(client_tls=client_tls(*files)), LinkProbe()
+    probe.unlinked(0)
+    links.on_packet_limit = lambda _, limit_bytes: probe.handshake_limited(limit_bytes, 5_000)
+    with closing(await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls)) as server:
+        port = server.sockets[0].getsockname()[1]
+        links.set_targets({"n1": f"localhost:{port}"})
+        await until(lambda: probe.has_failed_proof)
+        await links.close()
+    probe.assess(5_000, 0, is_loaded=False, is_busy=False)
+    assert probe.impairment == Impairment(DOWN_MS, PACKET_SIZE, 1_200)
+    assert await packet_size.packet_limit(Endpoint("127.0.0.1", port, "localhost"), client_tls(*files)) == 0

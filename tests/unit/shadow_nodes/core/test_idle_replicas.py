@@ -27,12 +27,26 @@ def test_a_second_of_a_node_costs_the_same_with_more_replicas(load: Load, memory
             node.core.connected(2, Hello(OLDEST, "c", "other", 1, "r", NEWEST), NOW)
             assert node.core.room.contents_bytes
             node.core.measured(load, memory)
-            node.core.room.checkpoint_all()
+            node.core.room.checkpoint_changed(5)
 
         second()
         return lines_run(second)
 
     assert cost(100) == cost(10)
+
+
+def test_changed_shards_get_checkpoints_in_turns() -> None:
+    node, saved = Node(), []
+    for _ in range(6):
+        node.send(1)
+        node.send(1, OTHER)
+        node.core.measured(Load(), PLENTY)
+        node.core.room.checkpoint_changed(1)
+        for _ in range(2):
+            node.core.room.make_checkpoint(node.core.store)
+        saved += [shard for shard, replica in node.core.replicas.items() if not replica.has_unsaved_messages]
+    assert saved == [SHARD, OTHER] * 3
+    assert len(node.core.replicas[SHARD]._log_segments) == 1
 
 
 def test_an_erased_replica_does_not_count() -> None:

@@ -410,3 +410,10 @@ def test_entries_of_all_shards_that_wait_for_a_slow_disk_are_bounded(node: Node)
     assert not is_refused(shards[0], "small")
     node.core.take_batch()
     assert not is_refused(shards[-1], "x" * MIB)
+
+
+def test_a_periodic_checkpoint_waits_for_the_delivery_of_a_large_move(node: Node) -> None:
+    node.do(*moved_by_an_operator(node, 4))
+    node.core.room.checkpoint_changed(5)
+    node.write()
+    assert not node.is_checkpointed

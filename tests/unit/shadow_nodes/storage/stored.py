@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from shadow_nodes.core.integrity.checked_store import CheckedStore
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, RowsInLog, ShardWrite, Store
 from shadow_nodes.storage.database.tables import IN_LOG, checked_value, rows_in
 from shadow_nodes.storage.log.log_part import LogPart
@@ -17,6 +18,7 @@ Contents = list[object]
 def contents(store: Store) -> Contents:
     """All data of a store, read with every method."""
     found: Contents = []
+    store = CheckedStore(store)
     for record in sorted(store.read_records(), key=lambda record: record.shard):
         shard = record.shard
         rows = list(store.read_rows(shard))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 import shutil
@@ -14,7 +15,17 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, Row, RowChanges, RowsInLog, ShardWrite
+from shadow_nodes.core.integrity.checked_store import CheckedStore
+from shadow_nodes.core.store_interface import (
+    DAMAGED,
+    UNREAD,
+    Checkpoint,
+    LogEntry,
+    Row,
+    RowChanges,
+    RowsInLog,
+    ShardWrite,
+)
 from shadow_nodes.storage import log_store
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, SEGMENTS
 from shadow_nodes.storage.database import sqlite_files, tables
@@ -24,7 +35,6 @@ from shadow_nodes.storage.log import segments
 from shadow_nodes.storage.log.log_part import LogPart, as_parts
 from shadow_nodes.storage.log.segments import BLOCK_BYTES, SegmentLog
 from shadow_nodes.storage.log_store import LogStore
-from shadow_nodes.storage.opening import open_or_replace
 from shadowq.protocol.errors import CorruptError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
@@ -160,7 +170,7 @@ def test_contents_that_stay_behind_move_to_the_database(tmp_path: Path) -> None:
         ("UPDATE pieces SET piece = zeroblob(length(piece)) WHERE key = 10 AND number = 1", CorruptError),
         ("UPDATE pieces SET number = 2 WHERE key = 10 AND number = 0", CorruptError),
         ("UPDATE rows SET value = zeroblob(8) WHERE key = 10", CorruptError),
-        ("DELETE FROM pieces WHERE key = 10 AND number = 1", UnreadableError),
+        ("DELETE FROM pieces WHERE key = 10 AND number = 1", CorruptError),
         ("DROP TABLE pieces", UnreadableError),
     ],
 )
@@ -174,7 +184,7 @@ def test_a_damaged_or_missing_piece_is_noticed(tmp_path: Path, statement: str, e
     with closing(sqlite3.connect(tmp_path / DATABASE, isolation_level=None)) as connection:
         connection.execute(statement)
     with closing(LogStore(tmp_path)) as store, pytest.raises(error):
-        store.read_row(A, CONTENT, 10)
+        CheckedStore(store).read_row(A, CONTENT, 10)
 
 
 def stage_many(store: LogStore, keys: range) -> None:
@@ -417,24 +427,49 @@ def test_a_damaged_content_is_noticed_when_it_is_read(closed: Path) -> None:
     oldest.write_bytes(data)
     with closing(LogStore(closed)) as store:
         assert store.read_row(A, CONTENT, 11) == content(11)
-        with pytest.raises(CorruptError):
-            store.read_row(A, CONTENT, 12)
-    _, replaced = open_or_replace(closed)
-    assert replaced is not None
+        assert store.read_row(A, CONTENT, 12) == DAMAGED
+        assert not store._empty(min(store._log._segments))
+        assert oldest.exists()
+        store.rewrite(A, [], [(CONTENT, 12, content(12))])
+    with closing(LogStore(closed)) as store:
+        assert all(value == content(key) for _, key, value in store.read_rows(A))
 
 
-def test_a_store_that_lacks_a_segment_with_contents_is_refused(closed: Path) -> None:
+def test_contents_that_the_disk_does_not_deliver_are_not_forgotten(
+    closed: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     oldest = min(closed.glob(SEGMENTS))
     whole = oldest.read_bytes()
     oldest.unlink()
-    with pytest.raises(UnreadableError, match="is missing"):
-        open_or_replace(closed)
-    oldest.write_bytes(whole[: 2 * BLOCK_BYTES])
-    with closing(LogStore(closed)) as store, pytest.raises(UnreadableError, match="shorter"):
-        list(store.read_rows(A))
-    oldest.write_bytes(whole)
+    for size_bytes in 0, BLOCK_BYTES, len(whole):
+        with closing(LogStore(closed)) as store:
+            store.start_writing()
+            assert store.read_row(A, CONTENT, 12) == UNREAD
+        oldest.write_bytes(whole[:size_bytes])
+
+    def fail(*_: object) -> bytes:
+        raise OSError(errno.EIO, "Input/output error")
+
     with closing(LogStore(closed)) as store:
-        assert len(list(store.read_rows(A))) == 500
+        with monkeypatch.context() as patch:
+            patch.setattr(segments.OpenFile, "read", fail)
+            assert store.read_row(A, CONTENT, 12) == UNREAD
+        assert [value == content(key) for _, key, value in store.read_rows(A)] == [True] * 500
+
+
+def test_a_store_does_not_die_of_reading_a_zeroed_page(closed: Path) -> None:
+    with closing(sqlite3.connect(closed / DATABASE)) as connection:
+        (page,) = connection.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'rows'").fetchone()
+    with (closed / DATABASE).open("r+b") as file:
+        file.seek((page - 1) * BLOCK_BYTES)
+        file.write(bytes(BLOCK_BYTES))
+    with closing(LogStore(closed)) as store:
+        with pytest.raises(CorruptError):
+            list(store.snapshot(A, 1)[1])
+        with pytest.raises(CorruptError):
+            store.rows_after(A, (0, 0), 1, 1)
+        store.write([ShardWrite(B, commit_seq=0)])
+    assert not (closed / CONDEMNED).exists()
 
 
 def test_opening_reads_no_segment_that_has_only_contents(closed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -442,9 +477,9 @@ def test_opening_reads_no_segment_that_has_only_contents(closed: Path, monkeypat
     read: set[str] = set()
     commits = segments._Segment.commits
 
-    def noting(self: segments._Segment, **options: bool) -> Iterator[segments.Commit]:
+    def noting(self: segments._Segment, *options: float) -> Iterator[segments.Commit]:
         read.add(self.path.name)
-        return commits(self, **options)
+        return commits(self, *options)
 
     monkeypatch.setattr(segments._Segment, "commits", noting)
     LogStore(closed).close()

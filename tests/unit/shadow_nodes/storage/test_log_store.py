@@ -11,7 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
+from shadow_nodes.core.store_interface import (
+    NOT_INTACT,
+    Checkpoint,
+    LogEntry,
+    RowChanges,
+    ShardWrite,
+    Store,
+)
 from shadow_nodes.storage import log_store, opening
 from shadow_nodes.storage.data_directory import SEGMENT_MARK, SEGMENTS, DirectoryInUseError
 from shadow_nodes.storage.database.sqlite import SqliteStore
@@ -96,6 +103,33 @@ def test_flipped_bits_in_the_log_are_noticed(specimen: Path, tmp_path: Path) -> 
     assert noticed > 10
 
 
+@pytest.mark.parametrize("zeroed", range(1, 8))
+def test_an_entry_whose_commit_is_gone_is_asked_for_only_if_its_token_is_certain(
+    tmp_path: Path, zeroed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Commit 5 replaces entry 4. Without it, the former entry would seem to be the right one."""
+    monkeypatch.setattr(SqliteStore, "folded_epochs", lambda *_: None)  # as release 0.3 leaves a store
+    entries = [LogEntry(1, seq, b"old", 0) for seq in (1, 2, 3, 4)] + [
+        LogEntry(2, seq, b"new", 0) for seq in (4, 5, 6, 7)
+    ]
+    store = LogStore(tmp_path)
+    for entry in entries:
+        store.write([ShardWrite(A, cut_after=entry.seq - 1, entries=[entry])])
+    whole = contents(store)
+    store.close()
+    with min(tmp_path.glob(SEGMENTS)).open("r+b") as file:
+        file.seek(zeroed * BLOCK_BYTES)
+        file.write(bytes(BLOCK_BYTES))
+    if zeroed not in {2, 6, 7}:
+        assert opened(tmp_path) == REPLACED
+        return
+    store = LogStore(tmp_path)
+    assert [one.seq for one in store.read_log(A, 0, 9, 999) if one.data in NOT_INTACT] == [entries[zeroed - 1].seq]
+    store.rewrite(A, [entries[zeroed - 1]], [])
+    store.close()
+    assert opened(tmp_path) == whole
+
+
 def test_a_log_that_lacks_something_is_refused(specimen: Path, tmp_path: Path) -> None:
     newest = names(specimen)[-1]
     for missing in (newest, SEGMENT_MARK):
@@ -130,8 +164,8 @@ def test_a_commit_that_a_power_loss_interrupted_is_dropped(specimen: Path, tmp_p
 
 def test_a_store_that_replaces_a_damaged_one_holds_the_lock(specimen: Path, tmp_path: Path) -> None:
     shutil.copytree(specimen / "killed", tmp_path / "damaged")
-    oldest = tmp_path / "damaged" / names(specimen)[0]
-    oldest.write_bytes(b"shadowq3" + bytes(BLOCK_BYTES))
+    newest = tmp_path / "damaged" / names(specimen)[-1]
+    newest.write_bytes(b"shadowq3" + bytes(BLOCK_BYTES))
     store, replaced = open_or_replace(tmp_path / "damaged")
     assert replaced is not None
     with pytest.raises(DirectoryInUseError):

@@ -20,6 +20,7 @@ class World:
         self.failover = Failover(len(round_trips_s))
         self.now_s, self.call = 0.0, "new"
         self.probes = [0] * len(round_trips_s)
+        self.drops_large: set[int] = set()
         self._ends: dict[int, tuple[float, str]] = {}
 
     @property
@@ -36,7 +37,8 @@ class World:
         for index in self.failover.tick(self.now_s, calls):
             assert index not in self._ends
             self.probes[index] += 1
-            took_s = self.round_trips_s[index]
+            is_dropped = index in self.drops_large and self.failover.probe_headers(index)
+            took_s = DARK if is_dropped else self.round_trips_s[index]
             late = took_s > PROBE_TIMEOUT_S
             self._ends[index] = self.now_s + min(took_s, PROBE_TIMEOUT_S), "timed out" if late else self.problems[index]
 
@@ -154,3 +156,43 @@ def test_an_avoided_endpoint_keeps_its_calls_and_gets_no_new_ones() -> None:
     world.failover.avoid(0, world.now_s)
     assert not world.failover.should_leave(0)
     assert world.seconds_until(0) == pytest.approx(failover.AVOID_S, abs=0.1)
+
+
+@pytest.mark.parametrize(("other_s", "throttles", "chosen"), [(0.04, False, 1), (0.28, False, 0), (0.04, True, 0)])
+def test_a_slow_endpoint_is_left_unless_it_is_busy_or_no_other_is_faster(other_s, throttles, chosen) -> None:
+    world = World(0.002, other_s)
+    world.run(3)
+    world.round_trips_s[0] = 0.8
+    if throttles:
+        world.failover.throttled(0, math.inf)
+    world.run(30)
+    assert world.run(60) == {chosen}
+    world.round_trips_s[0] = 0.002
+    assert world.seconds_until(0) <= failover.AVOID_S + 1
+
+
+def test_a_ready_endpoint_is_left_if_another_serves_what_it_fails_again_and_again() -> None:
+    choice = Failover(2)
+    for served_by in (1, 1, 0, 1, 1, 1):
+        assert choice.choose(0) == 0
+        choice.served(served_by, {0: 0} if served_by else {}, 0)
+    assert choice.choose(0) == 1
+
+
+def test_calls_that_fail_together_count_once() -> None:
+    choice = Failover(2)
+    for _ in range(10):
+        choice.served(1, {0: 0}, 1)
+    assert choice.choose(1) == 0
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_one_endpoint_stays_up_if_all_paths_drop_large_packets(count: int) -> None:
+    world = World(*[0.01] * count)
+    world.drops_large = set(range(count))
+    for _ in range(1_000):
+        world.step()
+        assert not world.failover.problem(world.chosen)
+    world.drops_large.remove(0)
+    world.seconds_until(0)
+    assert world.run(30) == {0}

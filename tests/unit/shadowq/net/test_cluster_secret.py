@@ -60,3 +60,10 @@ def test_an_unusable_file_changes_nothing_and_the_message_helps(tmp_path: Path, 
     assert "openssl rand -hex 32" in str(raised.value)
     assert OLD not in str(raised.value)
     assert secret.accepts(f"Bearer {OLD}")
+
+
+def test_a_secret_that_looks_like_a_comment_gets_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (path := tmp_path / "secret").write_text(f"# {OLD}\n{NEW}")
+    assert ClusterSecret.read(path).accepts(f"Bearer # {OLD}")
+    assert "begins with #" in caplog.text
+    assert OLD not in caplog.text

@@ -322,3 +322,9 @@ def test_busy_managers_are_neither_down_nor_leaking(look: Look) -> None:
     remedies = {finding.kind: finding.remedy for finding in diagnose(look, look)}
     assert "may only be busy" in remedies["manager"]
     assert "relieve what is saturated" in remedies["connections"]
+
+
+def test_a_gray_failure_is_named_once_and_only_if_it_lasts(look: Look) -> None:
+    row = {"cause": "packet-size", "where": "a - b", "problem": "", "advice": ""}
+    look.status["impairments"] = [row, row, row | {"cause": "silent"}]
+    assert (found(look), found(healthy(), look)) == ([("packet-size", "a - b")], [])

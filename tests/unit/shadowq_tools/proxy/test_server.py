@@ -350,3 +350,13 @@ async def test_calls_in_flight_finish_and_fail_over_during_a_stop(site: Site, ca
     assert await poll == (200, b"b")
     await draining
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+@pytest.mark.parametrize(("calls", "tried_max"), [("refuse", 3), ("hold", 1)])
+async def test_a_ready_manager_that_serves_nothing_is_left(
+    site: Site, monkeypatch: pytest.MonkeyPatch, calls: str, tried_max: int
+) -> None:
+    monkeypatch.setattr("shadowq_tools.proxy.forwarding.PROXY_SHORT_ATTEMPT_S_MAX", 1)
+    site.a.calls = calls
+    assert [await site.call("SendMessage") for _ in range(6)] == 6 * [(200, b"b")]
+    assert len(site.a.seen) <= tried_max

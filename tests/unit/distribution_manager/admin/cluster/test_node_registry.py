@@ -79,6 +79,7 @@ class Bench:
     def __init__(self, dns: DnsServer, resolver: Resolver) -> None:
         self.dns = dns
         self.directory = Directory()
+        self.directory.managers["m"] = SimpleNamespace(region="r0")
         self.linked: dict[str, Any] = {}
         links = SimpleNamespace(nodes=self.linked)
         core = SimpleNamespace(directory=self.directory, env=SimpleNamespace(links=links))
@@ -246,6 +247,23 @@ async def test_a_service_name_introduces_each_of_its_targets(bench: Bench, place
         ("n1", "a.test"),
         ("n2", "b.test"),
     ]
+
+
+async def test_an_empty_node_is_not_dialled_before_the_version_is_known(bench: Bench, monkeypatch) -> None:
+    """It would store its first messages unencrypted."""
+
+    async def identity_at(address: str) -> Identity:
+        return msgspec.structs.replace(NODE, node=address, has_logs=address == "used")
+
+    monkeypatch.setattr(bench.nodes, "_identity_at", identity_at)
+    own = bench.directory.managers.pop("m")
+    tasks = [asyncio.create_task(bench.nodes._introduce(address)) for address in ("empty", "used")]
+    await until(lambda: bench.introduced)
+    assert bench.introduced == [("used", "used")]
+    bench.directory.managers["m"] = own
+    await until(lambda: ("empty", "empty") in bench.introduced)
+    for task in tasks:
+        task.cancel()
 
 
 async def test_an_introduced_node_is_registered_whenever_its_store_is_another(bench: Bench, place: Place) -> None:

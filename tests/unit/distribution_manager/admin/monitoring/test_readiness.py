@@ -1,4 +1,4 @@
-"""When a manager is ready for clients. core/health/test_partition_detector.py has when it is cut off."""
+"""When a manager is ready for clients. core/failover/test_partition_detector.py has when it is cut off."""
 
 from __future__ import annotations
 

@@ -6,7 +6,8 @@ import pytest
 
 from distribution_manager.admin.monitoring.availability_counts import Verdicts
 from distribution_manager.core.cluster.manager_messages import Verdict
-from distribution_manager.core.cluster.records import UnreadableValueError
+from distribution_manager.core.cluster.records import UnreadableValueError, encode_record, shard_record_key
+from distribution_manager.core.cluster.transactions import Transaction
 from shadowq.protocol.commands import Content, Send
 from shadowq.protocol.limits import TROUBLED_SHARDS_MAX
 from shadowq.protocol.node_messages import Faults, Fenced, Load
@@ -147,14 +148,29 @@ def test_no_release_gets_a_quorum_from_disks_that_hang(world: World) -> None:
 
 
 @pytest.mark.parametrize(("missed", "cause"), [(True, "stale-view"), (False, "no-quorum")])
-def test_without_etcd_an_outage_is_judged_by_the_newest_records(world: World, cause: str, *, missed: bool) -> None:
+@pytest.mark.parametrize("etcd_silent_ms", [0, 1])
+def test_an_outage_is_judged_by_the_newest_records(
+    world: World, cause: str, etcd_silent_ms: int, *, missed: bool
+) -> None:
     world.managers["m2"].etcd.watch.interrupted = missed
     world.replace_store("b")
     world.run(5_000)
+    reader, later = world.managers["m2"], shard_record_key("00000000000000ee/0")
+    world.put(later, encode_record(world.record))
+    reader.input_now(reader.core.env.transact, Transaction([], [], [later]))
     for manager in world.managers.values():
-        manager.directory.age_ms = 1
+        manager.directory.age_ms = etcd_silent_ms
     for node in "c" if missed else "bc":
         world.crash(node)
     world.run(3_000)
     assert (world.managers["m1"].core.judge().shard(SHARD) == AVAILABLE) == missed
     assert world.managers["m2"].core.judge().shard(SHARD).cause == cause
+
+
+def test_revisions_from_before_a_restore_hide_no_outage(world: World) -> None:
+    cut_off = world.managers["m1"].directory
+    cut_off.age_ms, cut_off.shards_revision = 1, 1_000_000
+    for node in "bc":
+        world.crash(node)
+    world.run(3_000)
+    assert world.managers["m2"].core.judge().shard(SHARD).cause == "no-quorum"

@@ -17,9 +17,10 @@ from distribution_manager.core.cluster.records import (
     encode_record,
     shard_record_key,
 )
-from distribution_manager.core.cluster.transactions import Put, Remove, Transaction
+from distribution_manager.core.cluster.transactions import KeyValue, Outcome, Put, Remove, Transaction
 from distribution_manager.core.limits import OUTBID_WITHOUT_QUORUM_MS, SET_LOGGED_TIMEOUT_MS
 from distribution_manager.core.shard.logged_members import as_logged, corrected
+from distribution_manager.core.shard.membership_changes import RecordChange
 from shadowq.protocol.commands import NO_REPLICA_SET, Batch, Content, Note, Receive, Send
 from tests.cluster.cluster import SHARD
 from tests.cluster.virtual_cluster import World
@@ -293,3 +294,20 @@ def test_one_survivor_corrects_the_set_though_the_last_owner_runs_and_has_let_go
     world.submit(SEND)
     world.run(2 * OUTBID_WITHOUT_QUORUM_MS)
     assert (world.ask(SEND)[0], world.members) == (Verdict.DONE, "cde")
+
+
+def test_a_restored_record_does_not_stay_as_a_delayed_change_expects_it() -> None:
+    world, key = World(), shard_record_key(SHARD)
+    world.ask(SEND)
+    membership = world.managers["m1"].core.ownership.owners[SHARD].leader.membership
+    ours, revision = membership.record, membership.revision
+
+    def found(stored: ShardRecord, at: int) -> Any:
+        item = KeyValue(key, encode_record(stored), at)
+        return membership.answered(Outcome(succeeded=True, revision=at, found={key: item}))
+
+    delayed = membership._begin(RecordChange(msgspec.structs.replace(ours, replicas=replicas("ab")), "test"))
+    membership.answered(None)
+    put_back = found(record("abc", 1), revision - 1)
+    assert found(ours, revision) == Transaction(delayed.compares, put_back.changes, [key])
+    assert found(ours, revision + 1).record == ours

@@ -71,7 +71,7 @@ def test_results_that_nobody_waits_for_are_not_asked_for() -> None:
 
     request = Unrouted(SHARD, 1, 1, 0, Receive(1), Now(0, 0), 1, expires_ms=1, wait_until_ms=0, hops=0, region="a")
     replication = Replication(SHARD, Token(1, 1), env, LOG_START, [])
-    results = Results(env, replication, "a", fifo=False)
+    results = Results(env, replication, "a", [].append, fifo=False)
     results.wait_for(1, [(0, request)])
     request.finish(Verdict.EXPIRED)
     summary = Summary(9, 0, 0, 0, 0, 0, 0, 0, sealed=False)

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace as Fake
 from typing import Any
 
 import pytest
 
 from distribution_manager.core.cluster.manager_messages import Verdict
+from distribution_manager.core.shard.shard_time import ShardTime
 from shadow_nodes.core.shard_clock import UNCONFIRMED_MS_MAX, ShardClock
 from shadowq.now import Now
 from shadowq.protocol.commands import Batch, Content, Receive, Send
 from shadowq.protocol.node_messages import Append, Fence
-from shadowq.protocol.versions import OLDEST
+from shadowq.protocol.versions import NEWEST, OLDEST
 from tests.cluster.cluster import SHARD
 from tests.cluster.process import EPOCH_MS
 from tests.cluster.virtual_cluster import World
@@ -386,3 +388,25 @@ def test_paused_replicas_do_not_make_up_for_an_owner_that_stood_still_with_them(
     assert answers
     world.crash("m1")
     assert_hidden_for_its_time(world, received_ms)
+
+
+def test_a_restarted_replica_takes_no_later_step_of_its_unix_clock_for_downtime():
+    clock, newest_ms, asked = ShardClock(), 50_000, Now(0, 52_000)
+    clock.promise(clock.shard_ms(newest_ms, 0, asked), asked)
+    assert clock.shard_ms(newest_ms, 0, Now(300, 232_300)) == 52_300
+    assert clock.shard_ms(newest_ms, 0, Now(300, 51_000)) == 51_000, "a clock that was ahead may be corrected"
+
+
+@pytest.mark.parametrize("stale", ["b", "bc"])
+@pytest.mark.parametrize("lost_ms", [500, 900, 1_500, 5_000])
+def test_time_that_the_last_owner_has_lost_is_not_made_up(stale, lost_ms):
+    clocks = dict.fromkeys("abc", (50_000, 50_000))
+    now = Fake(clock_ms=50_000, monotonic_ms=0)
+    env = Fake(version=NEWEST, now=now, hear_clock=lambda node, *_: clocks[node], node_clocks=lambda: clocks)
+    both = {"clock_ms": 50_000, "time_ms": 1, "leeway_ms": 0}
+    answers = dict.fromkeys(stale, Fake(last=1, shard_ms=50_000, unix_offset_ms=0, **both))
+    answers["a"] = Fake(last=2, shard_ms=50_000 - lost_ms, unix_offset_ms=lost_ms * (lost_ms >= 1_000), **both)
+    time = ShardTime(env, answers)
+    for node, answer in answers.items():
+        time.hear(node, answer, 0)
+    assert time.offset_ms() == 50_000 - lost_ms

@@ -134,7 +134,7 @@ def test_a_region_gets_the_place_of_one_that_has_left_for_good() -> None:
 def test_the_first_owner_of_a_new_shard_has_not_restarted() -> None:
     world = ShardedWorld(2)
     owner = world.managers["m2"].core.ownership.owners[world.stored.shard(1)]
-    assert owner._cause == "created"
+    assert owner.cause == "created"
 
 
 def test_shards_follow_the_load_to_its_region_and_go_with_it() -> None:

@@ -197,6 +197,10 @@ def owner_without_lease(managers: int, *restarted: str) -> World:
 def test_its_queue_is_taken_when_no_manager_knows_its_address_any_more(others: list[str]) -> None:
     world = owner_without_lease(1 + len(others), *others)
     assert bodies(world.ask(Receive(), manager="m2", within_ms=UNREACHED_MS + 500)) == ["x"]
+    for _ in range(2):
+        world.run(UNREACHED_MS)
+        world.ask(None, manager="m2")
+    assert world.record.owner.manager == "m2"
     world.ask(Send([Content("y")]), within_ms=3 * LOCK_OVERDUE_MS)
     assert bodies(world.ask(Receive(), manager="m2")) == ["y"], "the former owner's clients are served, too"
 
@@ -236,8 +240,9 @@ def test_it_keeps_its_queue_if_it_has_a_lease_again_of_which_the_other_manager_h
     world.managers["m2"].core.etcd_split.tick = lambda: None  # its reads would bring the news
     (put,) = world.managers["m1"].registration().changes
     world.put(put.key, put.value)
-    world.submit(Receive(), manager="m2")
-    world.run(2 * UNREACHED_MS)
+    for _ in range(2):
+        world.submit(Receive(), manager="m2")
+        world.run(UNREACHED_MS)
     assert world.managers["m2"].core.ownership.takeovers == 1
     assert world.record.owner == world.managers["m1"].core.env.me
 

@@ -95,6 +95,22 @@ async def test_only_a_call_whose_attempts_were_all_refused_is_throttled(sqs, mon
     assert await attempt("another", 2) == (503, "1")
 
 
+@pytest.mark.parametrize("executed", [{"amz-sdk-request": "attempt=2; max=3"}, {"shadowq-retry": "1"}])
+@pytest.mark.parametrize(("resource", "status"), [("memory", 200), ("cpu", 503)])
+async def test_a_call_is_not_throttled_once_a_retry_was_stored(sqs, executed, resource, status):
+    def attempt(marks):
+        return sqs.call("SendMessage", {"MessageBody": "x"}, **{"amz-sdk-invocation-id": "one"}, **marks)
+
+    shedding, flow = sqs.manager.core.shedding, ("a", "q", SENDS)
+    shedding.refuse_early(flow, shedding.cpu)
+    assert await statuses(attempt({"amz-sdk-request": "attempt=1; max=3"})) == [403]
+    sqs.manager.now_ms += REFUSED_EARLY_MS
+    sqs.manager.enter()
+    assert await statuses(attempt(executed)) == [200]
+    shedding.refuse_early(flow, getattr(shedding, resource))
+    assert await statuses(attempt({"amz-sdk-request": "attempt=2; max=3"})) == [status]
+
+
 async def test_a_refusal_for_the_cpu_holds_for_its_flow_and_ends(sqs):
     core = sqs.manager.core
     core.shedding.waiting_calls.connections_max = 100
@@ -127,14 +143,34 @@ async def test_a_refused_flow_is_not_decoded(sqs, monkeypatch, url):
 
 @pytest.mark.usefixtures("refusing")
 async def test_other_calls_than_those_of_a_refused_flow_pass(sqs):
-    retry = {"amz-sdk-invocation-id": "seen elsewhere", "amz-sdk-request": "attempt=2; max=3"}
     calls = (
         sqs.send('{"QueueUrl": "q"}', QueueUrl="quiet"),
         sqs.call("SendMessage", {"MessageBody": "x"}, key="b"),
-        sqs.call("SendMessage", {"MessageBody": "x"}, **retry),
         sqs.call("ReceiveMessage", {}),
     )
     assert set(await statuses(*calls)) == {200}
+
+
+@pytest.mark.parametrize(("resource", "status"), [("memory", 200), ("cpu", 503)])
+async def test_a_retry_from_elsewhere_gets_its_lookup_unless_the_cpu_is_scarce(sqs, resource, status):
+    shedding = sqs.manager.core.shedding
+    shedding.refuse_early(("a", "q", SENDS), getattr(shedding, resource))
+    retry = {"amz-sdk-invocation-id": "seen elsewhere", "amz-sdk-request": "attempt=2; max=3"}
+    assert await statuses(sqs.call("SendMessage", {"MessageBody": "x"}, **retry)) == [status]
+
+
+async def test_top_sees_every_refusal(sqs):
+    sqs.manager.core.shedding.waiting_calls.connections_max, seen = 100, []
+    sqs.meter.watcher = lambda queue, used, _: seen.extend([queue] * used.failed)
+    refused = (await statuses(*(sqs.send() for _ in range(3 * ROUND)))).count(403)
+    assert seen == ["q"] * refused != []
+
+
+async def test_a_waiting_call_is_decoded_at_its_turn(sqs):
+    flood, invalid, valid = [sqs.send() for _ in range(2 * ROUND)], sqs.send(DelaySeconds=[]), sqs.send(LARGE)
+    assert invalid.waits
+    assert (await statuses(invalid, valid, *flood))[:2] == [400, 200]
+    assert await stored(sqs) == 2 * ROUND + 1
 
 
 async def test_a_call_whose_client_has_gone_does_not_get_the_event_loop(sqs):

@@ -68,7 +68,11 @@ class TaskHistories(Histories):
                 )
             case Delete() if self.chance.random() < 0.5:
                 key, _ = self.handles[-1]
-                command = Repair(self.chance.choice(list(Act)), [*command.handles, (key + 1, 0), (key + 3, 0)], "other")
+                command = Repair(
+                    self.chance.choice([Act.DELETE, Act.MOVE, Act.RELEASE]),
+                    [*command.handles, (key + 1, 0), (key + 3, 0)],
+                    "other",
+                )
             case Delete():
                 command = replace(command, results=("result",) * len(command.handles))
             case ChangeVisibility() if self.chance.random() < 0.5:

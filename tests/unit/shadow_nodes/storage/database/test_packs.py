@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from shadow_nodes.core.store_interface import Checkpoint, RowChanges, RowsInLog, ShardWrite
+from shadow_nodes.storage.copying import read_store
 from shadow_nodes.storage.database import packs, sqlite_files
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.tables import IN_PACK
@@ -73,13 +74,14 @@ def test_a_scattered_delete_writes_two_packs_and_not_all_their_rows(tmp_path: Pa
 
 
 @pytest.mark.parametrize("crc", [f"crc - {IN_PACK}", "0", "-crc"])
-def test_a_pack_that_looks_like_a_single_row_is_not_deleted_with_its_last_key(tmp_path: Path, crc: str) -> None:
+def test_a_pack_that_looks_like_a_single_row_is_not_deleted_unnoticed(tmp_path: Path, crc: str) -> None:
     store = LogStore(tmp_path)
     backlog = Backlog(store)
     backlog.add(packs.PACK_ROWS_MAX)
     store._database._writer.execute(f"UPDATE rows SET crc = {crc} WHERE kind = {PLAIN}")
+    backlog.add(0, changes=deleting(range(packs.PACK_ROWS_MAX, backlog.next_key)))
     with pytest.raises(CorruptError):
-        backlog.add(0, changes=deleting(range(packs.PACK_ROWS_MAX, backlog.next_key)))
+        read_store(store)
     store.close()
 
 

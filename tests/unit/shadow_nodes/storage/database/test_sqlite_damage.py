@@ -22,7 +22,7 @@ from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.wal_mark import LogState, MarkValue, encode_mark
 from shadow_nodes.storage.database.wal_scan import scan_wal
 from shadow_nodes.storage.opening import open_or_replace
-from shadowq.protocol.errors import CorruptError, NoRoomError, UnreadableError
+from shadowq.protocol.errors import CorruptError, DamagedError, NoRoomError, UnreadableError
 from tests.unit.shadow_nodes.node_harness import files_in
 from tests.unit.shadow_nodes.storage.stored import Contents, contents, write_some
 
@@ -30,7 +30,8 @@ DATABASE, WAL, MARK = "store.db", "store.db-wal", "mark"
 FRAME_BYTES = 24 + 4096
 
 REPLACED, REFUSED = "moved aside and replaced by an empty store", "refused and left unchanged"
-NOTICED = (REPLACED, REFUSED)
+TO_REPAIR = "in use, with records to repair"
+NOTICED = (REPLACED, REFUSED, TO_REPAIR)
 
 
 class Specimen:
@@ -60,7 +61,7 @@ class Specimen:
     def opened(self, changed: dict[str, bytes | None], stale_mark: bool = False) -> Contents | str:
         """Opens a store of these files, some of them changed or (None) missing.
 
-        Returns its contents, REPLACED or REFUSED.
+        Returns its contents, or one of NOTICED.
         """
         place = self.path_dir / "damaged"
         place.mkdir()
@@ -82,6 +83,9 @@ class Specimen:
             assert store.read_records() == []
             assert any((place / "corrupt-1").iterdir())
             return REPLACED
+        except DamagedError:
+            assert store.read_records()
+            return TO_REPAIR
         except CorruptError:
             store.close()
             store, replaced = open_or_replace(place)
@@ -213,7 +217,7 @@ def test_flipped_bits_in_the_database_are_noticed(name: str, request: pytest.Fix
     noticed = 0
     for position in positions:
         found = specimen.opened({DATABASE: flipped(database, position, position % 8)})
-        assert found in (REFUSED if position < 100 else REPLACED, specimen.contents) or (
+        assert found in (REFUSED if position < 100 else REPLACED, TO_REPAIR, specimen.contents) or (
             found == REFUSED and position < 4096
         )
         noticed += found in NOTICED

@@ -15,13 +15,14 @@ import pytest
 
 from shadow_nodes.core.node import NodeConfig, NodeCore
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite
+from shadow_nodes.storage.copying import read_store
 from shadow_nodes.storage.data_directory import CONDEMNED, DATABASE, MARK, WAL
 from shadow_nodes.storage.database import sqlite_files
 from shadow_nodes.storage.database.sqlite import SqliteStore
 from shadow_nodes.storage.database.tables import seal
 from shadow_nodes.storage.opening import open_or_replace
 from shadowq.protocol.commands import Entry, encode
-from shadowq.protocol.errors import CorruptError, UnreadableError
+from shadowq.protocol.errors import CorruptError, DamagedError, UnreadableError
 from shadowq.protocol.node_messages import Position, Token
 from tests.unit.shadow_nodes.node_harness import files_in
 
@@ -175,7 +176,10 @@ def test_rows_and_entries_that_the_state_machine_cannot_read_are_refused(
 
 def test_a_wrong_checksum_proves_damage(tmp_path: Path) -> None:
     make_store(tmp_path)
-    for statement in ("UPDATE log SET data = x'00' WHERE id = 7", "UPDATE log SET data = 'text' WHERE id = 7"):
+    change(tmp_path, True, "UPDATE log SET data = x'00' WHERE id = 7")
+    with closing(SqliteStore(tmp_path)) as store, pytest.raises(DamagedError, match="log entry 7 is damaged"):
+        read_store(store)
+    for statement in ("UPDATE log SET data = 7 WHERE id = 7", "UPDATE log SET data = 'text' WHERE id = 7"):
         change(tmp_path, True, statement)
         with pytest.raises(CorruptError, match="log entry 7 is damaged"):
             SqliteStore(tmp_path)

@@ -140,6 +140,10 @@ def test_every_byte_of_a_commit_has_a_checksum(tmp_path: Path) -> None:
         end = offset_of(place_after(place, len(b"entry")))
         for at in range(end - end % BLOCK_BYTES, end):
             segment.write_bytes(whole[:at] + bytes([whole[at] ^ 1 << at % 8]) + whole[at + 1 :])
+            if at >= offset_of(place):
+                with closing(opened(tmp_path)[0]) as log:
+                    assert [log.read(one) == b"entry" for one in places] == [one != place for one in places]
+                continue
             with pytest.raises((CorruptError, UnreadableError)):
                 opened(tmp_path)
 

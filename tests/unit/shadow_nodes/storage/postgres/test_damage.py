@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
+from shadow_nodes.core.integrity.checked_store import CheckedStore
 from shadow_nodes.core.store_interface import Checkpoint, LogEntry, RowChanges, ShardWrite, Store
-from shadowq.protocol.errors import ConfigError, CorruptError, NoRoomError, UnreadableError
+from shadowq.protocol.errors import ConfigError, CorruptError, DamagedError, NoRoomError, UnreadableError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Position
 from tests.small_disks import DISK_BYTES, small_disks
 from tests.unit.shadow_nodes.storage.postgres.site import Site
 from tests.unit.shadow_nodes.storage.stored import SHARDS, contents, write_some
+from tests.unit.shadow_nodes.storage.test_encrypted_store import MARK, NEW, Keyed
 
 pytestmark = pytest.mark.usefixtures("no_housekeeping")
 
@@ -31,6 +34,7 @@ def fill(site: Site) -> str:
 
 
 def read_all(store: Store) -> None:
+    store = CheckedStore(store)
     store.read_log(A, 0, 9, MIB)
     store.read_outcomes(A, 0, 9)
     list(store.snapshot(A, MIB)[1])
@@ -58,14 +62,24 @@ def flip(table: str, column: str, where: str = "true") -> str:
 @pytest.mark.parametrize(
     "damage",
     [
-        flip("store", "identity"),
-        flip("shards", "record"),
         flip("log", "value", "kind = -1 AND key = 2"),
         flip("log", "value", "kind = -2"),
         flip("rows", "value", "key = 4"),
         "UPDATE shadowq.rows SET key = 44 WHERE key = 4",
     ],
 )
+def test_a_damaged_value_leaves_the_store_in_use(site: Site, damage: str) -> None:
+    fill(site)
+    site.sql(damage)
+    store = site.open()
+    with pytest.raises(DamagedError):
+        read_all(store)
+    store.rewrite(A, [LogEntry(1, 2, b"entry", 0)], ROWS)
+    assert [entry.data for entry in store.read_log(A, 0, 9, MIB)] == [b"entry"] * 3
+    assert set(ROWS) <= set(store.read_rows(A))
+
+
+@pytest.mark.parametrize("damage", [flip("store", "identity"), flip("shards", "record")])
 def test_a_damaged_store_is_put_aside_and_kept(site: Site, damage: str) -> None:
     incarnation = fill(site)
     site.sql(damage)
@@ -92,13 +106,14 @@ def test_a_missing_row_stops_the_store_and_is_no_proof(site: Site, lost: str, re
 
 @pytest.mark.long
 def test_a_flipped_bit_in_the_servers_file_is_noticed(site: Site) -> None:
-    incarnation = fill(site)
+    fill(site)
     path = site.server.data / site.sql("SELECT pg_relation_filepath('shadowq.rows')")[0][0]
     site.sql("CHECKPOINT")
     site.server.crash()
     path.write_bytes(path.read_bytes().replace(b"row 4", b"row 5"))
     site.server.start()
-    assert_put_aside(site, incarnation)
+    with pytest.raises(CorruptError):
+        read_all(site.open())
 
 
 @pytest.mark.parametrize(
@@ -153,3 +168,15 @@ def test_a_write_that_found_the_disk_full_can_be_repeated(site: Site) -> None:
         assert site.open().read_log(A, 3, 4, 1) == entries
         site.sql("DROP SCHEMA shadowq CASCADE")
         site.sql("DROP TABLESPACE small")
+
+
+def test_encryption_rewrites_every_value(site: Site, tmp_path: Path) -> None:
+    Keyed(site.open(), tmp_path / "key").fill()
+    site.close()
+    node = Keyed(site.open(), tmp_path / "key", NEW)
+    list(node.scrub())
+    assert not node.encrypted.needs_rekeying
+    assert node.has_all()
+    values = site.sql("SELECT value FROM shadowq.rows UNION ALL SELECT value FROM shadowq.log")
+    assert not any(MARK.encode() in value for (value,) in values)
+    assert site.sql("SELECT body FROM shadowq.jobs") == []

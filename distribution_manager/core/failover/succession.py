@@ -8,11 +8,11 @@ Invariant: a wrong guess here costs time, never safety. docs/design/takeovers.md
 
 from __future__ import annotations
 
-from math import inf
-
 from distribution_manager.core.cluster.records import ManagerProcess, ShardRecord
 from distribution_manager.core.environment import Environment
-from distribution_manager.core.limits import CLAIM_REPLICAS_MIN, SUCCESSOR_STAGGER_MS
+from distribution_manager.core.failover.decision import Failure, decide
+from distribution_manager.core.failover.evidence import candidacy, health_of
+from distribution_manager.core.limits import CLAIM_REPLICAS_MIN
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ShardKey
@@ -35,23 +35,38 @@ def may_have_successor(env: Environment, record: ShardRecord) -> bool:
     return owner is not None and owner.manager == env.me.manager and owner != env.me and can_be_claimed(env, record)
 
 
-def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> bool:
-    """Whether the owner is to be replaced.
+def failure_of(env: Environment, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> Failure | None:
+    """Why the owner is to be replaced. One that is gone is, even if this manager has to stand aside."""
+    impaired = env.links.report_of(owner).impaired
+    may_be_worse = impaired and not impaired.keys().isdisjoint(env.links.nodes)
+    if not may_be_worse and not env.links.suspected(record, owner, env.now.monotonic_ms):
+        return None  # this runs for every forwarded request
+    health = health_of(env, shard, record, owner)
+    if health.gone or health.is_good:
+        return Failure.GONE if health.gone else None
+    return decide(health, candidacy(env, shard, record, owner), is_harmless=may_be_taken_in_doubt(env, shard, record))
 
-    Suspicion is enough where a needless takeover does no harm: not for an asynchronous queue, which may lose messages
-    by it. A manager that is suspected itself would serve no better. Nor is it enough against one that has just won a
-    shard from us: two that suspect each other would take it in turns, as fast as they can.
+
+def has_failed(env: Environment, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> bool:
+    return failure_of(env, shard, record, owner) is not None
+
+
+def stands_aside(env: Environment, shard: ShardKey, record: ShardRecord) -> bool:
+    """Whether this manager may neither claim nor lock the shard: it has no quorum, and another may have one.
+
+    If nobody has, the record may be from a restored etcd. Only a takeover can find that out.
     """
-    links, now_ms = env.links, env.now.monotonic_ms
-    if not can_be_claimed(env, record):
-        return links.owner_gone(record, owner, now_ms)
-    if not links.suspected(record, owner, now_ms):
+    if health_of(env, shard, record, env.me).has_quorum:
         return False
-    if links.owner_gone(record, owner, now_ms):
-        return True
-    if now_ms - links.won_ms.get(owner.manager, -inf) < SUCCESSOR_STAGGER_MS:
-        return False
-    return may_be_taken_in_doubt(env, shard, record) and not links.suspected(record, env.me, now_ms)
+    others = {one.process for one in env.directory.managers.values()} | set(running_managers(env))
+    return any(health_of(env, shard, record, one).has_quorum for one in others if one.manager != env.me.manager)
+
+
+def running_managers(env: Environment) -> list[ManagerProcess]:
+    """The others that are linked with this one, or with one of its nodes."""
+    seen = {name: ManagerProcess(manager=name, process_id=number) for number, name in env.links.seen_running().items()}
+    seen |= {name: link.process for name, link in env.links.managers.items()}
+    return [process for name, process in seen.items() if name != env.me.manager]
 
 
 def successors(env: Environment, record: ShardRecord) -> list[str]:

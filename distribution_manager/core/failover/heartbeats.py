@@ -4,7 +4,8 @@ Model: each Pulse tells a node for how long this manager may be silent before th
 the link's round trip. It is longer if this process has stalled lately, and shorter while the node's answers are
 overdue: a manager that is heard but hears nothing is of no use either. It is shorter still if most nodes are late
 again and again, as behind a network that loses many packets. Pulses are quick while there are requests.
-Invariant: a process that has just stalled blames no link for it.
+Since version 4 they also probe their links (cluster/link_probe.py), and carry this manager's LinkReport.
+Invariant: a process blames no link for the time in which it has stalled itself.
 """
 
 from __future__ import annotations
@@ -12,9 +13,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from distribution_manager.core.cluster.failure_detector import LATE_MS, ManagerLink, NodeLink
+from distribution_manager.core.cluster.link_probe import LinkProbe
 from distribution_manager.core.cluster.manager_messages import ManagerPulse
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.link_monitor import LinkMonitor
 from distribution_manager.core.limits import (
     DELAY_EXCUSED_MS,
     DELAY_REMEMBERED_MS,
@@ -24,15 +27,16 @@ from distribution_manager.core.limits import (
 )
 from shadowq.protocol import versions
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, PULSE_INTERVAL_MS, SILENCE_BOUND_MS, STALLED_MS
-from shadowq.protocol.node_messages import Pulse
+from shadowq.protocol.node_messages import Echo, Pulse
 
 
 class Heartbeats:
-    """``lapsed`` is called when the answers of a linked manager become overdue."""
+    """``assessed`` is called after each beat: links may have become better or worse."""
 
-    def __init__(self, env: Environment, lapsed: Callable[[str], None]) -> None:
+    def __init__(self, env: Environment, assessed: Callable[[], None]) -> None:
         self._env = env
-        self._lapsed = lapsed
+        self._assessed = assessed
+        self._monitor = LinkMonitor(env)
         self._quick = False
         self._quick_until_ms = 0
         self._due_ms: int | None = None
@@ -50,7 +54,7 @@ class Heartbeats:
 
     def tick(self) -> None:
         if self._env.version >= versions.CLAIMS and not self._quick:
-            self._send(HEARTBEAT_INTERVAL_MS)
+            self._beat()
 
     def quicken(self) -> None:
         """There are requests."""
@@ -59,27 +63,69 @@ class Heartbeats:
             self._beat()
 
     def _beat(self) -> None:
-        self._quick = self.are_quick
+        self._quick = self.are_quick or self._env.links.stall_ms > 0  # slow pulses might miss the next stalls
         self._send(PULSE_INTERVAL_MS if self._quick else HEARTBEAT_INTERVAL_MS)
         if self._quick:
             self._env.later(PULSE_INTERVAL_MS, self._beat)
 
     def _send(self, interval_ms: int) -> None:
         env, now_ms = self._env, self._env.now.monotonic_ms
-        stalled = self._note_stall(now_ms, interval_ms)
+        stalled_ms = self._note_stall(now_ms, interval_ms)
         # a lost packet is sent again after the next one, or after TCP's shortest timeout
         patience_ms = 2 * interval_ms + max(LATE_MS, int(STALL_MARGIN * self._stall_ms))
-        overdue = {node: _overdue_ms(link, now_ms, stalled=stalled) for node, link in env.links.nodes.items()}
+        overdue = {node: _overdue_ms(link, now_ms, stalled_ms) for node, link in env.links.nodes.items()}
         late = [node for node, overdue_ms in overdue.items() if overdue_ms > PULSE_INTERVAL_MS]
         excess_ms = self._note_delay(interval_ms, most_are_late=quorum(len(overdue)) <= len(late) < len(overdue))
+        silent = {name: _overdue_ms(other, now_ms, stalled_ms) for name, other in env.links.managers.items()}
+        if env.version >= versions.PROBES:
+            self._monitor.assess(overdue, silent)
         for node, link in env.links.nodes.items():
             bound_ms = patience_ms + link.round_trip.least_ms - overdue[node] - excess_ms * (node in late)
-            env.send(node, Pulse(max(0, bound_ms)))
-        for manager, other in list(env.links.managers.items()):
+            self._pulse_node(node, max(0, bound_ms))
+        for manager, other in env.links.managers.items():
+            self._pulse_manager(manager)
+            other.lapsed |= silent[manager] > LATE_MS + interval_ms
+        self._assessed()
+
+    def _pulse_node(self, node: str, bound_ms: int, *, continues_proof: bool = False) -> None:
+        env, now_ms = self._env, self._env.now.monotonic_ms
+        if env.version < versions.PROBES:
+            env.send(node, Pulse(bound_ms))
+        else:
+            padding = env.links.node_probes[node].pulse(
+                now_ms, pads=self._monitor.pads, continues_proof=continues_proof
+            )
+            env.work.to_nodes[node].append(Pulse(bound_ms, now_ms, padding, self._monitor.report))  # also on trial
+
+    def _pulse_manager(self, manager: str, *, continues_proof: bool = False) -> None:
+        env, now_ms = self._env, self._env.now.monotonic_ms
+        if env.version < versions.PROBES:
             env.send_to_manager(manager, ManagerPulse())
-            if _overdue_ms(other, now_ms, stalled=stalled) > LATE_MS + interval_ms and not other.lapsed:
-                other.lapsed = True
-                self._lapsed(manager)
+        else:
+            padding = env.links.manager_probes[manager].pulse(
+                now_ms, pads=self._monitor.pads, continues_proof=continues_proof
+            )
+            env.send_to_manager(manager, ManagerPulse(now_ms, padding))
+
+    def node_up(self, node: str, *, is_needed: bool) -> None:
+        probe = self._env.links.node_probes[node]
+        probe.greeted(self._env.now.monotonic_ms, pads=self._monitor.pads, is_needed=is_needed)
+        if not probe.is_proven:
+            self._pulse_node(node, SILENCE_BOUND_MS)
+
+    def link_ended(self, probe: LinkProbe) -> None:
+        if self._env.version >= versions.PROBES:
+            probe.unlinked(self._env.now.monotonic_ms)
+
+    def node_answered(self, node: str, echo: Echo) -> None:
+        probe, now_ms = self._env.links.node_probes[node], self._env.now.monotonic_ms
+        if echo.sent_at is not None and probe.answered(echo.sent_at, len(echo.padding), echo.write_ms, now_ms):
+            self._pulse_node(node, SILENCE_BOUND_MS, continues_proof=True)
+
+    def manager_answered(self, manager: str, echo: ManagerPulse) -> None:
+        probe, now_ms = self._env.links.manager_probes[manager], self._env.now.monotonic_ms
+        if echo.sent_at is not None and probe.answered(echo.sent_at, len(echo.padding), 0, now_ms):
+            self._pulse_manager(manager, continues_proof=True)
 
     def _note_delay(self, interval_ms: int, *, most_are_late: bool) -> int:
         """Returns by how much the late links' bounds shrink. If all links are late, the cause may be this process."""
@@ -89,19 +135,19 @@ class Heartbeats:
         self._delayed_ms += PULSE_INTERVAL_MS
         return max(0, int(self._delayed_ms) - DELAY_EXCUSED_MS)
 
-    def _note_stall(self, now_ms: int, interval_ms: int) -> bool:
-        """After a stall beyond SILENCE_BOUND_MS no takeover was needless, so it is not remembered."""
+    def _note_stall(self, now_ms: int, interval_ms: int) -> int:
+        """Returns its length, or 0. After one beyond SILENCE_BOUND_MS no takeover was needless: it is forgotten."""
         late_ms = 0 if self._due_ms is None else now_ms - self._due_ms
         self._due_ms = now_ms + interval_ms
+        self._monitor.note_beat(late_ms)
         if now_ms - self._stalled_at_ms > STALL_REMEMBERED_MS:
             self._stall_ms, self._stalled_at_ms = self._stall_ms // 2, now_ms
         if self._stall_ms < late_ms < SILENCE_BOUND_MS:
             self._stall_ms, self._stalled_at_ms = late_ms, now_ms
-        return late_ms > STALLED_MS - PULSE_INTERVAL_MS
+        return late_ms if late_ms > STALLED_MS - PULSE_INTERVAL_MS else 0
 
 
-def _overdue_ms(link: NodeLink | ManagerLink, now_ms: int, *, stalled: bool) -> int:
+def _overdue_ms(link: NodeLink | ManagerLink, now_ms: int, stalled_ms: int) -> int:
     """A pulse is being sent. Returns how late the answer to the oldest open one is."""
-    if stalled or link.heard_ms >= link.pulsed_ms:
-        link.pulsed_ms = now_ms
+    link.pulsed_ms = now_ms if link.heard_ms >= link.pulsed_ms else min(now_ms, link.pulsed_ms + stalled_ms)
     return max(0, now_ms - link.pulsed_ms - link.round_trip.least_ms)

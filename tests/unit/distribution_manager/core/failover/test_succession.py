@@ -18,8 +18,9 @@ from distribution_manager.core.cluster.transactions import Remove, Transaction
 from distribution_manager.core.limits import SETTLE_AFTER_MS, WELL_AFTER_MS
 from distribution_manager.core.queue_config.shard_layout import ACKNOWLEDGE
 from shadow_nodes.core.replica_catch_up import Pull
+from shadowq.protocol import versions
 from shadowq.protocol.commands import Content, Receive, Send
-from shadowq.protocol.node_messages import Appended, Claim, Fence, Fenced, LinkState, Pulse, Sightings, Unsettled
+from shadowq.protocol.node_messages import Appended, Claim, Fence, Fenced, LinkState, Pulse, Relay, Sightings, Unsettled
 from tests.cluster.cluster import QUEUE_ID, SHARD
 from tests.cluster.virtual_cluster import World
 
@@ -124,14 +125,15 @@ def test_a_restarted_owner_leaves_the_shard_to_a_successor_that_etcd_does_not_na
     assert world.managers["m2"].core.ownership.losses == 0
 
 
-def test_a_restarted_owner_whose_lock_ties_with_a_claim_does_not_leave_the_shard_unserved():
-    world = busy()
+@pytest.mark.parametrize("far_nodes", ["", "bc"])
+def test_a_restarted_owner_whose_lock_ties_with_a_claim_does_not_leave_the_shard_unserved(far_nodes):
+    world = busy(delays={path: 20 for node in far_nodes for path in (("m1", node), (node, "m1"))})
     world.delays["m2", "etcd"] = 300
     world.crash("m1")
     assert world.ask(send("x"), manager="m2") == DONE
     world.start("m1")
     answers = world.submit(send("y"), manager="m1")
-    world.run(QUICKLY_MS)
+    world.run(QUICKLY_MS + (200 if far_nodes else 0))
     assert (answers, owners(world)) == ([DONE], ["m1"])
 
 
@@ -145,9 +147,15 @@ def test_a_late_first_request_goes_to_the_first_successor_though_the_scan_has_me
     assert world.managers["m3"].core.ownership.takeovers == 0
 
 
-def deposed_by_a_lost_claim(*, stays_cut):
+@pytest.fixture(params=[versions.CLAIMS, versions.PROBES])
+def rivals(request, monkeypatch):
+    """Successors without a link do not wait for each other."""
+    monkeypatch.setattr("distribution_manager.core.ownership.has_detour", lambda *_: False)
+    return busy(version=request.param)
+
+
+def deposed_by_a_lost_claim(world, *, stays_cut):
     """m2 and m3 both claim. m3 loses, but its promise stays on c, and deposes m2 when that reaches c again."""
-    world = busy()
     without_etcd(world)
     between = [("m2", "m3"), ("m3", "m2")]
     for link in [("m2", "c"), ("m3", "b"), *between]:
@@ -168,13 +176,13 @@ def deposed_by_a_lost_claim(*, stays_cut):
 
 
 @pytest.mark.parametrize("stays_cut", [False, True])
-def test_clients_of_an_owner_that_a_lost_claim_has_deposed_are_served(stays_cut):
-    world = deposed_by_a_lost_claim(stays_cut=stays_cut)
+def test_clients_of_an_owner_that_a_lost_claim_has_deposed_are_served(rivals, stays_cut):
+    world = deposed_by_a_lost_claim(rivals, stays_cut=stays_cut)
     assert world.ask(send("x"), manager="m2", within_ms=20_000)[0] is Verdict.DONE
 
 
-def test_a_shard_whose_owner_a_lost_claim_has_deposed_gets_an_owner_without_a_request():
-    assert len(owners(deposed_by_a_lost_claim(stays_cut=False))) == 1
+def test_a_shard_whose_owner_a_lost_claim_has_deposed_gets_an_owner_without_a_request(rivals):
+    assert len(owners(deposed_by_a_lost_claim(rivals, stays_cut=False))) == 1
 
 
 def test_a_former_owner_that_etcd_still_names_does_not_take_the_shard_back():
@@ -218,9 +226,9 @@ def test_a_successor_is_found_by_managers_that_have_forgotten_it():
     assert world.ask(send("x"), manager="m3") == DONE
 
 
-def test_the_promise_to_a_claim_that_has_lost_needs_no_etcd_either():
+def test_the_promise_to_a_claim_that_has_lost_needs_no_etcd_either(rivals):
     """m2 and m3 both claim. m3's greater epoch stays on one replica, and deposes m2 when their link is back."""
-    world = busy()
+    world = rivals
     without_etcd(world)
     cut = [("m2", "c"), ("m2", "m3"), ("m3", "m2"), ("m3", "b")]
     for link in cut:
@@ -441,12 +449,15 @@ def test_a_manager_that_has_stalled_asks_for_more_patience_and_gets_no_shards_fo
     assert links.is_well(process, world.managers["m2"].core.env.now.monotonic_ms)
 
 
-def test_requests_go_around_a_silent_link():
-    world = busy()
+@pytest.mark.parametrize(
+    ("version", "kind", "relay"), [(versions.CLAIMS, Forward, "m3"), (versions.PROBES, Relay, "a")]
+)
+def test_requests_go_around_a_silent_link(version, kind, relay):
+    world = busy(version=version)
     world.loses = lambda source, target, message: {source, target} == {"m1", "m2"}
     assert world.ask(send("x"), manager="m2", within_ms=QUICKLY_MS) == DONE
     assert world.ask(send("y"), manager="m2", within_ms=20) == DONE
-    assert "m3" in {source for source, one in sent(world, Forward) if one.command == send("x")}
+    assert relay in {source for source, one in sent(world, kind) if kind is Relay or one.command == send("x")}
     assert (bodies(world, "m2"), world.record.epoch) == (["first", "x", "y"], 1)
 
 
@@ -458,10 +469,37 @@ def test_before_the_upgrade_is_finished_nothing_new_is_sent():
     assert not world.nodes["b"].core.replicas[SHARD].machine.replica_set.settled
 
 
-def test_an_abandoned_takeover_does_not_shield_the_suspected_owner(monkeypatch):
+@pytest.mark.parametrize("later_writes", [0, 1])
+def test_an_abandoned_takeover_does_not_shield_the_suspected_owner(monkeypatch, later_writes):
     core = busy().managers["m2"].core
     monkeypatch.setattr(core.env.links, "suspected", lambda _, process, __: process.manager == "m1")
     core.ownership.take(SHARD)
+    record, revision = core.directory.shards[SHARD]
+    core.directory.shards[SHARD] = record, revision + later_writes
     core.ownership.owners[SHARD].lose()
     assert core.ownership.dismiss(SHARD)
     assert core.ownership.take_if_due(SHARD, stagger_ms=0)
+
+
+def test_a_manager_without_a_quorum_takes_no_lock():
+    world = busy()
+    for node in "ab":
+        world.unlink("m3", node)
+    keep_busy(world, 2_000)
+    world.managers["m3"].take(SHARD)
+    keep_busy(world, 1_000)
+    assert (owners(world), world.record.epoch) == (["m1"], 1)
+
+
+def test_a_request_through_a_node_is_repeated_when_the_owner_connects_to_it_anew():
+    world = busy(managers=2)
+    world.unlink("m2", "m1")
+    world.loses = lambda source, target, message: target == "m1" and isinstance(message, Relay)
+    answers = world.submit(send("x"), manager="m2")
+    world.run(100)
+    assert answers == []
+    world.loses = lambda *_: False
+    world.unlink("m1", "a")
+    world.link("m1", "a")
+    world.run(QUICKLY_MS)
+    assert (answers, bodies(world, "m2")) == ([DONE], ["first", "x"])

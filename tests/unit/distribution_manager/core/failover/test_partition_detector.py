@@ -20,7 +20,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.cluster.transactions import Change, KeyValue
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ReachChanged
-from distribution_manager.core.health.partition_detector import (
+from distribution_manager.core.failover.partition_detector import (
     BACK_AFTER_MS,
     BACK_AFTER_RELAPSE_MS,
     CUT_OFF_AFTER_MS,

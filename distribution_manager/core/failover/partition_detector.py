@@ -1,9 +1,9 @@
 """Which shards this manager can serve, and whether it is cut off from the rest of the cluster.
 
-Model: it can serve a shard if it has links to a quorum of the shard's nodes, or if one linked manager has. It is *cut
-off* if it can serve no shard at all, or if it reaches fewer than half of the regions and can serve fewer than half of
-the shards. Then it is not ready, and refuses requests for the shards that it cannot serve. Any other manager lets such
-requests wait: the quorum may be back in a moment, and no other manager is known to do better.
+Model: it can serve a shard if it has working links to a quorum of the shard's nodes, or reaches a manager that has.
+It is *cut off* if it can serve no shard, or if it reaches fewer than half of the regions and can serve fewer than
+half of the shards. Then it is not ready, and refuses requests for the shards that it cannot serve. Any other manager
+lets such requests wait: the quorum may be back in a moment, and no other manager is known to do better.
 Invariants: the loss of etcd, or of a minority of the regions that leaves any shard a quorum, cuts off none of the other
 managers. Nor do shards with one or two replicas, which the loss of a single region stops for everybody.
 """
@@ -16,8 +16,12 @@ from collections.abc import Collection
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.events import ReachChanged
+from distribution_manager.core.failover.detours import best_detour
+from distribution_manager.core.failover.evidence import cut_nodes, is_outdone
+from distribution_manager.core.failover.succession import running_managers
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, OPERATION_HOLD_MS, SILENCE_BOUND_MS
+from shadowq.protocol.link_reports import DOWN_MS
 
 DOUBT_AFTER_MS = 600
 """For ``doubt``, a link that was silent for this long counts as missing."""
@@ -53,7 +57,7 @@ class PartitionDetector:
         """How many shards each replica set has."""
         self._told: dict[str, NodeSet] = {}
         self._views: Views = set()
-        self._ticked_ms = 0
+        self._ticked_ms = self._as_good_ms = 0
         self._agreed_ms = 0
         """When the links last agreed with ``cut_off``."""
         self._back_after_ms = 0
@@ -72,6 +76,11 @@ class PartitionDetector:
             return False
         nodes = self._set_of.get(shard)
         return nodes is not None and not _serves({frozenset(self._env.links.nodes), *self._views}, nodes)
+
+    def needs(self, node: str) -> bool:
+        """Whether the node has a replica of a shard that this manager cannot serve, not even through another."""
+        views = self._heard_within(DOUBT_AFTER_MS)
+        return any(node in nodes and not _serves(views, nodes) for nodes in self._shards)
 
     def shard_changed(self, shard: ShardKey) -> None:
         if (before := self._set_of.pop(shard, None)) is not None:
@@ -93,6 +102,11 @@ class PartitionDetector:
         """As it has last said."""
         return self._told.get(manager, frozenset())
 
+    def node_up(self) -> None:
+        """Two short outages are not one long one, even if no tick falls between them."""
+        if not self.cut_off and not self._judge({frozenset(self._env.links.nodes)}):
+            self._agreed_ms = self._env.now.monotonic_ms
+
     def tick(self) -> None:
         env, now_ms = self._env, self._env.now.monotonic_ms
         was_stalled, self._ticked_ms = now_ms - self._ticked_ms > 2 * HEARTBEAT_INTERVAL_MS, now_ms
@@ -103,7 +117,7 @@ class PartitionDetector:
         self._told = {manager: nodes for manager, nodes in self._told.items() if manager in env.links.managers}
         self._views, recent = self._heard_within(SILENCE_BOUND_MS), self._heard_within(DOUBT_AFTER_MS)
         reason = self._judge(self._views)
-        self.doubt = reason if recent == self._views else self._judge(recent)
+        self.doubt = (reason if recent == self._views else self._judge(recent)) or self._slower_than_another()
         if bool(reason) == bool(self.cut_off):
             self.cut_off, self._agreed_ms = reason, now_ms
         elif now_ms - self._agreed_ms > (CUT_OFF_AFTER_MS if reason else self._back_after_ms):
@@ -128,9 +142,24 @@ class PartitionDetector:
         """Of a manager that does not say, assume our own links if it is in our region, and else all."""
         env, since_ms = self._env, self._env.now.monotonic_ms - silence_ms
         own = frozenset(node for node, link in env.links.nodes.items() if link.heard_ms >= since_ms)
-        every = frozenset(env.directory.nodes)
-        heard = ((name, link) for name, link in env.links.managers.items() if link.heard_ms >= since_ms)
-        return {own, *(self._told.get(name, own if link.region == env.region else every) for name, link in heard)}
+        every, views = frozenset(env.directory.nodes), {own}
+        for other in running_managers(env):
+            link = env.links.managers.get(other.manager)
+            if link and link.heard_ms >= since_ms and env.links.manager_probes[other.manager].delay_ms < DOWN_MS:
+                views.add(self._told.get(other.manager, own if link.region == env.region else every))
+            elif (detour := best_detour(env, other))[0] < DOWN_MS and detour[1] in own:
+                views.add(every - cut_nodes(env, other))
+        return views
+
+    def _slower_than_another(self) -> str:
+        """If this manager would lose most shards to others."""
+        env = self._env
+        rivals = running_managers(env) if env.links.report_of(env.me).impaired else []
+        lost = sum(count for nodes, count in self._shards.items() if rivals and is_outdone(env, nodes, rivals))
+        if 2 * lost <= self._shards.total():
+            self._as_good_ms = env.now.monotonic_ms
+        is_worse = env.now.monotonic_ms - self._as_good_ms >= DOUBT_AFTER_MS  # the others' reports may be on their way
+        return "its links to most replicas are slow or down" if is_worse else ""
 
     def _judge(self, views: Views) -> str:
         """Why these links cut the manager off, or ""."""

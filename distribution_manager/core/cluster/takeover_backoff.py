@@ -1,0 +1,36 @@
+"""After a manager has lost a shard, it waits before it replaces an owner that still runs."""
+
+from __future__ import annotations
+
+from math import inf
+
+from distribution_manager.core.limits import SUCCESSOR_STAGGER_MS
+from shadowq.protocol.commands import ShardKey
+
+PROBATION_MS = 60_000
+PROBATION_MS_MAX = 3_600_000
+
+
+class TakeoverBackoff:
+    def __init__(self) -> None:
+        self._lost_to_ms: dict[str, int] = {}
+        self._probations: dict[ShardKey, tuple[int, int]] = {}
+        """Their ends and lengths."""
+
+    def lost_to(self, manager: str, now_ms: int) -> None:
+        self._lost_to_ms[manager] = now_ms
+
+    def has_just_lost_to(self, manager: str, now_ms: int) -> bool:
+        return now_ms - self._lost_to_ms.get(manager, -inf) < SUCCESSOR_STAGGER_MS
+
+    def begin_probation(self, shard: ShardKey, now_ms: int) -> None:
+        """The shard was lost for impaired links. Its load may be the cause, so each relapse doubles the wait."""
+        end_ms, length_ms = self._probations.get(shard, (-inf, 0))
+        length_ms = min(2 * length_ms, PROBATION_MS_MAX) if now_ms - end_ms < PROBATION_MS_MAX else PROBATION_MS
+        self._probations[shard] = now_ms + length_ms, length_ms
+
+    def is_on_probation(self, shard: ShardKey, now_ms: int) -> bool:
+        return shard in self._probations and now_ms < self._probations[shard][0]
+
+    def forget(self, shard: ShardKey) -> None:
+        self._probations.pop(shard, None)

@@ -1,0 +1,99 @@
+"""Gathers what decision.py needs from probes, link reports and the nodes' sightings."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from distribution_manager.core.cluster.quorum import quorum
+from distribution_manager.core.cluster.records import ManagerProcess, ReplicaId, ShardRecord
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.decision import Candidate, Health, quorum_delay_ms, would_be_replaced
+from shadowq.protocol import versions
+from shadowq.protocol.commands import ShardKey
+from shadowq.protocol.link_reports import DOWN_MS, SILENT, SLOW_DISK
+
+DISTANCE_MS_MAX = 500
+"""No round trip between two cloud regions takes longer."""
+
+
+def health_of(env: Environment, shard: ShardKey, record: ShardRecord, process: ManagerProcess) -> Health:
+    links, now_ms = env.links, env.now.monotonic_ms
+    suspected = links.suspected(record, process, now_ms)
+    gone = suspected and process != env.me and links.owner_gone(record, process, now_ms)
+    if env.version < versions.PROBES:
+        return Health(0, suspected, gone)
+    impaired = links.report_of(process).impaired
+    delays_ms = (
+        DOWN_MS if _has_no_vote(env, shard, one) else impaired[one.node].delay_ms if one.node in impaired else 0
+        for one in record.replicas
+    )
+    heard = sum(node not in impaired or impaired[node].cause != SILENT for node in record.nodes)
+    return Health(quorum_delay_ms(delays_ms), suspected, gone, heard < quorum(len(record.replicas)))
+
+
+def candidacy(env: Environment, shard: ShardKey, record: ShardRecord, owner: ManagerProcess) -> Candidate:
+    """Of this manager."""
+    links, now_ms = env.links, env.now.monotonic_ms
+    proven_ms = quorum_delay_ms(
+        links.node_probes[one.node].peak_ms
+        if _is_measured(env, one.node) and not _has_no_vote(env, shard, one)
+        else DOWN_MS
+        for one in record.replicas
+    )
+    return Candidate(
+        health_of(env, shard, record, env.me),
+        proven_ms + links.stall_ms,
+        env.backoff.has_just_lost_to(owner.manager, now_ms),
+        env.backoff.is_on_probation(shard, now_ms),
+    )
+
+
+def link_delay_ms(env: Environment, process: ManagerProcess, node: str) -> int:
+    """By the manager's own report, and without the node's disk. 0 if the link is healthy."""
+    found = env.links.report_of(process).impaired.get(node)
+    return 0 if found is None or found.cause == SLOW_DISK else found.delay_ms
+
+
+def is_outdone(env: Environment, nodes: Collection[str], rivals: Iterable[ManagerProcess]) -> bool:
+    """Whether this manager would lose a shard on these nodes because of its links."""
+    own_ms, *rivals_ms = (quorum_delay_ms(link_delay_ms(env, one, node) for node in nodes) for one in (env.me, *rivals))
+    return any(would_be_replaced(own_ms, rival_ms) for rival_ms in rivals_ms)
+
+
+def is_behind_slow_links(env: Environment, record: ShardRecord, manager: str) -> bool:
+    """By its round trips in etcd. Its own report may be clean: after a restart, a delay passes for distance."""
+    published = env.directory.latencies.get(manager)
+    links = {} if published is None else published.nodes
+    its_ms = quorum_delay_ms(int(links[node].round_trip_ms) if node in links else 0 for node in record.nodes)
+    own_ms = quorum_delay_ms(env.links.node_probes[node].current_ms for node in record.nodes)
+    return its_ms > DISTANCE_MS_MAX and would_be_replaced(its_ms, own_ms)
+
+
+def is_sick(env: Environment, node: str) -> bool:
+    """Whether a linked node is as bad a place for a replica as a dead one.
+
+    If most links are impaired, this manager may be the cause. A full disk is no reason either: its replicas would
+    fill the next one. Nor is silence, which ends with a proof or with the link.
+    """
+    links, found = env.links, env.links.node_probes[node].impairment
+    if found is None or found.cause == SILENT or not links.nodes[node].load.disk_has_room:
+        return False
+    return 2 * sum(links.node_probes[one].impairment is not None for one in links.nodes) < len(links.nodes)
+
+
+def cut_nodes(env: Environment, process: ManagerProcess) -> set[str]:
+    """Those that the manager does not reach, by its own report."""
+    return {node for node in env.links.report_of(process).impaired if link_delay_ms(env, process, node) >= DOWN_MS}
+
+
+def _is_measured(env: Environment, node: str) -> bool:
+    probe = env.links.node_probes[node]
+    is_silent = probe.impairment is not None and probe.impairment.cause == SILENT
+    return env.linked(node) and probe.is_proven and not is_silent and probe.distance_ms < DOWN_MS
+
+
+def _has_no_vote(env: Environment, shard: ShardKey, replica: ReplicaId) -> bool:
+    link = env.links.nodes.get(replica.node)
+    if link is None:
+        return replica.node not in env.directory.nodes
+    return link.welcome.incarnation != replica.incarnation or shard in link.faults.quarantined

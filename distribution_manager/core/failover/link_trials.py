@@ -1,0 +1,46 @@
+"""New connections to nodes whose last one has opened, but not carried a large pulse (cluster/link_probe.py).
+
+Invariant: a connection on trial carries only pulses, and its node counts as unreachable. Work would stall in it again.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.failover.heartbeats import Heartbeats
+from shadowq.protocol.limits import SILENCE_BOUND_MS
+from shadowq.protocol.node_messages import Echo, Sighting, Sightings, ToManager, Welcome
+
+
+@dataclass
+class Trial:
+    welcome: Welcome
+    heard_ms: int
+    sightings: dict[str, Sighting] = field(default_factory=dict)
+
+
+class LinkTrials:
+    def __init__(self, env: Environment, heartbeats: Heartbeats) -> None:
+        self.nodes: dict[str, Trial] = {}
+        self._env = env
+        self._heartbeats = heartbeats
+
+    def begin(self, node: str, welcome: Welcome) -> None:
+        self.nodes[node] = Trial(welcome, self._env.now.monotonic_ms)
+
+    def hear(self, node: str, messages: list[ToManager]) -> Trial | None:
+        """Returns the trial if the connection has passed it."""
+        trial = self.nodes[node]
+        if not messages or Echo in map(type, messages):
+            trial.heard_ms = self._env.now.monotonic_ms
+        for message in messages:
+            if isinstance(message, Echo):
+                self._heartbeats.node_answered(node, message)
+            elif isinstance(message, Sightings):
+                trial.sightings |= {one.manager: one for one in message.sightings}
+        return self.nodes.pop(node) if self._env.links.node_probes[node].is_proven else None
+
+    def failed(self) -> list[str]:
+        since_ms = self._env.now.monotonic_ms - SILENCE_BOUND_MS
+        return [node for node, trial in self.nodes.items() if trial.heard_ms < since_ms]

@@ -1,0 +1,18 @@
+"""Whether the sender of a request has given up on it."""
+
+from __future__ import annotations
+
+import asyncio
+import select
+
+
+def has_hung_up(transport: asyncio.Transport | None) -> bool:
+    """Asks the kernel. After a stall, the event loop reports a request before the hang-up that follows it."""
+    if transport is None or transport.is_closing():
+        return True
+    connection = transport.get_extra_info("socket")
+    if connection is None:
+        return False
+    poll = select.poll()
+    poll.register(connection.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP))
+    return bool(poll.poll(0))

@@ -1,0 +1,99 @@
+"""``shadowq init``: writes the files of a production cluster, and the context for it. It connects to no host."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import shlex
+from pathlib import Path
+from typing import Any
+
+from shadowq.protocol.errors import ConfigError
+from shadowq.text.text_files import TextFileError, suggestion
+from shadowq_tools.cli.arguments import positive_number, print_result
+from shadowq_tools.cli.context_file import Context, load_contexts, save_contexts
+from shadowq_tools.production.authority import AUTHORITY_DAYS
+from shadowq_tools.production.directory import Cluster, read_cluster, write_cluster
+from shadowq_tools.production.hosts import check_dns, check_hosts, parse_hosts
+from shadowq_tools.production.package import Package, load_package
+from shadowq_tools.production.rendering import link_addresses
+
+
+def add_commands(commands: Any) -> None:
+    text = "write the certificates, settings and install scripts of a production cluster"
+    init = commands.add_parser("init", help=text, description=text)
+    init.epilog = "A later run keeps all secrets, and whatever you leave out. DIR/deploy.sh applies the result."
+    init.set_defaults(run=run_init)
+    init.add_argument("directory", type=Path, metavar="DIR", help="the cluster's directory, such as ~/shadowq-live")
+    init.add_argument("hosts", nargs="*", default=[], metavar="REGION=HOST", help="all hosts, directly after DIR")
+    init.add_argument("--package", type=Path, metavar="PATH", help="the release to install: a wheel or a clone")
+    init.add_argument("--extras", metavar="NAME,...", help="the package's extras to install, such as s3,tracing")
+    init.add_argument("--alerts", metavar="URL", default="", help="run Prometheus on two hosts, and alert this webhook")
+    init.add_argument("--renew", action="store_true", help="renew the certificates of hosts, operator and Prometheus")
+    text = f"lifetime of new certificates (default: {Cluster().days})"
+    init.add_argument("--days", type=positive_number, metavar="N", help=text)
+    init.add_argument("--no-dns-check", action="store_true", help="accept names that do not resolve on this machine")
+    init.add_argument("--json", action="store_true", help="print the result as JSON")
+
+
+def run_init(options: argparse.Namespace) -> int:
+    folder = options.directory.resolve()
+    contexts, name = load_contexts(), folder.name.removeprefix("shadowq-") or folder.name
+    known = contexts.all.get(name)
+    if known and Path(known.tls_ca).resolve() != (folder / "ca.crt").resolve():
+        raise ConfigError(f"the context {name} is another cluster's: remove it, or give the directory another name")
+    try:
+        _check_options(options, folder)
+        cluster, package = _plan(options, folder)
+        expiry = write_cluster(folder, cluster, package, alerts=options.alerts, renew=options.renew).date()
+    except (OSError, TextFileError) as error:
+        raise ConfigError(str(error)) from error
+    contexts.named[name] = _context(folder, cluster, known)
+    if not known:
+        contexts.current = name
+    save_contexts(contexts)
+    text = (
+        f"{folder} has the files of {len(cluster.hosts)} hosts, and all secrets: keep a safe copy.\n"
+        f"Certificates last until {expiry}. The cluster's context is {name}; commands work on {contexts.current}.\n"
+        f"Next: {shlex.quote(str(folder / 'deploy.sh'))}"
+    )
+    print_result(options, {"hosts": cluster.hosts, "context": name, "certificates_expire": str(expiry)}, text)
+    return 0
+
+
+def _check_options(options: argparse.Namespace, folder: Path) -> None:
+    if "=" in folder.name:
+        raise ConfigError("name the directory first: shadowq init DIR REGION=HOST ...")
+    found = {file.name for file in folder.glob("*") if file.suffix != ".toml"} - {"venv", ".new"}
+    if found and not found & {"secret", "ca.key", "cluster.json"}:
+        raise ConfigError(f"{folder} has other files, such as {min(found)}: name a new directory")
+    if options.alerts and not (re.fullmatch(r"https?://[^/\s]\S*", options.alerts) and options.alerts.isprintable()):
+        raise ConfigError("--alerts: give a webhook's URL, such as https://pager.example.org/alerts")
+
+
+def _plan(options: argparse.Namespace, folder: Path) -> tuple[Cluster, Package | None]:
+    before = read_cluster(folder)
+    hosts, days = parse_hosts(options.hosts) or before.hosts, options.days or before.days
+    check_hosts(hosts, before.hosts)
+    if not 0 < days <= AUTHORITY_DAYS:
+        raise ConfigError(f"--days: 1 to {AUTHORITY_DAYS} are allowed")
+    if options.hosts and not options.no_dns_check:
+        check_dns(hosts.values())
+    package = load_package(options.package or folder / before.wheel) if options.package or before.wheel else None
+    extras = before.extras if options.extras is None else options.extras.replace(",", " ").split()
+    for extra in extras:
+        if package is None:
+            raise ConfigError("--extras requires --package")
+        if extra not in package.extras:
+            raise ConfigError(f"--extras: {extra!r} is unknown: {suggestion(extra, package.extras)}")
+    return Cluster(hosts, package.name if package else "", extras, days), package
+
+
+def _context(folder: Path, cluster: Cluster, known: Context | None) -> Context:
+    """Only a running cluster can issue a token. Until then the operator uses the cluster secret."""
+    token = folder / "me.token"
+    secret = known.secret_file if known and known.secret_file != str(token) else str(folder / "secret")
+    if token.exists() and token.stat().st_size:
+        secret = str(token)
+    tls = (str(folder / name) for name in ("ca.crt", "me.crt", "me.key"))
+    return Context(link_addresses(cluster.hosts), secret, *tls)

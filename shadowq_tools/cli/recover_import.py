@@ -1,0 +1,129 @@
+"""``shadowq recover --import``: sends the messages that ``--export`` or ``--salvage`` has printed.
+
+Invariants: nothing is sent unless every line can be read. A message that several files have is sent once. A FIFO group
+keeps its order, and ends at its first message that is not sent. A task is sent only after all that it depends on.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from tempfile import TemporaryFile
+from threading import Event
+from typing import Final
+
+import msgspec
+
+from shadowq.admin.messages import AttributeValue, NewMessage
+from shadowq.client.admin import AdminClient, ClusterError
+from shadowq.protocol.errors import ConfigError
+from shadowq.text.terminal import notify
+from shadowq.text.text_files import BYTE_ORDER_MARK
+
+SENDERS: Final = 16
+AFTER: Final = "shadowq.after"
+NAME: Final = "shadowq.name"
+OF_SCHEDULES: Final = "shadowq.schedule"
+"""Only a schedule may set attributes that begin like this."""
+
+
+class Line(msgspec.Struct):
+    queue: str
+    id: str
+    number: int
+    body: str
+    attributes: dict[str, AttributeValue]
+    group: str | None
+    deduplication_id: str | None
+    on_its_way_to: str | None
+
+    @property
+    def target(self) -> str:
+        return self.on_its_way_to or self.queue
+
+    @property
+    def dependencies(self) -> list[str]:
+        return [one.strip() for one in self.attributes[AFTER]["value"].split(",")] if AFTER in self.attributes else []
+
+    @property
+    def chain(self) -> tuple[str, str | None]:
+        """The same for messages that have to keep their order."""
+        return self.target, self.group if self.target.endswith(".fifo") else self.id
+
+
+def import_files(admin: AdminClient, paths: list[Path]) -> tuple[int, int]:
+    """Returns how many were sent, and how many were not. Bodies wait in a temporary file. Raises ConfigError."""
+    lanes: list[list[tuple[int, int, int]]] = [[] for _ in range(SENDERS)]
+    ended = Event()
+    with TemporaryFile() as spool, ThreadPoolExecutor(SENDERS) as pool:
+        spooled, with_dependents = {}, set()
+        for line in (line for path in paths for line in read_lines(path)):
+            place = line.number, spool.tell(), spool.write(msgspec.json.encode(line))
+            spooled[line.target, line.id] = hash(line.chain), place
+            if line.dependencies:
+                with_dependents.add(line.target)
+        for (target, _), (chain, place) in spooled.items():
+            lanes[(hash(target) if target in with_dependents else chain) % SENDERS].append(place)
+        spool.flush()
+        admin = admin.without(admin.silent())
+
+        def send_lane(lane: list[tuple[int, int, int]]) -> int:
+            found = (os.pread(spool.fileno(), size, at) for _, at, size in sorted(lane) if not ended.is_set())
+            return _send(admin, (msgspec.json.decode(data, type=Line) for data in found))
+
+        try:
+            sent = sum(pool.map(send_lane, lanes))
+        finally:
+            ended.set()
+    return sent, sum(map(len, lanes)) - sent
+
+
+def read_lines(path: Path) -> Iterator[Line]:
+    """Raises ConfigError."""
+    number = 0
+    try:
+        with path.open("rb") as file, io.TextIOWrapper(file, json.detect_encoding(file.peek(4))) as texts:
+            for text in texts:
+                number += 1
+                if stripped := text.removeprefix(BYTE_ORDER_MARK).strip():
+                    yield msgspec.json.decode(stripped, type=Line)
+    except OSError as error:
+        raise ConfigError(f"import: {path} cannot be read: {error.strerror}") from error
+    except UnicodeError as error:
+        raise ConfigError(f"import: {path} is not in UTF-8: nothing was sent") from error
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise ConfigError(
+            f"import: line {number} of {path} is not from recover --export or --salvage: {error}; nothing was sent"
+        ) from error
+
+
+def _send(admin: AdminClient, lines: Iterator[Line]) -> int:
+    sent, broken = 0, set()
+    new_names: dict[tuple[str, str], str] = {}
+    for line in lines:
+        if line.chain in broken:
+            notify(f"not sent: {line.target} {line.id} follows such a message in its group")
+            continue
+        if missing := [one for one in line.dependencies if (line.target, one) not in new_names]:
+            broken.add(line.chain)
+            notify(
+                f"not sent: {line.target} {line.id} depends on {missing[0]}: if that is done, take it out of {AFTER}"
+            )
+            continue
+        message = NewMessage(line.body, line.group or "", deduplication_id=line.deduplication_id or line.id)
+        message.attributes = {name: one for name, one in line.attributes.items() if not name.startswith(OF_SCHEDULES)}
+        if line.dependencies:
+            message.attributes[AFTER] = ",".join(new_names[line.target, one] for one in line.dependencies)
+        try:
+            new_names[line.target, line.id] = admin.send_message(line.target, line.id, message)["id"]
+            if name := line.attributes.get(NAME):
+                new_names[line.target, name["value"]] = name["value"]
+            sent += 1
+        except ClusterError as error:
+            broken.add(line.chain)
+            notify(f"not sent: {line.target} {line.id} {error}")
+    return sent

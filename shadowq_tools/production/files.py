@@ -1,0 +1,23 @@
+"""Writes that leave a whole file or none, so that an interrupted ``shadowq init`` can be repeated."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from shadowq.runtime.disk import sync_file
+from shadowq.runtime.private_files import make_private_directory, private_opener
+
+
+def write(path: Path, content: str | bytes) -> None:
+    """Only the owner can read it, and run it if it is a script. Raises OSError."""
+    data = content.encode() if isinstance(content, str) else content
+    if path.exists() and path.read_bytes() == data:
+        return
+    make_private_directory(path.parent)
+    new = path.with_name(".new")
+    with open(new, "wb", opener=private_opener) as file:
+        file.write(data)
+        file.flush()
+        sync_file(file.fileno())
+    new.chmod(0o700 if data.startswith(b"#!") else 0o600)
+    new.replace(path)

@@ -1,0 +1,18 @@
+name: $host
+data-dir: /var/lib/shadowq/etcd
+listen-client-urls: https://0.0.0.0:2379
+advertise-client-urls: https://$host:2379
+listen-peer-urls: https://0.0.0.0:2380
+initial-advertise-peer-urls: https://$host:2380
+initial-cluster: $members
+initial-cluster-state: existing
+heartbeat-interval: 200
+election-timeout: 2000
+auto-compaction-mode: periodic
+auto-compaction-retention: 1h
+client-transport-security: &tls
+  trusted-ca-file: /etc/shadowq/etcd-ca.crt
+  cert-file: /etc/shadowq/etcd.crt
+  key-file: /etc/shadowq/etcd.key
+  client-cert-auth: true
+peer-transport-security: *tls

@@ -1,0 +1,165 @@
+"""The files of ``shadowq init``. tests/deployment/ and tests/drills/test_disasters.py run them."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+import tomllib
+import zipfile
+from pathlib import Path
+
+import pytest
+import yaml
+
+from shadowq_tools import cli
+from shadowq_tools.cli.context_file import load_contexts
+
+HOSTS = ["a=q1.test", "b=q2.test", "c=10.0.0.3"]
+LIVE = Path("shadowq-live")
+FIRST = LIVE / "hosts/q1.test"
+
+
+@pytest.fixture(autouse=True)
+def _workstation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def resolve(host: str) -> str:
+        if host.endswith(".invalid"):
+            raise socket.gaierror
+        return f"10.0.0.{host[1]}" if host.endswith(".test") else host
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    monkeypatch.setattr(socket, "gethostbyname", resolve)
+
+
+def files() -> dict[Path, bytes]:
+    return {file: file.read_bytes() for file in Path().rglob("*") if file.is_file()}
+
+
+def init(*arguments: str) -> set[str]:
+    """The names of the files that existed, and have changed."""
+    before = files()
+    assert cli.main(["init", str(LIVE), *arguments]) == 0
+    return {file.name for file, _ in before.items() - files().items()}
+
+
+def refusal(capsys: pytest.CaptureFixture[str], *arguments: str, folder: object = LIVE) -> str:
+    before = files()
+    assert cli.main(["init", str(folder), *arguments]) == 1
+    assert files() == before
+    (line,) = capsys.readouterr().err.splitlines()
+    return line
+
+
+def wheel(version: str) -> str:
+    with zipfile.ZipFile(name := f"shadowq-{version}-py3-none-any.whl", "w") as archive:
+        archive.writestr("shadowq/constraints.txt", f"msgspec=={version}")
+        archive.writestr(f"shadowq-{version}.dist-info/METADATA", "Provides-Extra: s3\n")
+    return name
+
+
+def test_later_runs_change_only_what_they_are_asked_to() -> None:
+    init(*HOSTS, "--package", wheel("1"), "--extras=s3", "--alerts=http://pager.test", "--days=30")
+    assert init() == set()
+    assert init("--renew") == {"host.crt", "etcd.crt", "me.crt", "prometheus.crt"}
+    changed = init("d=q4.test", "e=q5.test", *HOSTS)
+    assert {Path(name).suffix for name in changed} == {".toml", ".yaml", ".yml", ".env", ".json"}
+    assert {place.parent.name for place in LIVE.glob("hosts/*/monitoring")} == {"q1.test", "q2.test"}
+    init("--package", wheel("2"))
+    assert [file.name for file in FIRST.glob("*.whl")] == [wheel("2")]
+    assert (FIRST / "constraints.txt").read_text() == "msgspec==2"
+
+
+def test_files_are_private_and_each_authority_vouches_only_for_its_own() -> None:
+    init(*HOSTS, "--alerts=http://pager.test")
+    assert not [file for file in (LIVE, *LIVE.rglob("*")) if file.stat().st_mode & 0o077 and file.name != "hosts"]
+    assert not list(LIVE.glob("hosts/**/*ca.key"))
+    for ca, name, is_valid in (("ca", "host", True), ("etcd-ca", "etcd", True), ("etcd-ca", "host", False)):
+        verify = f"openssl verify -x509_strict -verify_hostname q1.test -CAfile {ca}.crt {name}.crt"
+        assert (subprocess.call(verify.split(), cwd=FIRST / "etc") == 0) == is_valid
+
+
+def test_nodes_encrypt_unless_their_release_cannot() -> None:
+    for version, encrypts in (("0.4.0", True), ("0.3.0", False)):
+        init(*HOSTS, "--package", wheel(version))
+        assert ("encryption-key-file" in (FIRST / "etc/node.toml").read_text()) == encrypts
+
+
+def test_the_context_moves_from_the_secret_to_a_token(capsys: pytest.CaptureFixture[str]) -> None:
+    init(*HOSTS)
+    for token, used in (("", "secret"), ("token", "me.token"), ("", "secret")):
+        (LIVE / "me.token").write_text(token)
+        init()
+        assert load_contexts().find(load_contexts().current).secret_file == str(LIVE.resolve() / used)
+    assert "context live is another cluster's" in refusal(capsys, *HOSTS, folder="live")
+
+
+def test_the_operators_text_stays_text() -> None:
+    text = 'https://pager.test/$(id)"}]#\\ü😀'
+    LIVE.mkdir()
+    (LIVE / "manager.toml").write_text("keys-file = '/keys'\r\n", encoding="utf-16")
+    (LIVE / "a.manager.toml").write_text(f"keys-file = '{text}'")
+    init(*HOSTS, "--alerts", text)
+    found = [tomllib.loads(file.read_text())["keys-file"] for file in sorted(LIVE.glob("hosts/q*/etc/manager.toml"))]
+    assert found == [text, "/keys"]
+    (receiver,) = yaml.safe_load((FIRST / "monitoring/alertmanager.yml").read_text())["receivers"]
+    assert receiver["webhook_configs"] == [{"url": text}]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("", "3 to 7 hosts"),
+        ("q3.test", "is not REGION=HOST"),
+        ("A=q3.test", "two hosts are in 'A'"),
+        ("c=Q1.test.", "q1.test is in two regions"),
+        ("c=10.0.0.1", "are both 10.0.0.1"),
+        ("c=q3.invalid", "does not resolve"),
+        ("q3.test=c", "is not a region"),
+        *((f"c={host}", "not a DNS name") for host in ("root@q3", "$(id)", "..", "-v", "::1", "10.0.3")),
+        ("c=q3.test --alerts pager", "webhook's URL"),
+        ("c=q3.test --days 99999999", "1 to 7300"),
+        ("c=q3.test --package .", "neither a clone"),
+        ("c=q3.test --package shadowq-1-py3-none-any.whl --extras s4", "'s4' is unknown"),
+    ],
+)
+def test_a_mistake_writes_nothing(arguments: str, message: str, capsys: pytest.CaptureFixture[str]) -> None:
+    wheel("1")
+    assert message in refusal(capsys, *HOSTS[:2], *arguments.split())
+
+
+def test_a_wrong_directory_or_a_partial_list_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    init(*HOSTS)
+    assert "list all of them" in refusal(capsys, "d=q4.test")
+    assert "directory first" in refusal(capsys, *HOSTS, folder="d=q4.test")
+    assert "has other files" in refusal(capsys, *HOSTS, folder=".")
+
+
+@pytest.mark.parametrize("name", ["secret", "encryption", "node-key", "ca.key", "etcd-ca.crt"])
+def test_a_lost_secret_is_not_replaced(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    init(*HOSTS)
+    (LIVE / name).write_text("")
+    assert "restore it" in refusal(capsys, "--renew")
+    (LIVE / name).unlink()
+    assert f"{name} is missing" in refusal(capsys, "--renew")
+
+
+def test_wrong_settings_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    init(*HOSTS)
+    for line, message in (
+        ("grpc_listen = ''", "did you mean grpc-listen"),
+        ("grpc-listen = 9724", "is not host:port"),
+        ("require-auth = false", "sets require-auth itself"),
+    ):
+        (LIVE / "c.manager.toml").write_text(line)
+        assert message in refusal(capsys)
+    file = LIVE / "c.manager.toml"
+    for name in ("d.manager.toml", "manager.c.toml", "Nodes.toml", "node.toml.txt"):
+        file = file.rename(LIVE / name)
+        assert f"{name} applies to no host" in refusal(capsys)
+
+
+@pytest.mark.parametrize("name", ["secret", "encryption", "node-key"])
+def test_a_secret_that_a_service_would_refuse_reaches_no_host(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    init(*HOSTS)
+    (LIVE / name).write_text("short\n" + (LIVE / name).read_text())
+    assert str(LIVE / name) in refusal(capsys)
