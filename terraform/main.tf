@@ -10,6 +10,7 @@ module "cluster" {
   vpc_ids              = { for vpc in [module.vpc_first, module.vpc_second, module.vpc_third] : vpc.network.region => vpc.vpc_id }
   kms_key_arns         = { for region in [module.first, module.second, module.third] : region.name => region.kms_key_arn }
   package              = var.package
+  small                = var.small != null
   etcd_version         = var.etcd_version
   public_url           = var.endpoint == null ? "" : "https://${var.endpoint.name}"
   secret_recovery_days = var.secret_recovery_days
@@ -36,6 +37,7 @@ module "first" {
   endpoint        = var.endpoint
   certificate_arn = try(var.certificate_arns[0], null)
   alarm_actions   = try(var.alarm_actions[0], [])
+  small           = var.small
   managers        = var.managers
   nodes           = var.nodes
   instance_types  = var.instance_types
@@ -71,6 +73,7 @@ module "second" {
   endpoint        = var.endpoint
   certificate_arn = try(var.certificate_arns[1], null)
   alarm_actions   = try(var.alarm_actions[1], [])
+  small           = var.small
   managers        = var.managers
   nodes           = var.nodes
   instance_types  = var.instance_types
@@ -105,6 +108,7 @@ module "third" {
   endpoint        = var.endpoint
   certificate_arn = try(var.certificate_arns[2], null)
   alarm_actions   = try(var.alarm_actions[2], [])
+  small           = var.small
   managers        = var.managers
   nodes           = var.nodes
   instance_types  = var.instance_types

@@ -17,3 +17,18 @@ output "instance_ids" {
   description = "Region -> machine -> instance, for aws ssm start-session --target."
   value       = { for region in [module.first, module.second, module.third] : region.name => region.instance_ids }
 }
+
+output "ca_secret" {
+  description = "With small: name of the secret with the CA certificate of the endpoints."
+  value       = module.cluster.ca_secret
+}
+
+output "networks" {
+  description = "Region -> its VPC, for modules/peering."
+  value       = { for vpc in [module.vpc_first, module.vpc_second, module.vpc_third] : vpc.network.region => vpc.network }
+}
+
+output "zone_id" {
+  description = "The private DNS zone with the machines' names."
+  value       = module.cluster.zone_id
+}

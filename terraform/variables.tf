@@ -19,6 +19,11 @@ variable "cidrs" {
   description = "A /16 CIDR block for each region's VPC."
   type        = list(string)
   default     = ["10.71.0.0/16", "10.72.0.0/16", "10.73.0.0/16"]
+
+  validation {
+    condition     = length(distinct(var.cidrs)) >= 3 && alltrue([for n in range(3) : can(cidrnetmask(var.cidrs[n])) && can(regex("/(1[6-9]|20)$", var.cidrs[n]))])
+    error_message = "cidrs: give three different IPv4 blocks of /16 to /20. AWS allows no larger VPC, and no smaller subnets."
+  }
 }
 
 variable "client_cidrs" {
@@ -43,6 +48,12 @@ variable "certificate_arns" {
   description = "ACM certificates for HTTPS, in the order of the providers. Each is for NAME and *.NAME of the endpoint. Without them, the endpoints are plain HTTP on port 9324."
   type        = list(string)
   default     = []
+}
+
+variable "small" {
+  description = "One machine per region and no load balancer, in place of managers, nodes and instance_types. It cannot be turned on or off later."
+  type        = object({ instance_type = optional(string, "t4g.medium") })
+  default     = null
 }
 
 variable "managers" {

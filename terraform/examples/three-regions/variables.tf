@@ -1,4 +1,4 @@
-# The same in examples/three-regions and examples/local, so one .tfvars file serves both.
+# The same in the examples small, three-regions and local, so one .tfvars file serves all.
 
 variable "package" {
   description = "The URL of a release's wheel, which pip installs. It may end in #sha256=DIGEST."

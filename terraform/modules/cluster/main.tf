@@ -6,13 +6,17 @@ locals {
   domain       = "${var.name}.internal"
   etcd_regions = coalesce(var.etcd_regions, slice(var.regions, 0, min(3, length(var.regions))))
 
-  secrets = {
-    link        = "proves to each other that managers and nodes belong together"
-    encryption  = "encrypts the clients' access keys in etcd"
-    authority   = "signs the certificates for etcd"
+  secrets = merge({
+    link       = "proves to each other that managers and nodes belong together"
+    encryption = "encrypts the clients' access keys in etcd"
+    authority  = "signs the certificates for etcd"
+    access-key = "the first access key for SQS clients"
+    }, var.small ? {
+    authority = "signs all certificates, and encrypts messages at rest"
+    ca        = "the certificate that SQS clients trust"
+    } : {
     etcd-client = "the certificate that managers show to etcd"
-    access-key  = "the first access key for SQS clients"
-  }
+  })
 }
 
 module "fixed" {

@@ -24,3 +24,8 @@ output "access_key_secret" {
   description = "Name of the secret with the first access key: aws secretsmanager get-secret-value --secret-id NAME"
   value       = aws_secretsmanager_secret.this["access-key"].name
 }
+
+output "ca_secret" {
+  description = "With small: name of the secret with the CA certificate of the endpoints."
+  value       = var.small ? aws_secretsmanager_secret.this["ca"].name : null
+}

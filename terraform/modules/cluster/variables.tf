@@ -51,6 +51,12 @@ variable "etcd_version" {
   default     = "3.5.21"
 }
 
+variable "small" {
+  description = "Whether the regions have the input small."
+  type        = bool
+  default     = false
+}
+
 variable "public_url" {
   description = "Base of all queue URLs. Default: the request's Host header."
   type        = string

@@ -2,7 +2,9 @@
 # They may write secrets only on the cluster's first day.
 
 locals {
-  secrets = {
+  secrets = { for kind, names in local.secrets_by_kind : kind => names if(kind == "host") == local.is_small }
+  secrets_by_kind = {
+    host    = { makes = ["link", "encryption", "authority", "ca", "access-key"], reads = [] }
     manager = { makes = ["link", "encryption", "access-key"], reads = ["etcd-client"] }
     node    = { makes = [], reads = ["link"] }
     etcd    = { makes = ["authority", "etcd-client"], reads = [] }

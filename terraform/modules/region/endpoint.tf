@@ -4,10 +4,11 @@
 locals {
   port       = var.certificate_arn == null ? 9324 : 443
   ssl_policy = var.certificate_arn == null ? null : "ELBSecurityPolicy-TLS13-1-2-2021-06"
-  url        = var.certificate_arn == null ? "http://${aws_lb.clients.dns_name}:9324" : "https://${var.endpoint == null ? aws_lb.clients.dns_name : "${local.region}.${var.endpoint.name}"}"
+  url        = local.is_small ? "https://${local.hosts[local.region]}:9324" : var.certificate_arn == null ? "http://${aws_lb.clients[0].dns_name}:9324" : "https://${var.endpoint == null ? aws_lb.clients[0].dns_name : "${local.region}.${var.endpoint.name}"}"
 }
 
 resource "aws_security_group" "endpoint" {
+  count       = local.is_small ? 0 : 1
   name        = "${local.name}-endpoint"
   description = "ShadowQ: SQS clients"
   vpc_id      = var.vpc_id
@@ -39,11 +40,12 @@ resource "aws_security_group" "endpoint" {
 }
 
 resource "aws_lb" "clients" {
+  count              = local.is_small ? 0 : 1
   name               = local.name
   load_balancer_type = "network"
   internal           = var.internal
   subnets            = var.subnet_ids
-  security_groups    = [aws_security_group.endpoint.id]
+  security_groups    = [aws_security_group.endpoint[0].id]
 
   # Otherwise a zone's address leads nowhere while the zone's only manager is replaced.
   enable_cross_zone_load_balancing = true
@@ -51,6 +53,7 @@ resource "aws_lb" "clients" {
 
 # A manager that stops serves for another 15 s (deploy/systemd): longer than two failed checks.
 resource "aws_lb_target_group" "managers" {
+  count                = local.is_small ? 0 : 1
   name                 = local.name
   port                 = 9324
   protocol             = "TCP"
@@ -70,12 +73,13 @@ resource "aws_lb_target_group" "managers" {
 
 resource "aws_lb_target_group_attachment" "managers" {
   for_each         = { for name, machine in local.machines : name => machine if machine.kind == "manager" }
-  target_group_arn = aws_lb_target_group.managers.arn
+  target_group_arn = aws_lb_target_group.managers[0].arn
   target_id        = module.machine[each.key].instance_id
 }
 
 resource "aws_lb_listener" "clients" {
-  load_balancer_arn = aws_lb.clients.arn
+  count             = local.is_small ? 0 : 1
+  load_balancer_arn = aws_lb.clients[0].arn
   port              = local.port
   protocol          = var.certificate_arn == null ? "TCP" : "TLS"
   certificate_arn   = var.certificate_arn
@@ -83,7 +87,7 @@ resource "aws_lb_listener" "clients" {
 
   default_action {
     type             = "forward"
-    target_group_arn = aws_lb_target_group.managers.arn
+    target_group_arn = aws_lb_target_group.managers[0].arn
   }
 
   lifecycle {
@@ -111,8 +115,8 @@ resource "aws_route53_record" "nearest" {
   }
 
   alias {
-    name                   = aws_lb.clients.dns_name
-    zone_id                = aws_lb.clients.zone_id
+    name                   = aws_lb.clients[0].dns_name
+    zone_id                = aws_lb.clients[0].zone_id
     evaluate_target_health = true
   }
 }
@@ -130,8 +134,8 @@ resource "aws_route53_record" "regional" {
   }
 
   alias {
-    name                   = each.key == "PRIMARY" ? aws_lb.clients.dns_name : one(aws_route53_record.nearest).name
-    zone_id                = each.key == "PRIMARY" ? aws_lb.clients.zone_id : var.endpoint.zone_id
+    name                   = each.key == "PRIMARY" ? aws_lb.clients[0].dns_name : one(aws_route53_record.nearest).name
+    zone_id                = each.key == "PRIMARY" ? aws_lb.clients[0].zone_id : var.endpoint.zone_id
     evaluate_target_health = true
   }
 }

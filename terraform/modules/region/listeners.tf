@@ -17,7 +17,7 @@ resource "aws_lb_target_group" "further" {
   port                 = each.value.port
   protocol             = "TCP"
   vpc_id               = var.vpc_id
-  deregistration_delay = aws_lb_target_group.managers.deregistration_delay
+  deregistration_delay = aws_lb_target_group.managers[0].deregistration_delay
   tags                 = { Name = "${local.name}-${each.key}" }
 
   health_check {
@@ -42,9 +42,9 @@ resource "aws_lb_target_group_attachment" "further" {
 
 resource "aws_lb_listener" "further" {
   for_each          = local.listeners
-  load_balancer_arn = aws_lb.clients.arn
+  load_balancer_arn = aws_lb.clients[0].arn
   port              = each.value.port
-  protocol          = aws_lb_listener.clients.protocol
+  protocol          = aws_lb_listener.clients[0].protocol
   certificate_arn   = var.certificate_arn
   ssl_policy        = local.ssl_policy
   alpn_policy       = each.key == "grpc" && var.certificate_arn != null ? "HTTP2Only" : null # gRPC's clients insist on it

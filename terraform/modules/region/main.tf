@@ -7,13 +7,14 @@ locals {
   name   = "${var.cluster.name}-${local.region}"
 
   # machine -> kind and subnet. "etcd", "manager-1", "manager-2", "node-1"
-  machines = merge(
+  machines = local.is_small ? { host = { kind = "host", place = 0 } } : merge(
     contains(var.cluster.etcd_regions, local.region) ? { etcd = { kind = "etcd", place = 0 } } : {},
     { for n in range(var.managers) : "manager-${n + 1}" => { kind = "manager", place = n } },
     { for n in range(var.nodes) : "node-${n + 1}" => { kind = "node", place = n } },
   )
 
   volumes = {
+    host    = var.node_volume
     manager = null
     node    = var.node_volume
     etcd    = { size_gib = 20, iops = 3000, throughput_mib_s = 125 }
@@ -42,6 +43,12 @@ locals {
       GRPC       = var.grpc ? "yes" : ""
       CONSOLES   = join(",", local.console_urls)
     }
+    host = {
+      PACKAGE      = var.cluster.package
+      ETCD_VERSION = var.cluster.etcd_version
+      HOSTS        = join(" ", [for region, host in local.hosts : "${region}=${host}"])
+      MANAGERS     = join(",", formatlist("%s:9424", values(local.hosts)))
+    }
     node = { PACKAGE = var.cluster.package, MANAGERS = local.managers, STORE = local.store }
     etcd = { ETCD_VERSION = var.cluster.etcd_version, ETCD = join(",", local.etcd) }
   }
@@ -62,7 +69,7 @@ locals {
 }
 
 data "aws_ssm_parameter" "image" {
-  name = "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-default-x86_64"
+  name = "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-default-${local.architecture.image}"
 }
 
 module "machine" {
@@ -71,7 +78,7 @@ module "machine" {
   name               = "${each.key}.${local.region}.${var.cluster.domain}"
   zone_id            = var.zone_id
   image_id           = coalesce(var.image_id, nonsensitive(data.aws_ssm_parameter.image.value))
-  instance_type      = var.instance_types[each.value.kind]
+  instance_type      = local.is_small ? var.small.instance_type : var.instance_types[each.value.kind]
   subnet_id          = var.subnet_ids[each.value.place % length(var.subnet_ids)]
   security_group_ids = [aws_security_group.machines.id]
   instance_profile   = aws_iam_instance_profile.this[each.value.kind].name
@@ -83,22 +90,24 @@ module "machine" {
     local.common,
     local.settings[each.value.kind],
     {
-      UNIT  = file("${local.units}/shadowq-${each.value.kind}.service")
-      FIRST = each.key == "manager-1" && local.region == var.cluster.home ? "yes" : "" # makes the first access key
+      UNIT  = local.is_small ? "" : file("${local.units}/shadowq-${each.value.kind}.service")
+      FIRST = contains(["manager-1", "host"], each.key) && local.region == var.cluster.home ? "yes" : "" # makes the first access key
     },
     each.value.kind == "manager" ? { EXTRAS = join(",", setunion(var.extras, values(local.additions[each.key]))) } : {},
     lookup(local.database_settings, each.key, {}),
     lookup(local.backup_settings, each.key, {}),
     lookup(local.bridge_settings, each.key, {}),
   )
+  # A variable for the architecture would change the script of existing machines, and `upgrade` would replace them.
   scripts = [
     for part in concat(["common", each.value.kind], keys(local.additions[each.key])) :
-    file("${local.scripts}/${part}.sh")
+    replace(file("${local.scripts}/${part}.sh"), "linux-amd64", "linux-${local.architecture.etcd}")
   ]
 }
 
 # By this name nodes find some manager, and people all of them.
 resource "aws_route53_record" "managers" {
+  count   = local.is_small ? 0 : 1
   zone_id = var.zone_id
   name    = "managers.${local.region}.${var.cluster.domain}"
   type    = "A"
@@ -125,7 +134,7 @@ resource "aws_security_group" "machines" {
 
   dynamic "ingress" {
     for_each = merge(
-      { node = 7600, "links and admin API" = 9424, "etcd clients" = 2379, "etcd peers" = 2380 },
+      { node = local.is_small ? 9524 : 7600, "links and admin API" = 9424, "etcd clients" = 2379, "etcd peers" = 2380 },
       var.bridge == null ? {} : { "bridge metrics" = 9624 },
     )
     content {
@@ -138,13 +147,14 @@ resource "aws_security_group" "machines" {
   }
 
   dynamic "ingress" {
-    for_each = merge({ "SQS clients" = 9324, "health checks" = 9425 }, { for name, one in local.listeners : name => one.port })
+    for_each = local.is_small ? { "SQS clients" = 9324 } : merge({ "SQS clients" = 9324, "health checks" = 9425 }, { for name, one in local.listeners : name => one.port })
     content {
       description     = ingress.key
       from_port       = ingress.value
       to_port         = ingress.value
       protocol        = "tcp"
-      security_groups = [aws_security_group.endpoint.id]
+      security_groups = aws_security_group.endpoint[*].id
+      cidr_blocks     = local.is_small ? var.client_cidrs : null
     }
   }
 

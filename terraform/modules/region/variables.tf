@@ -57,6 +57,12 @@ variable "endpoint" {
   default     = null
 }
 
+variable "small" {
+  description = "One machine per region and no load balancer, in place of managers, nodes and instance_types. It cannot be turned on or off later."
+  type        = object({ instance_type = optional(string, "t4g.medium") })
+  default     = null
+}
+
 variable "managers" {
   description = "Number of managers, which serve the SQS clients."
   type        = number
@@ -89,10 +95,25 @@ variable "node_volume" {
   description = "Data volume of each node. Every acknowledged message waits for its disk. With Aurora, the smallest one is enough."
   type        = object({ size_gib = optional(number, 100), iops = optional(number, 6000), throughput_mib_s = optional(number, 250) })
   default     = {}
+
+  validation {
+    condition     = var.node_volume.size_gib >= 1 && var.node_volume.size_gib <= 65536
+    error_message = "node_volume.size_gib: gp3 allows 1 to 65,536."
+  }
+
+  validation {
+    condition     = var.node_volume.iops >= 3000 && var.node_volume.iops <= min(80000, max(3000, 500 * var.node_volume.size_gib))
+    error_message = "node_volume.iops: gp3 allows 3,000, or up to 500 per GiB and at most 80,000. The default of 6,000 needs 12 GiB."
+  }
+
+  validation {
+    condition     = var.node_volume.throughput_mib_s >= 125 && var.node_volume.throughput_mib_s <= min(1000, var.node_volume.iops / 4)
+    error_message = "node_volume.throughput_mib_s: gp3 allows 125 up to a quarter of iops, and AWS's provider at most 1,000."
+  }
 }
 
 variable "image_id" {
-  description = "AMI of Amazon Linux 2023 for x86_64. Default: the latest when an instance is created."
+  description = "AMI of Amazon Linux 2023 for x86_64, or for the instance type of small. Default: the latest when an instance is created."
   type        = string
   default     = null
 }
@@ -207,10 +228,20 @@ variable "snapshots_kept" {
   description = "How many daily snapshots of each data volume to keep; 0 for none."
   type        = number
   default     = 7
+
+  validation {
+    condition     = contains(range(1001), var.snapshots_kept)
+    error_message = "snapshots_kept: a whole number from 0 to 1,000 is allowed."
+  }
 }
 
 variable "alarm_actions" {
   description = "Alarm actions, such as the ARN of an SNS topic of this region."
   type        = list(string)
   default     = []
+
+  validation {
+    condition     = try(length(var.alarm_actions), 0) <= 5
+    error_message = "alarm_actions: CloudWatch allows five per alarm."
+  }
 }

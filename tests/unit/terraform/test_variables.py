@@ -15,6 +15,6 @@ def test_inputs_and_outputs_are_on_the_page() -> None:
     assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == declared
 
 
-def test_the_local_example_has_the_same_variables() -> None:
-    local, aws = (MODULE / "examples" / name / "variables.tf" for name in ("local", "three-regions"))
-    assert local.read_text() == aws.read_text()
+def test_the_examples_have_the_same_variables() -> None:
+    files = (MODULE / "examples" / name / "variables.tf" for name in ("local", "small", "three-regions"))
+    assert len({file.read_text() for file in files}) == 1
