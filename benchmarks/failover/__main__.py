@@ -1,5 +1,7 @@
 """The longest call of any client when a region fails: at a distance, silently, with its member of etcd.
 
+"Later sends" is the median send in the second half of the fault, of the worst client and run.
+
 Needs root on Linux. Prints a Markdown table, and each run to stderr. The exit status is 1 if a row could not be
 measured, or if a call to ShadowQ failed, or it lost or duplicated a message; boto3 without the proxy is only
 there for contrast. benchmarks/README.md has the method.
@@ -25,7 +27,7 @@ from benchmarks.failover.command_line import (
 )
 from benchmarks.failover.network import Network
 from benchmarks.failover.outside import CONTRAST
-from benchmarks.failover.runs import Line, measure, measure_price, note
+from benchmarks.failover.runs import BEFORE_S, Line, measure, measure_price, note
 from benchmarks.failover.scenarios import PEERS_DEFAULT, SCENARIOS
 from benchmarks.spawning import Absent
 
@@ -36,7 +38,7 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser("python -m benchmarks.failover", description=__doc__)
     add = parser.add_argument
     add("--systems", nargs="+", choices=SYSTEMS, default=list(SYSTEMS))
-    add("--rows", nargs="+", choices=SCENARIOS, help=f"default: all; for other systems {' and '.join(PEERS_DEFAULT)}")
+    add("--rows", nargs="+", choices=SCENARIOS, help=f"default: all; for other systems {', '.join(PEERS_DEFAULT)}")
     add("--runs", type=int, default=10, help="of each row (default: 10)")
     add("--fresh", action="store_true", help="a new cluster for each run, in all rows")
     lengths = ", ".join(f"{system.name} {system.fault_s:g}" for system in SYSTEMS.values())
@@ -75,19 +77,21 @@ def run_row(network: Network, name: str, row: str, options: argparse.Namespace) 
     good = True
     for lines in zip(*measured, strict=True):
         longest = [line.history.longest(*span).seconds for line in lines for span in line.spans]
-        times = (f"{seconds:.2f}" for seconds in (max(longest), statistics.median(longest)))
+        halves = [(line, began_s + BEFORE_S + fault_s / 2) for line in lines for began_s, _ in line.spans]
+        later_s = max(line.history.median_send_s(half_s, half_s + fault_s / 2) for line, half_s in halves)
+        times = (f"{seconds:.2f}" for seconds in (max(longest), statistics.median(longest), later_s))
         good &= report(lines, lines[0].text, cluster.name, f"{fault_s:g}", *times) or lines[0].queue == CONTRAST
     return good or system is not ShadowQ
 
 
 def run_faults(network: Network, options: argparse.Namespace) -> bool:
-    print_head("fault", "system", "fault lasts, s", "worst, s", "median, s", *COUNTS)
+    print_head("fault", "system", "fault lasts, s", "worst, s", "median, s", "later sends, s", *COUNTS)
     good = True
     for name in options.systems:
         ours = SYSTEMS[name] is ShadowQ
         for row in options.rows or (SCENARIOS if ours else PEERS_DEFAULT):
             try:
-                if ours or SCENARIOS[row].is_simple:
+                if ours or SCENARIOS[row].is_for_peers:
                     good &= run_row(network, name, row, options)
             except (Absent, RuntimeError) as error:
                 note(str(error))

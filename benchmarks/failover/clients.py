@@ -1,4 +1,4 @@
-"""The client processes: ``python -m benchmarks.failover.clients KIND PLACE FILE QUEUE...``.
+"""The client processes: ``python -m benchmarks.failover.clients KIND[:BODY_BYTES] PLACE FILE QUEUE...``.
 
 PLACE is the client's site, or for boto3 its endpoint. Each client sends and consumes side by side, and records
 everything in FILE. After the stop it goes on consuming until it is killed.
@@ -30,10 +30,9 @@ VISITS_PER_S = 150
 """A visit is a send, or else a receive with its delete."""
 EMPTYING_PAUSE_S = 0.2
 EMPTYING_AT_ONCE = 64
-LARGE_BODY_BYTES = 256 * 1024
 
 
-async def sqs(record: Recorder, site: str, *queues: str, body_bytes: int = 0) -> None:
+async def sqs(record: Recorder, site: str, *queues: str) -> None:
     """Calls its own region's manager, and never retries.
 
     The first queue is used all the time. The others share VISITS_PER_S in turn, each with one visit at a time.
@@ -44,7 +43,7 @@ async def sqs(record: Recorder, site: str, *queues: str, body_bytes: int = 0) ->
     async def send(queue: str) -> None:
         with record.send(queue) as body:
             async with asyncio.timeout(PATIENCE_S):
-                await client.send(f"{endpoint}/000000000000/{queue}", body.ljust(body_bytes))
+                await client.send(f"{endpoint}/000000000000/{queue}", body)
 
     async def take(queue: str) -> int:
         url, messages = f"{endpoint}/000000000000/{queue}", []
@@ -52,7 +51,7 @@ async def sqs(record: Recorder, site: str, *queues: str, body_bytes: int = 0) ->
             async with asyncio.timeout(PATIENCE_S):
                 messages = await client.receive(url, BATCH)
         for message in messages:
-            record.received(message["Body"].rstrip())
+            record.received(message["Body"])
         if messages:
             with record.call("delete"):
                 async with asyncio.timeout(PATIENCE_S):
@@ -88,10 +87,6 @@ async def sqs(record: Recorder, site: str, *queues: str, body_bytes: int = 0) ->
     record.done()
     while True:
         await asyncio.gather(*map(empty, queues), asyncio.sleep(EMPTYING_PAUSE_S))
-
-
-async def sqs_large(record: Recorder, site: str, *queues: str) -> None:
-    await sqs(record, site, *queues, body_bytes=LARGE_BODY_BYTES)
 
 
 async def boto3(record: Recorder, endpoint: str, queue: str) -> None:
@@ -173,11 +168,12 @@ def celery_worker(record: Recorder, _site: str, queue: str) -> None:
 
 def main(kind: str, place: str, file: str, *queues: str) -> None:
     allow_open_files()
-    record = Recorder(Path(file))
+    kind, _, body_bytes = kind.partition(":")
+    record = Recorder(Path(file), int(body_bytes or 0))
     if kind == "celery-worker":
         celery_worker(record, place, *queues)
     else:
-        clients = sqs, sqs_large, boto3, worker, celery, peer_clients.nats, peer_clients.rabbit
+        clients = sqs, boto3, worker, celery, peer_clients.nats, peer_clients.rabbit
         kinds = {one.__name__: one for one in clients}
         uvloop.run(kinds[kind](record, place, *queues))
 

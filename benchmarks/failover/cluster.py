@@ -14,13 +14,13 @@ from typing import Any, Protocol
 from prometheus_client.parser import text_string_to_metric_families
 
 from benchmarks.client import SqsClient
-from benchmarks.failover.network import ADDRESS, REGIONS, Processes
+from benchmarks.failover.network import ADDRESS, LINK_PORT, NODE_PORT, REGIONS, Processes
 from benchmarks.failover.scenarios import FAILING
 from shadowq.client.admin import AdminClient
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq_tools.local_cluster.embedded_etcd import find_etcd
 
-SQS_PORT, LINK_PORT, GRPC_PORT, NODE_PORT, ETCD_PORT, ETCD_PEER_PORT = 9324, 9424, 9724, 7600, 2379, 2380
+SQS_PORT, GRPC_PORT, ETCD_PORT, ETCD_PEER_PORT = 9324, 9724, 2379, 2380
 ETCD_TIMING = ["--heartbeat-interval=200", "--election-timeout=2000"]
 """As in docs/production.md."""
 ETCD_TIMEOUT_S = 5.0

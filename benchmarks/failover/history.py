@@ -10,6 +10,7 @@ import contextlib
 import itertools
 import json
 import math
+import statistics
 import time
 import uuid
 from collections import Counter
@@ -36,7 +37,8 @@ class Call(NamedTuple):
 class Recorder:
     """The client's side."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, body_bytes: int = 0) -> None:
+        self._body_bytes = body_bytes
         self._path = path
         self._stop = path.with_name(STOP_FILE)
 
@@ -59,11 +61,11 @@ class Recorder:
         """A call that sends the body which this yields."""
         body = f"{queue} {uuid.uuid4().hex}"
         with self.call("send"):
-            yield body
+            yield body.ljust(self._body_bytes)
             self._write("sent", body, time.monotonic())
 
     def received(self, body: str) -> None:
-        self._write("received", body, time.monotonic())
+        self._write("received", body.rstrip(), time.monotonic())
 
     def done(self) -> None:
         self._write("done")
@@ -137,6 +139,16 @@ class History:
         calls = itertools.chain(self.calls, self._stalls(until_s) if self._pushed else ())
         within = (call for call in calls if call.ended_s >= from_s and call.began_s <= until_s)
         return max(within, key=lambda call: call.seconds)
+
+    def median_send_s(self, from_s: float, until_s: float) -> float:
+        """Of the sends that were under way in this time, for the client where it is greatest."""
+        sends = [
+            call for call in self.calls if call.kind == "send" and call.ended_s >= from_s and call.began_s <= until_s
+        ]
+        by_client = (
+            [call.seconds for call in sends if call.client == name] for name in {call.client for call in sends}
+        )
+        return max(map(statistics.median, by_client), default=0.0)
 
     def slowest_message_s(self, queue: str, from_s: float, until_s: float) -> float:
         """The longest time from a send's acknowledgement to its receipt, of the messages sent in this time."""

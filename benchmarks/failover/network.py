@@ -25,9 +25,9 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from benchmarks.spawning import Absent, group, spawn
 from shadowq_tools.local_cluster import child
@@ -39,6 +39,8 @@ OBSERVER = "observer"
 """The benchmark itself. Its packets are neither delayed nor dropped."""
 SITES = (*REGIONS, OUTSIDE, OBSERVER)
 ADDRESS = {site: f"10.77.0.{number}" for number, site in enumerate(SITES, 1)}
+LINK_PORT, NODE_PORT = 9424, 7600
+"""Of ShadowQ's managers and nodes."""
 ROUND_TRIP_MS = {
     ("a", "b"): 40,
     ("b", "c"): 40,
@@ -50,6 +52,22 @@ ROUND_TRIP_MS = {
 Way = tuple[str, str]
 """(source, target)"""
 WAYS: tuple[Way, ...] = (*ROUND_TRIP_MS, *((target, source) for source, target in ROUND_TRIP_MS))
+
+
+class Gray(NamedTuple):
+    """What a way does to its packets. ``closed_port``: those to this TCP port are dropped."""
+
+    added_ms: int = 0
+    packet_bytes_max: int = 0
+    closed_port: int = 0
+
+    def drops(self, packet: bytes) -> bool:
+        if 0 < self.packet_bytes_max < len(packet):
+            return True
+        return bool(self.closed_port) and (self.closed_port,) == struct.unpack_from(
+            "!2xH", packet, 4 * (packet[0] & 15)
+        )
+
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 PACKET_BYTES_MAX = 65_536
@@ -103,6 +121,8 @@ class Network:
             except OSError as error:
                 raise Absent(f"no network namespace with a TUN device can be made here: {error}") from error
             self._loss = multiprocessing.RawArray("d", len(WAYS))
+            self._gray = [multiprocessing.RawArray("i", len(Gray())) for _ in WAYS]
+            self._is_gray = multiprocessing.RawValue("b", False)
             self._bytes_per_s = multiprocessing.RawValue("d", math.inf)
             carrier = multiprocessing.get_context("fork").Process(target=self._carry, args=(devices,))
             carrier.start()
@@ -117,6 +137,12 @@ class Network:
     def drop(self, loss: Mapping[Way, float]) -> None:
         """From now on these ways lose this share of their packets, and the others none."""
         self._loss[:] = [loss.get(way, 0.0) for way in WAYS]
+
+    def impair(self, ways: Mapping[Way, Gray]) -> None:
+        """From now on these ways are so, and the others as usual."""
+        for way, shared in zip(WAYS, self._gray, strict=True):
+            shared[:] = ways.get(way, Gray())
+        self._is_gray.value = bool(ways)
 
     def limit(self, bytes_per_s: float) -> None:
         """From now on each way carries at most so much, for all its connections together."""
@@ -168,6 +194,11 @@ class Network:
                 if packet[0] >> 4 == 4 and (route := routes.get((entrance, packet[16:20]))):
                     outlet, delay_s, way = route
                     sent_s = time.monotonic()
+                    if way is not None and self._is_gray.value:
+                        gray = Gray(*self._gray[way][:])
+                        if gray.drops(packet):
+                            continue
+                        delay_s += gray.added_ms / 1000
                     if way is not None:
                         if random.random() < self._loss[way] or busy_until_s[way] > sent_s + BUFFER_S_MAX:
                             continue
@@ -206,6 +237,11 @@ class Processes:
                 os.killpg(self._running[key].pid, signal.SIGKILL)
         for key in chosen:
             self._running.pop(key).wait()
+
+    def signal(self, number: int, site: str, names: Collection[str]) -> None:
+        for name in names:
+            if (site, name) in self._running:
+                os.killpg(self.pid(site, name), number)
 
     def pids(self) -> list[int]:
         return group(list(self._running.values()))

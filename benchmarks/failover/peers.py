@@ -79,7 +79,9 @@ class Nats:
 
     def _leader(self, subject: str) -> str:
         group = self._ask("b", subject.format("INFO"))["cluster"]
-        followers = [one for one in group["replicas"] if one["current"] and one.get("lag", 0) <= LAG_ENTRIES_MAX]
+        # under a steady load, a far replica is never "current". "active": nanoseconds since it was heard
+        heard = [one for one in group["replicas"] if one["current"] or 0 < one["active"] < 1e9]
+        followers = [one for one in heard if one.get("lag", 0) <= LAG_ENTRIES_MAX]
         if len(followers) != len(REGIONS) - 1:
             raise NotYet(f"not all replicas are current: {group}")
         return str(group["leader"])

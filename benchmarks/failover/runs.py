@@ -8,6 +8,7 @@ reconciled once, after the last run. Failed calls count between the runs, too.
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -24,6 +25,8 @@ BEFORE_S = 0.5
 AFTER_S = 2.0
 """A run lasts at least so long after the region's return."""
 FLAP_DARK_S, FLAP_BACK_S = 2.0, 1.0
+PAUSED_S, RUNNING_S = 0.18, 0.02
+THROTTLED = ("manager", "node", "nats", "rabbit")
 WAIT_S_MAX = 180.0
 WAIT_NOTE_S = 15.0
 DRAIN_S_MAX = 45.0
@@ -73,6 +76,7 @@ def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: ra
             outside.require_at_failing(cluster)
         cluster.require_leaders()
 
+    processes.network.impair(scenario.usual)
     if OUTSIDE in scenario.sites:
         outside.require_installed()
         start_cluster(processes, cluster, dict.fromkeys(outside.TEXTS, FAILING))
@@ -80,7 +84,7 @@ def measure(processes: Processes, cluster: Cluster, scenario: Scenario, runs: ra
     else:
         queues = tuple(f"q{number}" for number in range(scenario.queues))
         start_cluster(processes, cluster, dict.fromkeys(queues, FAILING))
-        client = scenario.client or cluster.client
+        client = f"{cluster.client}:{scenario.body_bytes}"
         lines = [_start_clients(processes, client, scenario.text, dict.fromkeys(scenario.sites, queues))]
     wait_until(processes, lambda: _require_working(lines, 0.0))
     for number in runs:
@@ -174,6 +178,12 @@ def _fail(processes: Processes, cluster: Cluster, scenario: Scenario, fault_s: f
     if scenario.kills:
         processes.kill(FAILING)
     processes.network.drop(scenario.loss)
+    processes.network.impair({**scenario.usual, **scenario.gray})
+    processes.signal(signal.SIGSTOP, scenario.frozen_node, ["node"])
+    while scenario.throttles and time.monotonic() < end_s:
+        for number, seconds in ((signal.SIGSTOP, PAUSED_S), (signal.SIGCONT, RUNNING_S)):
+            processes.signal(number, FAILING, THROTTLED)
+            time.sleep(seconds)
     while scenario.flaps and time.monotonic() + FLAP_DARK_S + FLAP_BACK_S < end_s:
         time.sleep(FLAP_DARK_S)
         processes.network.drop({})
@@ -181,6 +191,8 @@ def _fail(processes: Processes, cluster: Cluster, scenario: Scenario, fault_s: f
         processes.network.drop(scenario.loss)
     time.sleep(max(0.0, end_s - time.monotonic()))
     processes.network.drop({})
+    processes.network.impair(scenario.usual)
+    processes.signal(signal.SIGCONT, scenario.frozen_node, ["node"])
     if scenario.kills:
         cluster.start(FAILING)
 
