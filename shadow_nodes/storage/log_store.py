@@ -490,10 +490,10 @@ class LogStore:
             runs = (run.part(shard.record.log_start.seq + 1, run.end_seq) for run in shard.places.runs)
             shard.places.runs = [run for run in runs if run is not None]  # the first may begin with trimmed entries
             moved[key] = [
-                LogEntry(run.epoch, seq, _intact(self._log.read(place)), run.attempt)
+                LogEntry(run.epoch, seq, _intact(self._log.read(run.place(seq))), run.attempt)
                 for run in shard.places.runs
                 if run.segment == segment
-                for seq, place in enumerate(run.places, run.first_seq)
+                for seq in range(run.first_seq, run.end_seq + 1)
             ]
         if moved:
             self._append_again(moved)

@@ -13,7 +13,7 @@ from bisect import bisect_right
 from collections.abc import Collection, Iterator
 from itertools import pairwise, repeat
 
-from shadow_nodes.storage.log.log_part import Place, segment_of
+from shadow_nodes.storage.log.log_part import Place, offset_of, place_at, segment_of
 from shadowq.protocol.node_messages import Position
 
 NOWHERE: Place = 0
@@ -27,47 +27,46 @@ RUN_HEAD_BYTES, ENTRY_HEAD_BYTES = 100, 45
 class Run:
     """``size_bytes``: what it takes in a commit, at most."""
 
-    __slots__ = ("attempt", "epoch", "first_seq", "places", "size_bytes")
+    __slots__ = ("attempt", "epoch", "first_seq", "offsets", "segment", "size_bytes")
 
-    def __init__(self, first: Position) -> None:
+    def __init__(self, first: Position, segment: int = segment_of(NOWHERE)) -> None:
         self.first_seq, self.epoch, self.attempt = first.seq, first.epoch, first.attempt
-        self.places: array[Place] = array("q")
+        self.segment, self.offsets = segment, array("I")
         self.size_bytes = RUN_HEAD_BYTES
 
     @property
     def end_seq(self) -> int:
-        return self.first_seq + len(self.places) - 1
+        return self.first_seq + len(self.offsets) - 1
 
-    @property
-    def segment(self) -> int:
-        return segment_of(self.places[0])
+    def place(self, seq: int) -> Place:
+        return place_at(self.segment, self.offsets[seq - self.first_seq])
 
     def position(self, seq: int) -> Position:
         return Position(self.epoch, seq, self.attempt)
 
     def takes(self, position: Position, place: Place) -> bool:
         """Whether this entry can be its next one."""
-        places = self.places
+        count = len(self.offsets)
         return (
-            position.seq == self.first_seq + len(places)
+            position.seq == self.first_seq + count
             and position.epoch == self.epoch
             and position.attempt == self.attempt
-            and segment_of(place) == segment_of(places[0])
-            and len(places) < RUN_ENTRIES_MAX
+            and segment_of(place) == self.segment
+            and count < RUN_ENTRIES_MAX
         )
 
     def add(self, place: Place, data_bytes: int) -> None:
-        self.places.append(place)
+        self.offsets.append(offset_of(place))
         self.size_bytes += ENTRY_HEAD_BYTES + data_bytes
 
     def part(self, first_seq: int, end_seq: int) -> Run | None:
         """The entries from ``first_seq`` to ``end_seq``; None if it has none of them."""
         first_seq = max(first_seq, self.first_seq)
-        places = self.places[first_seq - self.first_seq : max(end_seq + 1 - self.first_seq, 0)]
-        if not places:
+        offsets = self.offsets[first_seq - self.first_seq : max(end_seq + 1 - self.first_seq, 0)]
+        if not offsets:
             return None
-        part = Run(self.position(first_seq))
-        part.places, part.size_bytes = places, self.size_bytes
+        part = Run(self.position(first_seq), self.segment)
+        part.offsets, part.size_bytes = offsets, self.size_bytes
         return part
 
 
@@ -86,7 +85,7 @@ class LogPlaces:
             self.cut(position.seq - 1)
             self.add(position, place, data_bytes)
         else:
-            run = Run(position)
+            run = Run(position, segment_of(place))
             run.add(place, data_bytes)
             self.runs = [*self.runs, run]
 
@@ -121,7 +120,7 @@ class LogPlaces:
         """The entries with after_seq < seq <= up_to_seq."""
         for run in self._runs_from(after_seq + 1):
             for seq in range(max(after_seq + 1, run.first_seq), min(up_to_seq, run.end_seq) + 1):
-                yield run.position(seq), run.places[seq - run.first_seq]
+                yield run.position(seq), run.place(seq)
 
     def epochs(self, log_start_seq: int) -> list[Position]:
         """The first position of each token after the log's start."""
@@ -136,7 +135,7 @@ class LogPlaces:
         return firsts
 
     def has_all(self, after_seq: int, last: Position) -> bool:
-        found = [run for run in self.runs if run.end_seq > after_seq and run.places[0] != NOWHERE]
+        found = [run for run in self.runs if run.end_seq > after_seq and run.place(run.first_seq) != NOWHERE]
         return sum(run.end_seq - max(after_seq, run.first_seq - 1) for run in found) == last.seq - after_seq
 
     def conform(self, epochs: list[Position], last_seq: int) -> None:
@@ -151,10 +150,10 @@ class LogPlaces:
             for run in (*filter(None, (run.part(first.seq, after.seq - 1) for run in same)), Run(after)):
                 if run.first_seq > seq:
                     runs.append(Run(Position(first.epoch, seq, first.attempt)))
-                    runs[-1].places.extend(repeat(NOWHERE, run.first_seq - seq))
+                    runs[-1].offsets.extend(repeat(0, run.first_seq - seq))
                 runs.append(run)
                 seq = run.end_seq + 1
-        self.runs = [run for run in runs if run.places]
+        self.runs = [run for run in runs if run.offsets]
 
     def complete(self, start: Position, last: Position, faults: Collection[Place]) -> bool:
         """Makes these the entries after ``start`` up to ``last``, after a replay without the commits at ``faults``.
@@ -169,13 +168,17 @@ class LogPlaces:
             end = start if run is None else run.position(run.end_seq)
             missing = known.seq - 1 - end.seq
             if missing >= 0 and (end.epoch, end.attempt) != (known.epoch, known.attempt):
-                if missing or next_place is None or (run and any(run.places[-1] < at < next_place for at in faults)):
+                if (
+                    missing
+                    or next_place is None
+                    or (run and any(run.place(end.seq) < at < next_place for at in faults))
+                ):
                     return False
             elif missing > 0:
                 runs.append(Run(Position(end.epoch, end.seq + 1, end.attempt)))
-                runs[-1].places.extend(repeat(NOWHERE, missing))
+                runs[-1].offsets.extend(repeat(0, missing))
             if run is not None:
                 runs.append(run)
-                known, next_place = run.position(run.first_seq), run.places[0]
+                known, next_place = run.position(run.first_seq), run.place(run.first_seq)
         self.runs = runs[::-1]
         return True
