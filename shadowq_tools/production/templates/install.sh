@@ -91,6 +91,7 @@ install_files() {
 
 install_monitoring() {
   local digest
+  [ -d monitoring ] || return 0
   digest=$(cat monitoring/* | sha256sum)
   grep -qsxF "$digest" $APPLIED/monitoring && return
   hash prometheus prometheus-alertmanager 2>/dev/null || packages prometheus prometheus-alertmanager
@@ -167,12 +168,13 @@ case ${1:-} in
     install_files
     [ -d $DATA/etcd/member/wal ] || join_etcd "$1"
     for service in etcd manager node; do start $service "$1"; done
-    [ ! -d monitoring ] || install_monitoring
+    [ "$1" = create ] || install_monitoring # or it would alert on the hosts that are still to be installed
     ;;
   wait)
     for service in etcd manager node; do wait_for "every $service" is_ready $service $HOSTS; done
     rm -f $DATA/creating
     check_ports running
+    install_monitoring
     ;;
   *) fail "usage: install.sh check|apply|create|wait" ;;
 esac
