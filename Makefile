@@ -146,7 +146,8 @@ test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart 
 
 test-long: $(READY) postgresql brokers ## the tests marked "slow" or "long"
 	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx keepalived ip curl minio
-	PATH="$(CURDIR)/.minio/bin:$$PATH" $(BIN)/pytest -m "(slow or long) and not chart" --durations=12 $(ARGS)
+	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws buildah mmdebstrap podman runc
+	PATH="$(CURDIR)/.minio/bin:$$PATH" $(BIN)/pytest -n 3 --dist loadgroup -m "(slow or long) and not chart" -rsfE --durations=12 $(ARGS)
 
 # For a seed that fails, this prints the command to replay it: see docs/simulation.md.
 MINUTES ?= 10
