@@ -32,6 +32,13 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _short_collections() -> None:
+    """Otherwise a full garbage collection walks all that earlier files have left, and outlasts short timeouts."""
+    gc.collect()
+    gc.freeze()
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
     """With ``--dist loadgroup``, one worker runs all tests of a file, or of a serial directory."""
     if item.config.getoption("loadgroup", False):

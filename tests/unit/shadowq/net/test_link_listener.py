@@ -21,7 +21,8 @@ HEAD = b"GET /hello HTTP/1.1\r\nHost: x\r\n\r\n"
 
 @pytest.fixture(autouse=True)
 def short_bounds(monkeypatch: Any) -> None:
-    monkeypatch.setattr(link_listener, "HEAD_SECONDS_MAX", SHORT_S)
+    """A request that has to succeed never gets a short timeout: this process may be paused."""
+    monkeypatch.setattr(link_listener, "HEAD_SECONDS_MAX", 1_000)
     monkeypatch.setattr(link_listener, "IDLE_SECONDS_MAX", SHORT_S)
     monkeypatch.setattr(link_listener, "CONNECTIONS_MAX", 3)
 
@@ -88,7 +89,8 @@ async def closed(reader: asyncio.StreamReader) -> bool:
 
 
 @pytest.mark.parametrize("beginning", [b"", b"GET /", b"GET /hello HTTP/1.1\r\nX-A: "])
-async def test_the_head_of_the_first_request_must_come_in_time(port: int, beginning: bytes) -> None:
+async def test_the_head_of_the_first_request_must_come_in_time(port: int, beginning: bytes, monkeypatch: Any) -> None:
+    monkeypatch.setattr(link_listener, "HEAD_SECONDS_MAX", SHORT_S)
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(beginning)
     dripping = asyncio.create_task(drip(writer, b"a" if beginning else b""))
@@ -108,9 +110,11 @@ async def test_the_head_of_the_second_request_must_come_in_time(port: int) -> No
     writer.close()
 
 
-async def test_an_open_link_has_no_time_limit(port: int) -> None:
+async def test_an_open_link_has_no_time_limit(port: int, monkeypatch: Any) -> None:
     async with aiohttp.ClientSession() as session, session.ws_connect(f"http://127.0.0.1:{port}/link") as link:
-        assert await refused(port), "a connection without a request has timed out, so the link would have too"
+        loop = asyncio.get_running_loop()
+        monkeypatch.setattr(loop, "time", lambda time=loop.time: time() + 2 * link_listener.HEAD_SECONDS_MAX)
+        await asyncio.sleep(0.001)
         await link.send_str("still here")
         assert (await link.receive()).data == "still here"
 
@@ -169,8 +173,7 @@ async def test_a_stranger_gets_one_answer(port: int) -> None:
     writer.close()
 
 
-async def test_what_a_stranger_sends_is_bounded(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link_listener, "HEAD_SECONDS_MAX", 1_000)
+async def test_what_a_stranger_sends_is_bounded(port: int) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"POST /held?stranger HTTP/1.1\r\nHost: x\r\nContent-Length: 9999999\r\n\r\n")
     writer.write(b"x" * link_listener.STRANGER_BYTES_MAX)
@@ -178,11 +181,12 @@ async def test_what_a_stranger_sends_is_bounded(port: int, monkeypatch: pytest.M
     writer.close()
 
 
-async def test_a_stranger_must_read_its_answer(runner: BoundedRunner, port: int) -> None:
+async def test_a_stranger_must_read_its_answer(runner: BoundedRunner, port: int, monkeypatch: Any) -> None:
     """Otherwise pages of metrics would pile up."""
     with socket.socket() as silent:
         silent.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
         await asyncio.to_thread(silent.connect, ("127.0.0.1", port))
-        silent.sendall(HEAD.replace(b"/hello", b"/large?stranger"))
         await until(lambda: runner._strangers)
+        monkeypatch.setattr(link_listener, "HEAD_SECONDS_MAX", SHORT_S)
+        silent.sendall(HEAD.replace(b"/hello", b"/large?stranger"))
         await until(lambda: not runner._strangers)

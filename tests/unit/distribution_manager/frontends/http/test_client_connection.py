@@ -125,6 +125,14 @@ class Started:
         self.writers.append(writer)
         return reader, writer
 
+    async def connect_with(self, request: bytes) -> Stream:
+        """The request is there before the server accepts, so no pause of this process can make it late."""
+        connection = socket.create_connection(self.address)
+        connection.sendall(request)
+        reader, writer = await asyncio.open_connection(sock=connection)
+        self.writers.append(writer)
+        return reader, writer
+
     async def close(self) -> None:
         self.listener.close()
         for writer in self.writers:
@@ -543,9 +551,8 @@ async def test_a_first_head_must_come_in_time(start: Start, sent: bytes) -> None
 @pytest.mark.parametrize("sent", [b"", b"POST / HTTP/1.1\r\n"], ids=["silent", "half a head"])
 async def test_an_idle_connection_ends(start: Start, sent: bytes) -> None:
     server = await start(endpoint(), ConnectionBounds(first_head_seconds=SHORT_S, idle_seconds=3 * SHORT_S))
-    reader, writer = await server.connect()
     began = asyncio.get_running_loop().time()
-    writer.write(LIST)
+    reader, writer = await server.connect_with(LIST)
     assert (await answer(reader))[0] == 200
     writer.write(sent)
     await ends(reader)
@@ -556,10 +563,8 @@ async def test_an_idle_connection_ends(start: Start, sent: bytes) -> None:
 async def test_a_connection_that_waits_for_an_answer_is_not_idle(start: Start) -> None:
     echo = Echo()
     server = await start(echo, ConnectionBounds(first_head_seconds=SHORT_S, idle_seconds=SHORT_S))
-    waiting = [await server.connect() for _ in range(2)]
+    waiting = [await server.connect_with(get("/held") + more) for more in (b"", get("/b"))]
     silent, _ = await server.connect()
-    waiting[0][1].write(get("/held"))
-    waiting[1][1].write(get("/held") + get("/b"))
     assert await ends(silent) == b""
     silent, _ = await server.connect()
     assert await ends(silent) == b"", "by now the other connections have exceeded both timeouts"
@@ -700,8 +705,7 @@ async def test_the_last_answer_has_its_own_timeout(start: Start) -> None:
 
     large = Large()
     started = await start(large, ConnectionBounds(first_head_seconds=SHORT_S, idle_seconds=10 * TIMEOUT_S))
-    reader, writer = await started.connect()
-    writer.write(get("/held", "Connection: close\r\n"))
+    reader, _ = await started.connect_with(get("/held", "Connection: close\r\n"))
     await large.started.wait()
     large.release.set()
     silent, _ = await started.connect()
