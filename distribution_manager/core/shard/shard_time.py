@@ -27,6 +27,8 @@ class ShardTime:
         """The time of the newest entry in any voter's log. No later entry may be stamped earlier."""
         self.quorum = 0
         """How many of the replicas must accept the time."""
+        self.members: dict[str, str] = {}
+        """Their incarnations, by node. What another store accepts makes no quorum."""
         self._env = env
         self._answers = answers
         self._views: dict[str, OffsetRange] = {}
@@ -95,9 +97,10 @@ class ShardTime:
 
     def _acceptable(self, offset_ms: int) -> int:
         """Replicas refuse a time far ahead of theirs. If that would leave no quorum, theirs counts, right or not."""
-        views = (self._corrected(node) for node, answer in self._answers.items() if answer.time_ms)
+        votes = {node: one for node, one in self._answers.items() if self.members.get(node) == one.incarnation}
+        views = (self._corrected(node) for node, answer in votes.items() if answer.time_ms)
         behind = sorted(least for least, greatest in views if greatest + CLOCK_SKEW_MAX_MS < offset_ms)
-        spare = len(self._answers) - self.quorum
+        spare = len(votes) - self.quorum
         return behind[spare] if 0 <= spare < len(behind) else offset_ms
 
     def _corrected(self, node: str) -> OffsetRange:

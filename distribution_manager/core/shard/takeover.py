@@ -433,6 +433,7 @@ class Takeover:
         if len(timely) >= quorum(len(self.record.replicas)):
             votes = timely
         self.time.quorum = quorum(len(self.record.replicas))
+        self.time.members = {replica.node: replica.incarnation for replica in self.record.replicas}
         self.time.floor_ms = max(vote.time_ms for vote in votes.values())
         source = max(votes, key=lambda node: (votes[node].last, -self._env.distance_ms(node), node))
         self.log = LogFetch(source, votes[source], min(vote.committed.seq for vote in votes.values()))

@@ -403,10 +403,24 @@ def test_time_that_the_last_owner_has_lost_is_not_made_up(stale, lost_ms):
     clocks = dict.fromkeys("abc", (50_000, 50_000))
     now = Fake(clock_ms=50_000, monotonic_ms=0)
     env = Fake(version=NEWEST, now=now, hear_clock=lambda node, *_: clocks[node], node_clocks=lambda: clocks)
-    both = {"clock_ms": 50_000, "time_ms": 1, "leeway_ms": 0}
+    both = {"clock_ms": 50_000, "time_ms": 1, "leeway_ms": 0, "incarnation": "1"}
     answers = dict.fromkeys(stale, Fake(last=1, shard_ms=50_000, unix_offset_ms=0, **both))
     answers["a"] = Fake(last=2, shard_ms=50_000 - lost_ms, unix_offset_ms=lost_ms * (lost_ms >= 1_000), **both)
     time = ShardTime(env, answers)
     for node, answer in answers.items():
         time.hear(node, answer, 0)
     assert time.offset_ms() == 50_000 - lost_ms
+
+
+def test_a_wiped_replica_cannot_stand_in_for_one_that_refuses_the_time() -> None:
+    world = World()
+    world.ask(SEND)
+    world.run(2_000)
+    world.crash("m1")
+    set_clocks(world, 3 * MINUTE_MS)
+    world.crash("b")
+    world.start("b")
+    world.replace_store("c")
+    world.start("m1")
+    world.run(500)
+    assert world.ask(SEND)[0] is Verdict.DONE
