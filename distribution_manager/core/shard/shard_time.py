@@ -89,11 +89,12 @@ class ShardTime:
     def _witnessed(self, offset_ms: int) -> int:
         """Stale replicas and Unix clocks do not know if the last owner has lost a moment. It is not made up.
 
-        A larger gap may be a witness's own fault, unless this machine's Unix clock confirms it.
+        Up to CLOCK_SKEW_MAX_MS, even if all others disagree: a timeout may end late, but not early. A larger gap
+        may be a witness's own fault, unless this machine's Unix clock confirms it.
         """
         latest_ms = max((greatest for _, greatest in self._witnesses()), default=offset_ms)
-        gap_ms = min(offset_ms - latest_ms, abs(self._own_offset_ms() - latest_ms))
-        return min(offset_ms, latest_ms) if gap_ms <= REPLICAS_APART_MS_MAX else offset_ms
+        is_confirmed = abs(self._own_offset_ms() - latest_ms) <= REPLICAS_APART_MS_MAX
+        return min(offset_ms, latest_ms) if is_confirmed or offset_ms - latest_ms <= CLOCK_SKEW_MAX_MS else offset_ms
 
     def _acceptable(self, offset_ms: int) -> int:
         """Replicas refuse a time far ahead of theirs. If that would leave no quorum, theirs counts, right or not."""

@@ -424,3 +424,25 @@ def test_a_wiped_replica_cannot_stand_in_for_one_that_refuses_the_time() -> None
     world.start("m1")
     world.run(500)
     assert world.ask(SEND)[0] is Verdict.DONE
+
+
+@pytest.mark.parametrize("stopped_ms", [5_000, 9_000, 20_000])
+def test_a_lone_witness_knows_that_the_owner_had_just_stood_still(stopped_ms: int) -> None:
+    world = World(managers=2)
+    world.ask(SEND)
+    world.run(1_000)
+    world.unlink("m1", "c")
+    world.crash("m2")
+    owner = world.managers["m1"]
+    owner.pause()
+    world.run(stopped_ms)
+    owner.clock.boot_ms -= stopped_ms
+    owner.resume()
+    assert len(receive(world)) == 1
+    visible_ms = world.ms + HIDDEN_MS
+    for name in ("a", "m1"):
+        world.crash(name)
+    world.start("m2")
+    assert receive(world, "m2") == []
+    world.run(visible_ms - world.ms - 100)
+    assert receive(world, "m2") == []
