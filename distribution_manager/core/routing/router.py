@@ -125,8 +125,8 @@ class Router:
         self._mine: dict[ShardKey, OrderedDict[int, _ClientRequest]] = {}
         """Our own session's requests that are not finished, by counter, in rising order."""
         self._forwarded: dict[int, tuple[Request, ManagerProcess]] = {}
-        self._recalled: dict[int, tuple[Request, ManagerProcess]] = {}
-        """Requests that were repeated by another way, under the numbers of their earlier Forwards."""
+        self._recalled: dict[int, tuple[Request, ManagerProcess, int]] = {}
+        """Requests that were repeated by another way, under the numbers and with the times of earlier Forwards."""
         self._waiting: dict[ShardKey, list[PacedRequest]] = {}
         """Requests whose shard has no owner that can be reached."""
         self._passing: dict[tuple[ReplyTo, int], _ForwardedRequest] = {}
@@ -414,13 +414,16 @@ class Router:
     def _replied_late(self, message: Reply) -> None:
         """An operation runs once, so any attempt's success counts. Slow links may outlast every one of them.
 
-        A refusal does not count, since the next attempt may succeed. Nor does a former owner's answer: on an
-        asynchronous queue, only the next attempt may survive.
+        A refusal or an empty receive does not count, since the next attempt may succeed. Nor does a former owner's
+        answer: on an asynchronous queue, only the next attempt may survive.
         """
-        request, owner = self._recalled.pop(message.request, (None, None))
+        request, owner, forwarded_ms = self._recalled.pop(message.request, (None, None, 0))
         if request is None or owner != self._env.directory.epoch_and_owner(request.shard)[1]:
             return
+        if request.finished or (type(message.result) is Batch and not message.result.messages):
+            return
         if message.verdict is Verdict.DONE and type(message.result) is not Refused:
+            request.visible_ms = inf if message.usable_ms is None else forwarded_ms + message.usable_ms
             self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.DONE, message.result, message.summary)
 
@@ -487,8 +490,8 @@ class Router:
             request, owner = self._forwarded.pop(number)
             request.forwarded, request.repeated = 0, True
             self._retries.reorder()
-            if not isinstance(request.command, Receive | Watch):  # one attempt may find nothing, and the next messages
-                self._recalled[number] = request, owner
+            if type(request.command) is not Watch:
+                self._recalled[number] = request, owner, request.forwarded_ms
             if type(request) is _ClientRequest or request.finished or not self._own(request):
                 request.finish(Verdict.RETRY)
 

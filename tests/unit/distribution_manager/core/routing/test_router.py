@@ -267,3 +267,17 @@ def test_the_answer_to_a_request_that_was_repeated_meanwhile_counts() -> None:
     world.run(500)
     assert answers == [DONE]
     assert bodies(world.ask(Receive(10, 60_000))[1]) == ["body", "body"]
+
+
+@pytest.mark.parametrize(("timeout_ms", "is_delivered"), [(30_000, True), (250, False)])
+def test_messages_from_a_recalled_attempt_count_within_their_timeout(timeout_ms: int, is_delivered: bool) -> None:
+    """On a thin link, a large answer makes each way look silent before it has arrived."""
+    world = owned_by_m1()
+    world.loses = is_reply
+    answers, asker = world.submit(Receive(1, timeout_ms), manager="m2"), world.managers["m2"]
+    world.run(100)
+    first = next(way[2] for way in world.sent if is_reply(*way))
+    asker.step(asker.core.router.recall, "m1")
+    world.run(200)
+    asker.step(asker.core.router.replied, first)
+    assert [bodies(result) for _, result, _ in answers] == [["body"]] * is_delivered
