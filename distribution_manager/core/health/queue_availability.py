@@ -26,7 +26,7 @@ from distribution_manager.core.cluster.records import (
 from distribution_manager.core.environment import Environment
 from distribution_manager.core.failover.detours import has_detour
 from distribution_manager.core.failover.evidence import health_of
-from distribution_manager.core.failover.succession import can_be_claimed, has_failed
+from distribution_manager.core.failover.succession import can_be_claimed, has_failed, may_be_taken_in_doubt
 from distribution_manager.core.health.health_reports import UNANSWERED_MS, HealthReports
 from distribution_manager.core.recovery.recovery_fencing import Recoveries
 from distribution_manager.core.recovery.rolled_back_shards import set_back_shards
@@ -92,7 +92,8 @@ class Judge:
             return QueueVerdict("unknown", "unreadable", "a shard's record in etcd is missing or unreadable", _CORRECT)
         record, (epoch, owner) = directory.shards[shard][0], directory.epoch_and_owner(shard)
         unlocked = epoch == 1 and record.token == UNLOCKED
-        key = shard if shard in self._named else (record.replicas, owner, unlocked)
+        is_harmless = may_be_taken_in_doubt(self._env, shard, record)
+        key = shard if shard in self._named else (record.replicas, owner, unlocked, is_harmless)
         if key not in self._alike:
             self._alike[key] = self._judge(shard, record, owner, unlocked=unlocked)
         if self._alike[key].state in {"available", "full"} and self._is_unanswered(shard):
@@ -141,7 +142,7 @@ class Judge:
         needed = quorum(len(record.replicas))
         voters = {process: voters_in(shard, record, view) for process, view in self.views.items()}
         able = {process: self.views[process] for process, nodes in voters.items() if len(nodes) >= needed}
-        if owner is not None and self._serves_by_detour(shard, record, owner):
+        if owner is not None and not unlocked and self._serves_by_detour(shard, record, owner):
             if not able:
                 reason = f"{self._env.me.manager} reaches no quorum, and the owner {owner.manager} only through a node"
                 return QueueVerdict("unknown", "owner-unreachable", reason, f"Ask {owner.manager}.")
