@@ -152,7 +152,7 @@ CLAIM_REPLICAS_MIN = 3
 CLAIMS_RECORDED_MAX = 32
 """Claimed shards whose records are being written to etcd at a time. Clients need the processor more."""
 CLAIM_RECORDED_AFTER_MS = 1_000
-"""A claim waits so long for that while more than so many takeovers are under way."""
+"""The delay before a claim is written to etcd, while over CLAIMS_RECORDED_MAX takeovers are under way."""
 QUICK_PULSES_MS = 2_000
 """For how long after its last request a manager sends a pulse every PULSE_INTERVAL_MS."""
 STALL_MARGIN = 1.5
