@@ -232,6 +232,7 @@ class Ownership:
         self._opening.discard(shard)
         if cause in self.failovers:
             self.failovers[cause] += 1
+            self._env.backoff.failed_over(shard, self._env.now.monotonic_ms)
         if leader is not None and not leader.membership.recorded:
             wait_ms = CLAIM_RECORDED_AFTER_MS if len(self._opening) > CLAIMS_RECORDED_MAX else 0
             self._claimed[shard] = self._env.now.monotonic_ms + wait_ms

@@ -122,6 +122,15 @@ def test_a_queue_leaves_a_region_whose_links_are_too_thin_for_it():
     assert run.moves == ["mb"]
 
 
+@pytest.mark.slow
+def test_a_failback_that_has_failed_is_not_repeated(monkeypatch):
+    """The links look well as soon as the queue has left. Only a return can show otherwise, which makes three moves."""
+    monkeypatch.setattr(f"{GrayWorld.__module__}.MOVES_MAX", 3)
+    failback = {"attributes": {"Failback": "true"}, "quick_promotion": True}
+    run = Run(Gray("thin", REGION, amount=125_000), body_bytes=20_000, held_s=55, **failback)
+    assert run.moves == ["mb", "ma", "mb"]
+
+
 def test_managers_without_a_link_are_all_served_by_the_same_owner():
     run = Run(FIREWALL, clients_in="abc", held_s=6)
     assert (run.moves, run.in_doubt) == ([], [])

@@ -1,4 +1,7 @@
-"""After a manager has lost a shard, it waits before it replaces an owner that still runs."""
+"""After a manager has lost a shard, it waits before it replaces an owner that still runs.
+
+Nor does it repeat a move after which it had to take the shard back: some faults show only under load.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,8 @@ from shadowq.protocol.commands import ShardKey
 
 PROBATION_MS = 60_000
 PROBATION_MS_MAX = 3_600_000
+MOVE_FAILS_WITHIN_MS = 120_000
+FAILED_MOVE_BARRED_MS = 86_400_000
 
 
 class TakeoverBackoff:
@@ -16,6 +21,9 @@ class TakeoverBackoff:
         self._lost_to_ms: dict[str, int] = {}
         self._probations: dict[ShardKey, tuple[int, int]] = {}
         """Their ends and lengths."""
+        self._moves: dict[ShardKey, tuple[str, int]] = {}
+        """To which node each was last moved, and when."""
+        self._barred: dict[ShardKey, tuple[str, int]] = {}
 
     def lost_to(self, manager: str, now_ms: int) -> None:
         self._lost_to_ms[manager] = now_ms
@@ -32,5 +40,18 @@ class TakeoverBackoff:
     def is_on_probation(self, shard: ShardKey, now_ms: int) -> bool:
         return shard in self._probations and now_ms < self._probations[shard][0]
 
+    def moved(self, shard: ShardKey, node: str, now_ms: int) -> None:
+        self._moves[shard] = node, now_ms
+
+    def failed_over(self, shard: ShardKey, now_ms: int) -> None:
+        node, moved_ms = self._moves.pop(shard, ("", -inf))
+        if now_ms - moved_ms < MOVE_FAILS_WITHIN_MS:
+            self._barred[shard] = node, now_ms + FAILED_MOVE_BARRED_MS
+
+    def is_barred(self, shard: ShardKey, node: str, now_ms: int) -> bool:
+        barred, until_ms = self._barred.get(shard, ("", 0))
+        return node == barred and now_ms < until_ms
+
     def forget(self, shard: ShardKey) -> None:
-        self._probations.pop(shard, None)
+        for known in (self._probations, self._moves, self._barred):
+            known.pop(shard, None)

@@ -199,7 +199,7 @@ class Promoter:
     # --- one shard -------------------------------------------------------------------------------------------------
 
     def _check(self, leader: Leader, metadata: QueueMetadata) -> None:
-        now_ms = self._env.now.monotonic_ms
+        now_ms, backoff = self._env.now.monotonic_ms, self._env.backoff
         watched = self._watched.get(leader.shard)
         if watched is None or watched.leader is not leader:
             watched = self._watched[leader.shard] = _WatchedShard(leader)
@@ -210,12 +210,10 @@ class Promoter:
         self._read_signals(watched, metadata)
         move = self._leave_drained(leader, metadata) or self._leave_cut_link(leader, metadata)
         if move is None and not self._is_cooling_down(leader.record):
-            move = (
-                self._fail_back(watched, metadata)
-                or self._relieve(watched, metadata)
-                or self._follow_clients(watched, metadata)
-            )
+            wanted = (rule(watched, metadata) for rule in (self._fail_back, self._relieve, self._follow_clients))
+            move = next((one for one in wanted if one and not backoff.is_barred(one.shard, one.node, now_ms)), None)
         if move is not None and self.moves.may_begin(move.shard, move.cause):
+            backoff.moved(move.shard, move.node, now_ms)
             self.moves.begin(move)
 
     def _is_cooling_down(self, record: ShardRecord) -> bool:
