@@ -348,6 +348,8 @@ class NodeDriver:
         former = self.core.written(batch)
         if former is not None:
             _log_set_back(former)
+        if self.core.has_sends:
+            self.wake()
         for reading in self.core.copies.take_snapshot_loads():
             self._read_snapshot(reading)
 

@@ -206,6 +206,8 @@ LEARNERS_MAX = 4
 LEARNER_SLOT_MS = 600_000
 """A learner that has not joined after this long goes on, but no longer counts towards LEARNERS_MAX: it might be stuck,
 and others would wait for it. A node that cannot take a shard at all is not asked again for this long."""
+DELEGATED_ROUND_TRIP_MS_MIN = 5
+"""With a nearer owner, a delegated commit would cost more CPU time than it saves waiting."""
 REROUTE_INTERVAL_MS = 50
 """How often an operation is routed again while its shard has no owner in reach."""
 SWEEP_INTERVAL_MS = 250

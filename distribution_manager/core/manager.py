@@ -95,6 +95,7 @@ from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, SILENCE_BOUND_MS
 from shadowq.protocol.node_messages import (
     Appended,
     Applied,
+    Completed,
     Confirmed,
     Echo,
     FromReplica,
@@ -112,7 +113,7 @@ from shadowq.protocol.node_messages import (
 
 FROM_REPLICA = (Appended, Applied, *get_args(FromReplica))
 """The most frequent first."""
-UNASKED = frozenset({Sightings, Relay})
+UNASKED = frozenset({Sightings, Relay, Completed})
 """These do not show that the node hears this manager."""
 
 
@@ -448,7 +449,9 @@ class ManagerCore:
 
     def _reported(self, node: str, message: ToManager) -> None:
         """The node says what it holds, or what it has heard of other managers."""
-        if isinstance(message, Sightings):
+        if isinstance(message, Completed):
+            self.router.completed(message)
+        elif isinstance(message, Sightings):
             self._sighted(self.env.links.nodes[node], message)
         elif isinstance(message, Relay):
             self._relayed(node, message)

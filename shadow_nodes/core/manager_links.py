@@ -82,6 +82,10 @@ class ManagerLinks:
         known = self._links[link]
         return known.manager, known.process_id
 
+    def link_to(self, process_id: int) -> LinkId | None:
+        found = (link for link, known in self._links.items() if known.process_id == process_id and not known.superseded)
+        return next(found, None)
+
     def exchange_reports(self, link: LinkId, report: EtcdReport | None) -> tuple[EtcdReport, ...]:
         """Keeps this manager's report, and returns those of the others."""
         self._links[link].etcd_report = report

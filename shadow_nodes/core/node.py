@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.checkpoint_scheduler import SpaceReclaimer
+from shadow_nodes.core.delegated_commits import DelegatedCommits
 from shadow_nodes.core.integrity.checked_store import CheckedStore
 from shadow_nodes.core.integrity.repairs import Repairs
 from shadow_nodes.core.live_traffic import LiveTraffic
@@ -52,6 +53,7 @@ from shadowq.protocol.node_messages import (
     Claim,
     Confirm,
     Confirmed,
+    Delegate,
     Erase,
     Faults,
     Fence,
@@ -130,6 +132,7 @@ class NodeCore:
         self._pending = Pending()
         self._links = ManagerLinks(self._pending)
         self.copies = Copies(self.replicas, self._pending, self._links)
+        self._delegated = DelegatedCommits(self.replicas, self._pending, self._links)
         self.census = ReplicaStats(self._pending)
         self.traffic = LiveTraffic()
         self.losses = Losses(config.node)
@@ -252,7 +255,8 @@ class NodeCore:
                 self.traffic.gathered[link] += size_bytes
                 if self.copies.requests:  # the owner streams again: a copy would bring each entry a second time
                     self.copies.forget(message.shard)
-            if results is not None and replica.committed.seq > before and not replica.suspended:
+            has_news = replica.committed.seq > before or 0 < message.commit_seq <= replica.delegated_seq
+            if results is not None and has_news and not replica.suspended:
                 # if no client waits for it, it shares a frame with Appended
                 at_once = results.awaited or not message.entries
                 sends = self._pending.sends if at_once else self._pending.after_write
@@ -261,6 +265,9 @@ class NodeCore:
                     self._pending.results_room_bytes -= room_bytes - results.room_bytes
         else:
             self._pending.after_write.append((link, answer))
+
+    def _delegate(self, link: LinkId, message: Delegate, now: Now) -> None:
+        self._delegated.complete(message, self._aging.incarnation, now)
 
     def _results_room_bytes(self) -> int:
         return max(0, min(RESULTS_BYTES_MAX, self._pending.results_room_bytes))
@@ -475,6 +482,7 @@ class NodeCore:
         Relay: _relay,
         Fence: _fence,
         Claim: _claim,
+        Delegate: _delegate,
         Ask: _ask,
         Confirm: _confirm,
         Fetch: _fetch,
@@ -533,6 +541,10 @@ class NodeCore:
 
     # --- output ----------------------------------------------------------------------------------------------------
 
+    @property
+    def has_sends(self) -> bool:
+        return bool(self._pending.sends)
+
     def take_sends(self) -> list[Outgoing]:
         """Messages that may be sent at once."""
         sends, self._pending.sends = self._pending.sends, []
@@ -583,6 +595,11 @@ class NodeCore:
                 self._pending.touch(replica)
             if write.install is not None:
                 self.copies.installed(replica, write.install)
+        for message in self._delegated.take_waiting():
+            try:
+                self._delegated.complete(message, self._aging.incarnation, self._now)
+            except DamagedError as error:
+                self.repairs.met(error)
         return former
 
     def loaded(self, load: SnapshotLoad, machine: Machine | None) -> None:

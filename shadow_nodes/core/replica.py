@@ -169,6 +169,10 @@ class Replica:
         """What ``resume`` loads, if the state machine was dropped."""
         self.checkpoint_waits = False
         """For the repair of a content that it would copy."""
+        self.delegated_seq = 0
+        """The last entry that it may have applied before its owner knew of the commit."""
+        self.dead_letters_seq = 0
+        """The last applied entry in which a receive made dead letters."""
         self._expired_seq = 0
         """The log up to here goes as soon as a checkpoint covers it."""
         self._store = store
@@ -483,6 +487,8 @@ class Replica:
                 self._unapplied[number] = unapplied
                 return
             self.committed = self.machine.applied
+            if self.machine.dead_letters:
+                self.dead_letters_seq = number
             self._log_bytes += unapplied.size_bytes
             self._outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
             if results is not None:
@@ -618,12 +624,17 @@ class Replica:
 
     def _durable_seq(self) -> int:
         """The last committed entry that is on disk, so that it can be read."""
-        durable_seq = self.committed.seq
+        return min(self.committed.seq, self.written_seq)
+
+    @property
+    def written_seq(self) -> int:
+        """The last entry that is on disk."""
+        seq = self.log.last.seq
         if self._write is not None and self._write.entries:
-            durable_seq = min(durable_seq, self._write.entries[0].seq - 1)
+            seq = min(seq, self._write.entries[0].seq - 1)
         if self._writing_from is not None:
-            durable_seq = min(durable_seq, self._writing_from - 1)
-        return durable_seq
+            seq = min(seq, self._writing_from - 1)
+        return seq
 
     @property
     def is_durable(self) -> bool:
@@ -641,7 +652,7 @@ class Replica:
         return self.matched
 
     def commit_held(self, position: Position) -> bool:
-        """Another node has committed up to ``position``. If this log has it too, applies it, and returns True.
+        """The log is committed up to ``position``. If this log has it too, applies it, and returns True.
 
         Then a snapshot of ``position`` must not be installed, since later entries of this log may be acknowledged.
         Source: Ongaro & Ousterhout 2014, section 7 (the receiver of a snapshot retains the entries that follow it).

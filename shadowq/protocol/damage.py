@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Annotated
 
 from msgspec import Meta
 
-from shadowq.protocol.commands import Content, ShardKey, Value
+from shadowq.protocol.commands import Batch, Content, ShardKey, Value
 from shadowq.protocol.copies import LogEntry
 from shadowq.protocol.node_messages import LOG_START, Position
 
@@ -20,6 +21,7 @@ UNREACHABLE_SENDER = "\0unreachable"
 """Only in a receive's result: the replicas that answer have no intact copy."""
 WITHHELD_MS = 100 * 365 * 24 * 3_600_000
 """A lost message stays in flight for so long once a receive has met it."""
+_SENDER = attrgetter("content.sender_id")
 STAND_IN_SENDERS = frozenset({LOST_SENDER, UNREACHABLE_SENDER})
 
 RowKey = tuple[Annotated[int, Meta(ge=0, le=KEY_MAX)], Annotated[int, Meta(ge=0, le=KEY_MAX)]]
@@ -76,3 +78,7 @@ class Verdict(Value, frozen=True):
     """``obstacle``: why the cluster may need the node's store as it is; "" if it does not."""
 
     obstacle: str
+
+
+def has_stand_in(batch: Batch) -> bool:
+    return not STAND_IN_SENDERS.isdisjoint(map(_SENDER, batch.messages))

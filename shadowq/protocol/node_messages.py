@@ -146,6 +146,28 @@ class Append(Value, frozen=True, tag=4):
     """(seq, trace) of each traced operation in the entries: see shadowq/telemetry/tracing.py. Cores ignore it."""
 
 
+class Delegated(Value, frozen=True):
+    """An operation of entry ``seq``. ``arrived_ms``: the shard's time when it reached the owner."""
+
+    session: int
+    counter: int
+    seq: int
+    arrived_ms: int
+
+
+class Delegate(Value, frozen=True, tag=19):
+    """Once your store ``incarnation`` has my entry ``seq`` on disk, that is committed. Since version 4.
+
+    Then send Completed to the managers of these operations.
+    """
+
+    shard: ShardKey
+    token: Token
+    incarnation: str
+    seq: int
+    operations: list[Delegated]
+
+
 class Ask(Value, frozen=True, tag=5):
     """What were the results of these operations, (session, counter) each, in your applied state? Answered by Answered.
 
@@ -301,6 +323,7 @@ ToNode = (
     | Fence
     | Claim
     | Append
+    | Delegate
     | Ask
     | Confirm
     | Fetch
@@ -489,6 +512,17 @@ class Applied(Value, frozen=True, tag=47):
     results: list[tuple[int, int, Result]]
     summary: Summary
     dead_letters: list[tuple[int, int, int]] = []
+
+
+class Completed(Value, frozen=True, tag=64):
+    """(counter, result, ``Delegated.arrived_ms``) of committed operations of your session.
+
+    ``summary``: only if it names the queue's shards.
+    """
+
+    shard: ShardKey
+    results: list[tuple[int, Result | None, int]]
+    summary: Summary | None
 
 
 class AnswerState(enum.IntEnum):
@@ -698,7 +732,9 @@ FromReplica = (
     | Unsettled
 )
 """Of one shard's replica: each has a ``shard``, and the ``token`` that it is an answer to."""
-ToManager = Welcome | Pong | Echo | Confirmed | Sightings | Inspected | Shards | Sources | Relay | FromReplica
+ToManager = (
+    Welcome | Pong | Echo | Confirmed | Sightings | Inspected | Shards | Sources | Relay | Completed | FromReplica
+)
 
 # --- frames --------------------------------------------------------------------------------------------------------
 

@@ -112,6 +112,8 @@ not hide a task that was given back. An unnumbered receive undoes no change of v
 bound to their queue's id."""
 PROBES = 4
 """Pulses measure their links, and carry a LinkReport. Nodes pass messages between managers (Relay)."""
+DELEGATED_COMMITS = 4
+"""The replica beside a client's manager completes a commit, and answers (Delegate, Completed)."""
 LOANS = 4
 """A bridge's receive is no attempt, its delete is a move, and its send evicts nothing."""
 ENCRYPTION = 4

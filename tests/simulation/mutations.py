@@ -16,6 +16,7 @@ import time
 from pathlib import Path
 
 from tests.simulation.asynchronous.mutations import ASYNC_MUTATIONS
+from tests.simulation.delegation_mutations import DELEGATION_MUTATIONS
 from tests.simulation.flows.mutations import FLOW_MUTATIONS
 from tests.simulation.mutation import MANAGER, NODE, STORAGE, Mutation
 from tests.simulation.outages.mutations import CLAIM_MUTATIONS, VERDICT_MUTATIONS
@@ -496,7 +497,7 @@ MUTATIONS = (
         (
             (
                 f"{MANAGER}/shard/membership_changes.py",
-                "        if self._replication.holds(record.replicas):\n",
+                "        if self._replication.holds(record.replicas, self._replication.commit_seq):\n",
                 "        if True:\n",
             ),
         ),
@@ -583,6 +584,7 @@ MUTATIONS = (
     *TASK_MUTATIONS,
     *SHARD_MUTATIONS,
     *RETRY_MUTATIONS,
+    *DELEGATION_MUTATIONS,
     *ASYNC_MUTATIONS,
     *FLOW_MUTATIONS,
     Mutation(

@@ -2,7 +2,7 @@
 
 Model: subclasses of the production classes report to the run's ``Watch`` what they apply and commit.
 Invariants checked here:
-- An applied entry is the same on all replicas, and an owner had committed it before.
+- An applied entry is the same on all replicas, and its owner or its delegate had committed it before.
 - A promise that a node has sent survives a crash.
 - Two owners never commit different entries under the same sequence number.
 - Of the tokens of one epoch, at most one appends (owners.py). Each step of the argument for claims holds (claims.py).
@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from copy import copy
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
@@ -73,6 +74,7 @@ from shadowq.protocol.node_messages import (
     Claim,
     Fenced,
     LinkState,
+    Position,
     Retired,
     Sightings,
     Stale,
@@ -129,6 +131,10 @@ class Watch:
         """By session and queue id: when a quorum last stood behind one of its receives or questions."""
         self.rotted: dict[tuple[ShardKey, int], Content] = {}
         """What damaged contents were. Each replica may lack another one of the same result."""
+        self.replications: dict[int, Replication] = {}
+        """By attempt."""
+        self.delegated: dict[int, int] = {}
+        """By attempt: the last entry that a replica has committed before its owner."""
         self.entries = 0
         self.suspicions = 0
         self.replica_moves = Counter[str]()
@@ -315,9 +321,18 @@ class Watch:
         for voters in {*replication.voters.sets, *in_force}:
             self._check_held(replication, voters)
 
+    def on_delegated(self, position: Position) -> None:
+        """A replica commits by itself. All that is required of an owner's commit has to hold."""
+        replication = self.replications.get(position.attempt)
+        if replication is not None and position.seq > self.commits.get(replication.shard, 0):
+            self.delegated[position.attempt] = position.seq
+            self.on_commit(_with_commit(replication, position.seq), replication.commit_seq)
+
     def on_change(self, replication: Replication, before: ShardRecord, after: ShardRecord) -> None:
         """An owner asks etcd to change the replica set. A new member must already hold all committed entries."""
         shard, seq = replication.shard, replication.commit_seq
+        if (delegated := self.delegated.get(replication.token.attempt, 0)) > seq and not self.world.is_deleted(shard):
+            self._check_held(_with_commit(replication, delegated), after.replicas)
         for newcomer in set(after.replicas) - set(before.replicas):
             node = self.world.nodes[newcomer.node]
             if node.corrupted or node.lost or node.incarnation != newcomer.incarnation or self.world.is_deleted(shard):
@@ -353,7 +368,18 @@ class Watch:
             )
 
 
+def _with_commit(replication: Replication, seq: int) -> Replication:
+    ahead = copy(replication)
+    ahead.commit_seq = seq
+    return ahead
+
+
 class WatchedReplica(Replica):
+    def commit_held(self, position: Position) -> bool:
+        if Watch.current is not None and position.seq == self.delegated_seq:
+            Watch.current.on_delegated(position)
+        return super().commit_held(position)
+
     def _advance(self, seq: int, results: EntryResults | None) -> None:
         before = self.committed.seq
         if seq <= before:
@@ -438,6 +464,7 @@ class WatchedReplication(Replication):
     def append(self, data: bytes) -> int:
         if Watch.current is not None:
             Watch.current.world.owners.appends(self.shard, self.token, self._env.me)
+            Watch.current.replications[self.token.attempt] = self
             entry = decode_entry(data)
             Watch.current.world.claims.made(self.last, entry)
             if Watch.current.world.losses:

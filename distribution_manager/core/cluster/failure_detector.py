@@ -49,13 +49,13 @@ class RoundTrip:
     variation and a retransmission timeout together. A peer that stalls for so long therefore looks like packet loss.
     """
 
-    __slots__ = ("_floor_ms", "jitter_ms", "last_queued_ms", "least_ms", "loss", "samples", "smoothed_ms", "under_way")
+    __slots__ = ("floor_ms", "jitter_ms", "last_queued_ms", "least_ms", "loss", "samples", "smoothed_ms", "under_way")
 
     def __init__(self) -> None:
         self.smoothed_ms = 0.0
         self.least_ms = 0
         """The shortest lately: the distance, without retransmissions and queues. It rises by 1 ms a sample."""
-        self._floor_ms = inf
+        self.floor_ms = inf
         self.last_queued_ms = 0.0
         self.jitter_ms = 0.0
         self.loss = 0.0
@@ -73,15 +73,15 @@ class RoundTrip:
             self.jitter_ms += (abs(self.smoothed_ms - sample_ms) - self.jitter_ms) / 4
             self.smoothed_ms += (sample_ms - self.smoothed_ms) * max(_SMOOTHING, 1 / (self.samples + 1))
         self.least_ms = min(int(sample_ms), self.least_ms + 1) if self.samples else int(sample_ms)
-        self._floor_ms = min(sample_ms, self._floor_ms + _FLOOR_RISE_MS)
-        self.last_queued_ms = sample_ms - self._floor_ms
+        self.floor_ms = min(sample_ms, self.floor_ms + _FLOOR_RISE_MS)
+        self.last_queued_ms = sample_ms - self.floor_ms
         self.samples += 1
         self.under_way = max(0, self.under_way - 1)
 
     @property
     def queued_ms(self) -> float:
         """How long pings wait behind other traffic."""
-        return max(0.0, self.smoothed_ms - self._floor_ms)
+        return max(0.0, self.smoothed_ms - self.floor_ms)
 
     def broken(self) -> None:
         """The link broke: pings without an answer are lost."""

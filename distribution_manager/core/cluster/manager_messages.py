@@ -138,6 +138,8 @@ class Forward(Value, frozen=True, tag=4):
     origin: Origin = NO_ORIGIN
     unmetered: bool = False
     """See Request. Releases before 0.4 neither set it nor pass it on, so they never get a BACKLOG."""
+    nearby: str = ""
+    """See Request. Since version 4."""
 
 
 class Verdict(enum.IntEnum):
@@ -152,6 +154,8 @@ class Verdict(enum.IntEnum):
     """The queue does not exist."""
     BACKLOG = 5
     """An unmetered receive was not applied. ``Reply.summary`` says what it would have found."""
+    DELEGATED = 6
+    """A receive has taken messages, which its ``nearby`` node was told to deliver. If they do not come, as RETRY."""
 
 
 class Reply(Value, frozen=True, tag=5):

@@ -57,6 +57,10 @@ class Request(msgspec.Struct, eq=False):
     """Since when it has found no way to the owner, on the monotonic clock."""
     needs_result: bool = False
     """Replicas may leave this send out: see shard/attempt_fences.py."""
+    nearby: str = ""
+    """The node beside the client's manager, which may answer before the owner: see shard/delegations.py."""
+    is_delegated: bool = False
+    """The owner has told that node to do so."""
 
     @property
     def arrived_ms(self) -> int:

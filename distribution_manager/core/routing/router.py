@@ -29,6 +29,7 @@ from distribution_manager.core.overload.operation_costs import held_bytes, size_
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
+from distribution_manager.core.routing.nearby_replica import nearby_replica
 from distribution_manager.core.routing.paced_retries import PacedRetries
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
@@ -46,6 +47,7 @@ from shadowq.protocol.commands import (
 )
 from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.protocol.link_reports import DOWN_MS
+from shadowq.protocol.node_messages import Completed
 
 OnAnswer = Callable[[Request, Verdict, Result | None, Summary | None], None]
 _ASK_AGAIN = (Verdict.RETRY, Verdict.NOT_OWNER, Verdict.BACKLOG)
@@ -53,27 +55,33 @@ _DONE = Verdict.DONE
 
 
 class _ClientRequest(PacedRequest, kw_only=True):
-    """A request of this manager's own clients. ``answered`` is called when it has ended."""
+    """A request of this manager's own clients. ``answered`` is called once, at its end at the latest."""
 
     answered: OnAnswer
     router: Router
     earlier_ms: int = 0
     """How long the earlier steps of its call took."""
+    is_answered: bool = False
+    """By the nearby replica. Then it only waits for the owner's Reply, for the sake of flow control."""
 
     def finish(self, verdict: Verdict, result: Result | None = None, summary: Summary | None = None) -> None:
         if self.finished:
             return
-        if verdict in _ASK_AGAIN:
+        if verdict in _ASK_AGAIN and not self.is_answered:
+            self.nearby = ""
             self.repeated |= verdict is Verdict.RETRY
             self.router.wait(self, summary)
             return
         self.finished = True
         self.router.ended(self)
-        if type(result) is Batch and type(self.command) is Receive:
-            size_bytes = weight_bytes([one.content for one in result.messages])
-            self.router.received(self, self.command.max_messages, size_bytes)
+        if type(result) is Batch and not self.is_answered:
+            self.router.received(self, result)
         if self.path is not None:
             self.router.flow.leave(self.path, self, verdict is _DONE and type(result) is not Refused)
+        if not self.is_answered:
+            self.answer(verdict, result, summary)
+
+    def answer(self, verdict: Verdict, result: Result | None, summary: Summary | None) -> None:
         if summary is not None and summary.states:
             self.router.hear_shards(self, summary)
         self.answered(self, verdict, result, summary)
@@ -217,10 +225,13 @@ class Router:
         if not mine:
             del self._mine[request.shard]
 
-    def received(self, request: _ClientRequest, asked: int, size_bytes: int) -> None:
-        self.flow.received(request, asked, size_bytes)
+    def received(self, request: _ClientRequest, batch: Batch) -> None:
+        if type(request.command) is not Receive:
+            return
+        size_bytes = weight_bytes([one.content for one in batch.messages])
+        self.flow.received(request, request.command.max_messages, size_bytes)
         self._env.links.largest_bytes = max(self._env.links.largest_bytes, size_bytes)
-        if request.forwarded_to:
+        if request.forwarded_to and not request.is_answered:
             self._env.links.result_bytes += size_bytes
         if size_bytes >= CONFIRMED_RESULT_BYTES_MIN:
             self._confirm_soon(request)
@@ -274,6 +285,7 @@ class Router:
             key=message.key,
             origin=message.origin,
             unmetered=message.unmetered,
+            nearby=message.nearby,
             connection=connection,
             number=message.request,
             router=self,
@@ -336,6 +348,7 @@ class Router:
         owner = self._next_owner(request.shard) or self._env.directory.epoch_and_owner(request.shard)[1]
         if owner is None or request.hops <= 0 or not self._choose_way(request, owner):
             return False
+        request.nearby = nearby_replica(self._env, request)
         self._forward_number += 1
         request.forwarded = self._forward_number
         request.forwarded_ms = self._env.now.monotonic_ms
@@ -359,6 +372,7 @@ class Router:
                 request.key,
                 request.origin,
                 request.unmetered,
+                request.nearby,
             ),
         )
         return True
@@ -397,7 +411,8 @@ class Router:
             return
         request, owner = entry
         request.forwarded = 0
-        request.visible_ms = inf if message.usable_ms is None else request.forwarded_ms + message.usable_ms
+        if message.verdict is not Verdict.DELEGATED:
+            request.visible_ms = inf if message.usable_ms is None else request.forwarded_ms + message.usable_ms
         request.may_find_more = message.may_find_more
         if message.verdict is Verdict.NOT_OWNER:
             self._env.directory.hint(request.shard, message.epoch, message.owner)
@@ -409,7 +424,28 @@ class Router:
                 self._found_no_way(request)
         elif message.owner == owner:  # a successor serves before etcd names it
             self._env.directory.hint(request.shard, message.epoch, owner)
-        request.finish(message.verdict, message.result, message.summary)
+        if message.verdict is not Verdict.DELEGATED:
+            request.finish(message.verdict, message.result, message.summary)
+        elif type(request) is _ClientRequest and not request.is_answered:
+            # a repetition costs two round trips, so the nearby replica gets a little longer
+            self._env.later(REROUTE_INTERVAL_MS, lambda: request.finish(Verdict.RETRY))
+        else:
+            request.finish(_DONE)
+
+    def completed(self, message: Completed) -> None:
+        """The nearby replica has answered. That counts until a request is repeated."""
+        for counter, result, arrived_ms in message.results:
+            mine = self._mine.get(message.shard)
+            request = None if mine is None else mine.get(counter)
+            if request is None or not request.nearby or request.is_answered:
+                continue
+            request.is_answered = True
+            if type(result) is Batch:
+                request.visible_ms = request.forwarded_ms + result.until_ms - arrived_ms if result.until_ms else inf
+                self.received(request, result)
+            request.answer(_DONE, result, None if result is None else message.summary)
+            if not request.forwarded:
+                request.finish(_DONE)
 
     def _replied_late(self, message: Reply) -> None:
         """An operation runs once, so any attempt's success counts. Slow links may outlast every one of them.

@@ -387,6 +387,8 @@ class Leader:
         committed = replication.appended(node, message)
         if committed:
             self._commit()
+        elif self._sequencer.delegations.waiting:
+            self._sequencer.delegations.send(self._env, replication)
         if replication.acting == "" or (not self.serving and results.bypassed and node == results.primary):
             results.choose()
             self._env.flush_soon(self.shard)
@@ -501,6 +503,8 @@ class Leader:
         env, commit_seq = self._env, self.replication.commit_seq
         now_ms = env.now.monotonic_ms
         env.commit_notices.committed(self.shard, now_ms)
+        if self._sequencer.delegations.waiting:
+            self._sequencer.delegations.send(env, self.replication)
         if self.membership.awaits(commit_seq):
             env.wake(self.shard, now_ms)
         without_result = _WITHOUT_RESULT_FIFO if self._settings.fifo else _WITHOUT_RESULT

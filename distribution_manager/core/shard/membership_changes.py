@@ -156,6 +156,17 @@ class Membership:
         self._awaited_seq = max(self._awaited_seq, self._unsettled_seq)
         return False
 
+    def _covers_delegated(self, record: ShardRecord) -> bool:
+        """Whether a quorum of this set holds what replicas may have committed by themselves. If not, waits for that."""
+        replication, now_ms = self._replication, self._env.now.monotonic_ms
+        seq = replication.delegated_seq
+        if seq <= replication.commit_seq or replication.holds(record.replicas, seq):
+            return True
+        replication.delegates_from_ms = now_ms + SETTLE_AFTER_MS
+        self._awaited_seq = max(self._awaited_seq, seq)
+        self._env.wake(self._shard, now_ms + MEMBERSHIP_RETRY_MS)
+        return False
+
     def _settle(self) -> None:
         """After an upgrade, or if an announced change has not come."""
         if self._settled or not can_be_claimed(self._env, self.record):
@@ -244,6 +255,8 @@ class Membership:
             return None
         if change.record.replicas != self.record.replicas and not self._rules_out_claims():
             return None
+        if change.record.replicas != self.record.replicas and not self._covers_delegated(change.record):
+            return None
         if self._env.now.monotonic_ms - self._asked_ms >= MEMBERSHIP_RETRY_MS:
             return self._begin(change)
         self._env.wake(self._shard, self._asked_ms + MEMBERSHIP_RETRY_MS)
@@ -296,7 +309,7 @@ class Membership:
     def take(self, step: MembershipStep) -> Transaction | None:
         """Only while ``idle``. A quorum of the new set must hold everything committed before it comes into force."""
         record, cause = after(step, self.record, self._env.incarnation(self.record.learner) or "")
-        if self._replication.holds(record.replicas):
+        if self._replication.holds(record.replicas, self._replication.commit_seq):
             return self._propose(RecordChange(record, cause))
         self._env.wake(self._shard, self._env.now.monotonic_ms + MEMBERSHIP_RETRY_MS)
         return None

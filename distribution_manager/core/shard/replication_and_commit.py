@@ -64,6 +64,11 @@ class _Ballot(msgspec.Struct, frozen=True, gc=False):
         matched: list[int] = sorted(map(_MATCHED, self.followers))
         return matched[-self.needed] if len(matched) >= self.needed else 0
 
+    def held_with(self, follower: Follower) -> int:
+        """The same, once this follower holds all that it was sent."""
+        matched = sorted(one.next_seq - 1 if one is follower else one.matched for one in self.followers)
+        return matched[-self.needed] if len(matched) >= self.needed else 0
+
 
 class Replication:
     def __init__(
@@ -75,6 +80,9 @@ class Replication:
         self.token = token
         self.base = base
         self.commit_seq = 0
+        self.delegated_seq = 0
+        """A replica may commit up to here before we hear of it: see delegations.py."""
+        self.delegates_from_ms = 0
         self.followers: dict[str, Follower] = {}
         self.voters = JointQuorum()
         self.pace_of: Follower | None = None
@@ -286,9 +294,21 @@ class Replication:
         self._trim()
         return True
 
-    def holds(self, voters: tuple[ReplicaId, ...]) -> bool:
-        """Whether a quorum of this set holds everything that is committed. Only then may the set come into force."""
-        return self._ballot(voters).held() >= self.commit_seq
+    def committed_with(self, node: str) -> int:
+        """The last entry that a quorum holds as soon as this node does; 0: nothing may be delegated to it."""
+        is_paused = self.pace_of is not None or self._env.now.monotonic_ms < self.delegates_from_ms
+        if is_paused or node == self.acting or not self.keeps_up(node):
+            return 0
+        follower = self.followers[node]
+        return min(follower.next_seq - 1, *(ballot.held_with(follower) for ballot in self._ballots))
+
+    @property
+    def possibly_committed(self) -> int:
+        return max(self.commit_seq, self.delegated_seq)
+
+    def holds(self, voters: tuple[ReplicaId, ...], seq: int) -> bool:
+        """Whether a quorum of this set holds the log up to here."""
+        return self._ballot(voters).held() >= seq
 
     def _ballot(self, voters: tuple[ReplicaId, ...]) -> _Ballot:
         stores = {replica.node: replica.incarnation for replica in voters}

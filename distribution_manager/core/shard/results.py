@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable
-from operator import attrgetter
 
 import msgspec
 
@@ -27,10 +26,8 @@ from distribution_manager.core.shard import change_reasons
 from distribution_manager.core.shard.dead_letter_wait import DeadLetterWait
 from distribution_manager.core.shard.replication_and_commit import Replication
 from shadowq.protocol.commands import Accept, Act, Batch, Command, Repair, Result, Summary
-from shadowq.protocol.damage import STAND_IN_SENDERS, is_lost
+from shadowq.protocol.damage import STAND_IN_SENDERS, has_stand_in, is_lost
 from shadowq.protocol.node_messages import Answered, AnswerState, Applied, Ask
-
-_SENDER = attrgetter("content.sender_id")
 
 
 class Awaited(msgspec.Struct, gc=False):
@@ -80,7 +77,7 @@ class Results:
 
     def count(self, requests: list[Request]) -> None:
         """The read index of these requests for counts is confirmed: any summary from now on may answer them."""
-        self._count_requests += [(self._replication.commit_seq, request) for request in requests]
+        self._count_requests += [(self._replication.possibly_committed, request) for request in requests]
         self.ask()
 
     def drain(self) -> list[Request]:
@@ -95,6 +92,8 @@ class Results:
     def on_applied(self, message: Applied) -> None:
         """Answers the requests that these results belong to. Asks for earlier results that were lost or too large."""
         awaited = self._awaited
+        if self._count_requests and not self._asking:
+            self._answer_counts(message.summary)
         if not awaited or awaited[0].seq > message.seq:
             return
         results = {(seq, index): result for seq, index, result in message.results}
@@ -107,6 +106,8 @@ class Results:
                 continue
             for index, request in item.requests:
                 result = results.get((item.seq, index))
+                if dead_letters and not (isinstance(result, Batch) and has_stand_in(result)):
+                    request.is_delegated = False  # the nearby replica has probably left the answer to us
                 if dead_letters and (item.seq, index) in dead_letters:
                     self.dead_letter_wait.add(request, result, message.summary, dead_letters[item.seq, index])
                 else:
@@ -140,14 +141,20 @@ class Results:
         self._awaited = left
         if left and progressed:  # a second answer to the same question must not double all further, large ones
             self.ask()
-        counted = [request for seq, request in self._count_requests if seq <= message.summary.seq]
+        self._answer_counts(message.summary)
+
+    def _answer_counts(self, summary: Summary) -> None:
+        counted = [request for seq, request in self._count_requests if seq <= summary.seq]
         del self._count_requests[: len(counted)]
         for request in counted:
-            request.finish(Verdict.DONE, summary=message.summary)
+            request.finish(Verdict.DONE, summary=summary)
 
     def _finish(self, request: Request, result: Result | None, summary: Summary) -> None:
         """An Accept gets the summary, too: its seq is the cause of the Settle that follows."""
-        if isinstance(result, Batch) and not STAND_IN_SENDERS.isdisjoint(map(_SENDER, result.messages)):
+        if request.is_delegated and isinstance(result, Batch) and result.messages:
+            request.finish(Verdict.DELEGATED)
+            return
+        if isinstance(result, Batch) and has_stand_in(result):
             result = self._withhold_lost(result)
         if isinstance(result, Batch) and result.until_ms:
             request.visible_ms = result.until_ms - self._replication.clock_offset_ms
@@ -160,7 +167,7 @@ class Results:
         """Lost messages stay in flight, without a consumer. So the rest of a FIFO group waits."""
         kept, closed_groups, handles = [], set(), defaultdict(list)
         for one in batch.messages:
-            if _SENDER(one) in STAND_IN_SENDERS or (self._fifo and one.content.group_id in closed_groups):
+            if one.content.sender_id in STAND_IN_SENDERS or (self._fifo and one.content.group_id in closed_groups):
                 handles[Act.WITHHOLD if is_lost(one.content) else Act.SKIP].append((one.key, one.delivery))
                 closed_groups.add(one.content.group_id)
             else:

@@ -27,8 +27,10 @@ from distribution_manager.core.limits import (
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.shard.async_acks import AsyncAcks
 from distribution_manager.core.shard.attempt_fences import AttemptFences
+from distribution_manager.core.shard.delegations import Delegations
 from distribution_manager.core.shard.logged_callers import Callers
 from distribution_manager.core.shard.replication_and_commit import Replication
+from distribution_manager.core.shard.waiting_receives import ready_change
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Bars,
@@ -36,7 +38,6 @@ from shadowq.protocol.commands import (
     Entry,
     Operation,
     Recall,
-    Receive,
     Seal,
     Send,
     Session,
@@ -62,7 +63,7 @@ class Sequencer:
         """No entry will be stamped earlier than ``floor_ms``."""
         self.waiting: deque[Request] = deque()
         self.expected_messages = 0
-        """How many messages the waiting receives may take, at most."""
+        """How many messages the waiting receives may take, at most, less those that the waiting sends bring."""
         self.sealed = False
         """The queue is being deleted: a Seal is in the log, or about to be."""
         self.clock_offset_ms = clock_offset_ms
@@ -70,6 +71,7 @@ class Sequencer:
         self.early_acks: AsyncAcks | None = None
         """None unless the queue is, or has been, asynchronous."""
         self.fences = AttemptFences(env, max(floor_ms, env.now.monotonic_ms + clock_offset_ms))
+        self.delegations = Delegations()
         self.offered_until_ms = 0
         """Until then, another manager is expected to take the shard over."""
         self.only_sends_after = 0
@@ -95,9 +97,7 @@ class Sequencer:
     # --- requests --------------------------------------------------------------------------------------------------
 
     def offer(self, request: Request) -> None:
-        command = request.command
-        if type(command) is Receive:
-            self.expected_messages += command.max_messages
+        self.expected_messages -= ready_change(request.command)
         self.waiting.append(request)
 
     def add(self, command: Command) -> None:
@@ -124,8 +124,7 @@ class Sequencer:
         """Forgets requests whose deadline has passed."""
         if any(request.finished for request in self.waiting):
             self.waiting = deque(request for request in self.waiting if not request.finished)
-            commands = (request.command for request in self.waiting)
-            self.expected_messages = sum(command.max_messages for command in commands if isinstance(command, Receive))
+            self.expected_messages = -sum(ready_change(request.command) for request in self.waiting)
 
     def drain(self) -> list[Request]:
         """Returns all requests, in the order in which they came."""
@@ -182,8 +181,7 @@ class Sequencer:
         unix_ms = self._unix_ms()
         while self.waiting and len(requests) < ENTRY_OPERATIONS_MAX and size_bytes < ENTRY_BYTES_MAX:
             request = self.waiting.popleft()
-            if type(request.command) is Receive:
-                self.expected_messages -= request.command.max_messages
+            self.expected_messages += ready_change(request.command)
             if request.finished:
                 continue
             late = request.expires_ms <= self._env.now.monotonic_ms
@@ -216,6 +214,8 @@ class Sequencer:
                 sessions.append(Session(request.session, request.answered_below))
             elif request.answered_below > sessions[index].answered_below:
                 sessions[index] = Session(request.session, request.answered_below)
+            if request.nearby:
+                self.delegations.add(seq, request)
             if origin.trace:
                 self._env.on_traced(replication.shard, replication.token, seq, origin.trace)
             if isinstance(command, Send) and command.calls:
@@ -231,9 +231,8 @@ class Sequencer:
             index = indices.get(replication.token.attempt, len(sessions))
             if index == len(sessions):
                 sessions.append(Session(replication.token.attempt, self._internal_counter))
-            for command in self.internal:
-                self._internal_counter += 1
-                operations.append(Operation(index, self._internal_counter, command))
+            operations += (Operation(index, *one) for one in enumerate(self.internal, self._internal_counter + 1))
+            self._internal_counter += len(self.internal)
             commands += self.internal
             self.internal, self.only_sends_after = [], seq
         entry = Entry(

@@ -19,6 +19,13 @@ from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Command, Receive, Send, Summary
 
 
+def ready_change(command: Command | None) -> int:
+    """By how much it may change the number of ready messages."""
+    if isinstance(command, Send):
+        return len(command.messages)
+    return -command.max_messages if type(command) is Receive else 0
+
+
 class WaitingReceives:
     def __init__(self) -> None:
         self.summary: Summary | None = None
@@ -46,15 +53,9 @@ class WaitingReceives:
 
     def sequenced(self, seq: int, commands: list[Command]) -> None:
         """An entry is under way, which will change the number of ready messages by about this much."""
-        change = 0
-        for command in commands:
-            if type(command) is Receive:
-                change -= command.max_messages
-            elif isinstance(command, Send):
-                change += len(command.messages)
-        if change:
-            self._under_way.append((seq, change))
-            self.estimate += change
+        if changes := list(filter(None, map(ready_change, commands))):
+            self._under_way.append((seq, change := sum(changes)))
+            self.estimate = max(0, self.estimate + change)
 
     def learn(self, summary: Summary) -> None:
         """Takes the summary if it is newer than the last one."""
@@ -63,7 +64,10 @@ class WaitingReceives:
         self.summary = summary
         while self._under_way and self._under_way[0][0] <= summary.seq:
             self._under_way.popleft()
-        self.estimate = summary.ready + sum(change for _, change in self._under_way)
+        estimate = summary.ready
+        for _, change in self._under_way:  # a receive that finds too few takes nothing from later sends
+            estimate = estimate + change if estimate > -change else 0
+        self.estimate = estimate
 
     def expected(self, now_ms: int) -> int:
         """The estimate; but one message if only time has made some visible. ``now_ms`` is the shard's time."""
@@ -73,8 +77,8 @@ class WaitingReceives:
     def admit(self, now_ms: int, promised: int) -> list[Request]:
         """Returns the receives that will probably find messages, to be put into the log.
 
-        ``now_ms`` is the shard's time. ``promised``: how many messages may go to earlier receives that are not in the
-        log yet.
+        ``now_ms`` is the shard's time. ``promised``: see ``Sequencer.expected_messages``. So a receive joins the entry
+        of the send that it has waited for.
         """
         if self.summary is None or not self.parked:
             return []

@@ -179,7 +179,7 @@ def test_a_receive_without_messages_is_answered_empty_after_its_wait_time() -> N
 
 def test_messages_that_arrive_after_their_visibility_timeout_are_not_returned() -> None:
     """The round trip to the owner takes longer than the visibility timeout."""
-    world = owned_by_m1(delays={("m1", "m2"): 150})
+    world = owned_by_m1(delays={("m1", "m2"): 150, ("m1", "b"): 150})
     world.run(1_000)  # until the distance is known, the link looks silent, and a node would relay
     answers = world.submit(Receive(10, visibility_timeout_ms=200), manager="m2")
     world.run(5_000)

@@ -1,0 +1,31 @@
+"""Which replica of this region may answer a forwarded operation: docs/design/delegated-commits.md.
+
+The choice affects speed, never safety.
+"""
+
+from __future__ import annotations
+
+from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import DELEGATED_ROUND_TRIP_MS_MIN, FORWARD_HOPS_MAX
+from distribution_manager.core.routing.request import Request
+from shadowq.protocol import versions
+from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report, Send
+
+_DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
+
+
+def nearby_replica(env: Environment, request: Request) -> str:
+    """The node, for a request whose way is chosen; "" if only the owner is to answer."""
+    link = env.links.managers.get(request.forwarded_to)
+    if link is None or not link.round_trip.samples or link.round_trip.floor_ms < DELEGATED_ROUND_TRIP_MS_MIN:
+        return ""
+    if request.repeated or request.hops < FORWARD_HOPS_MAX or not isinstance(request.command, _DELEGATED):
+        return ""
+    known = env.directory.shards.get(request.shard)
+    if known is None or env.version < versions.DELEGATED_COMMITS:
+        return ""
+    for replica in known[0].replicas:
+        linked = env.links.nodes.get(replica.node)
+        if linked is not None and linked.region == env.region and not env.links.node_probes[replica.node].slowness_ms:
+            return replica.node
+    return ""

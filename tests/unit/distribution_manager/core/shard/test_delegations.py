@@ -1,0 +1,171 @@
+"""One round trip from any region, and each step of the argument in docs/design/delegated-commits.md.
+
+m1 owns the shard, beside node a. m2 is beside node b.
+"""
+
+from __future__ import annotations
+
+from itertools import product
+
+import pytest
+from msgspec.structs import replace
+
+from distribution_manager.core.cluster.manager_messages import Reply, Verdict
+from shadowq.protocol.commands import ChangeVisibility, Content, Delete, Receive, Send
+from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Token
+from shadowq.protocol.versions import DELEGATED_COMMITS
+from tests.cluster.cluster import SHARD
+from tests.cluster.virtual_cluster import World
+
+TRIP_MS = 100
+ONE_TRIP_MS = TRIP_MS + 10
+REGIONS = {"m1": "a", "m2": "b", "m3": "c", "a": "a", "b": "b", "c": "c"}
+SEND = Send([Content("body", group_id="g", deduplication_id="d")])
+
+
+def distant(name="q", **options):
+    delays = {(one, other): TRIP_MS // 2 for one, other in product(REGIONS, REGIONS) if REGIONS[one] != REGIONS[other]}
+    world = World(3, name, delays, **options)
+    world.run(1_000)
+    world.ask(None)
+    world.run(1_000)
+    return world
+
+
+def sent(world, kind):
+    return [message for *_, message in world.sent if isinstance(message, kind)]
+
+
+def bodies(answer):
+    return [message.content.body for message in answer[1].messages]
+
+
+@pytest.mark.parametrize("name", ["q", "q.fifo"])
+@pytest.mark.parametrize("manager", ["m1", "m2"])
+def test_each_call_takes_one_round_trip(name, manager):
+    world = distant(name)
+
+    def ask(command):
+        verdict, result, _ = world.ask(command, manager=manager, within_ms=ONE_TRIP_MS)
+        assert verdict is Verdict.DONE
+        return result
+
+    ask(SEND)
+    (message,) = ask(Receive(1)).messages
+    ask(ChangeVisibility([(message.key, message.delivery, 60_000)]))
+    ask(Delete([(message.key, message.delivery)]))
+    assert world.ask(None)[2].held == 0
+    world.run(2 * TRIP_MS)
+    assert world.managers[manager].core.router.open_requests == 0
+
+
+@pytest.mark.parametrize("name", ["q", "q.fifo"])
+@pytest.mark.parametrize(("producer", "consumer"), list(product(["m1", "m2"], ["m1", "m2", "m3"])))
+def test_a_waiting_consumer_gets_the_body_from_its_own_region(name, producer, consumer):
+    world = distant(name)
+    answers = world.submit(Receive(10), 5_000, consumer)
+    world.run(TRIP_MS)
+    world.submit(SEND, manager=producer)
+    to_owner_ms = TRIP_MS // 2 if (producer, consumer) == ("m2", "m1") else 0
+    world.run(ONE_TRIP_MS + to_owner_ms)
+    assert list(map(bodies, answers)) == [["body"]]
+    world.run(2 * TRIP_MS)
+    assert "body" not in repr(sent(world, Reply))
+
+
+def test_a_receive_that_asked_for_more_does_not_delay_the_next():
+    world = distant()
+    polls = [world.submit(Receive(10), 5_000) for _ in range(2)]
+    for _ in polls:
+        world.run(10)
+        world.submit(Send([Content("body")]))
+    world.run(ONE_TRIP_MS)
+    assert [list(map(bodies, answers)) for answers in polls] == [[["body"]]] * 2
+
+
+@pytest.mark.parametrize("lost", [Delegate, Completed])
+def test_without_the_nearby_answer_the_owner_delivers_the_same_message(lost):
+    world = distant()
+    world.loses = lambda source, target, message: isinstance(message, lost)
+    assert world.ask(SEND, manager="m2", within_ms=TRIP_MS + ONE_TRIP_MS)[0] is Verdict.DONE
+    (message,) = world.ask(Receive(1), manager="m2")[1].messages
+    assert (message.content.body, message.delivery) == ("body", 1)
+
+
+@pytest.mark.parametrize("slow", ["a", "b"])
+def test_one_disk_is_no_quorum(slow):
+    world = distant()
+    world.delays |= {(slow, "disk"): 2 * TRIP_MS, ("c", "disk"): 2 * TRIP_MS}
+    answers = world.submit(SEND, manager="m2")
+    world.run(2 * TRIP_MS + TRIP_MS // 2)
+    assert answers == []
+    world.run(TRIP_MS)
+    assert [verdict for verdict, *_ in answers] == [Verdict.DONE]
+
+
+@pytest.mark.parametrize("change", [{}, {"incarnation": "b2"}, {"token": Token(1, 1)}, {"seq": 99}])
+def test_a_node_completes_only_its_own_vote(change):
+    world = distant()
+    world.loses = lambda source, target, message: isinstance(message, Delegate)
+    answers = world.submit(SEND, manager="m2")
+    world.run(ONE_TRIP_MS)
+    (message,) = sent(world, Delegate)
+    world.loses = lambda *_: False
+    world.managers["m1"].step(world.managers["m1"].core.env.send, "b", replace(message, **change))
+    world.run(TRIP_MS // 2 + 5)
+    assert bool(answers) == (not change)
+
+
+def unknown_to_the_owner():
+    """A send is acknowledged, and the owner has heard only of a's copy. c has none."""
+    world = distant()
+    world.loses = lambda source, target, message: (
+        (source == "b" and isinstance(message, Appended)) or (target == "c" and isinstance(message, Append))
+    )
+    assert world.ask(SEND, manager="m2", within_ms=ONE_TRIP_MS)[0] is Verdict.DONE
+    return world
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_the_owner_dies_before_it_knows_of_the_commit(node):
+    world = unknown_to_the_owner()
+    for name in ("m1", "m2", node):
+        world.crash(name)
+    world.loses = lambda *_: False
+    assert bodies(world.ask(Receive(10), manager="m3", within_ms=5_000)) == ["body"]
+
+
+def test_counts_wait_for_what_the_owner_has_delegated():
+    world = unknown_to_the_owner()
+    counts = world.submit(None)
+    world.run(2 * TRIP_MS)
+    assert counts == []
+    world.loses = lambda *_: False
+    world.ask(Delete([]))
+    world.run(TRIP_MS)
+    assert [summary.held for *_, summary in counts] == [1]
+
+
+def test_no_set_takes_effect_whose_quorum_lacks_a_delegated_entry():
+    leader = unknown_to_the_owner().managers["m1"].core.ownership.leader(SHARD)
+    a, _, c = leader.record.replicas
+    assert leader.membership._covers_delegated(replace(leader.record, replicas=(a,)))
+    assert not leader.membership._covers_delegated(replace(leader.record, replicas=(a, c)))
+    assert leader.replication.committed_with("b") == 0
+
+
+def test_a_late_nearby_answer_delivers_nothing_that_others_may_have():
+    world = distant()
+    world.ask(Send([Content("body")]))
+    world.delays["b", "m2"] = 60
+    assert world.ask(Receive(1, 80), manager="m2")[0] is Verdict.EXPIRED
+    assert sent(world, Completed)
+
+
+@pytest.mark.parametrize("make", [lambda: World(3), lambda: distant(version=DELEGATED_COMMITS - 1)])
+def test_nothing_is_delegated_without_distance_or_before_the_upgrade(make):
+    world = make()
+    world.ask(None)
+    world.run(1_000)
+    assert world.ask(SEND, manager="m2")[0] is Verdict.DONE
+    assert sent(world, Delegate) == []
