@@ -54,6 +54,8 @@ class CandidateRow(TypedDict):
     regions: list[str]
     clients_ms: float
     quorum_ms: float
+    saved_ms: NotRequired[float]
+    """What clients beside a shadow save of ``quorum_ms``, on average over all clients."""
     acknowledged_ms: float
     failover_ms: float
     load_ms: float

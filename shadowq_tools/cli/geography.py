@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from distribution_manager.core.placement.placement import FAILOVER_SHARE
+from distribution_manager.core.placement.placement import FAILOVER_SHARE, SAVED_SHARE
 from shadowq.admin import routes
 from shadowq.admin.placement import CandidateRow, Explanation, Latency, Measures, ShardQuery
 from shadowq_tools.cli.arguments import add_local_command, print_result, whole_number
@@ -89,11 +89,11 @@ def explain_text(report: Explanation) -> str:
         lines.append(f"PreferredPrimaryRegion: {report['preferred_primary_region']}")
     if report["problem"]:
         lines.append(report["problem"])
-    header = ["", "RANK", "PRIMARY", "SHADOWS", "CLIENTS", "QUORUM", "FAILOVER", "LOAD", "SCORE", ""]
+    header = ["", "RANK", "PRIMARY", "SHADOWS", "CLIENTS", "QUORUM", "SAVED", "FAILOVER", "LOAD", "SCORE", ""]
     blocks = ["\n".join(lines), table(header, [_candidate(row) for row in report["candidates"]])]
     blocks.append(
         f"{report['candidates_in_all']} candidates in all; * is the current replica set; times in ms; the lowest SCORE "
-        f"is best: CLIENTS + QUORUM + {FAILOVER_SHARE:.0%} of FAILOVER + LOAD"
+        f"is best: CLIENTS + QUORUM - {SAVED_SHARE:.0%} of SAVED + {FAILOVER_SHARE:.0%} of FAILOVER + LOAD"
     )
     if report["not_candidates"]:
         rows = [[item["node"], item["region"], item["why"]] for item in report["not_candidates"]]
@@ -110,6 +110,7 @@ def _candidate(row: CandidateRow) -> list[str]:
         str(row["rank"] or "-"),
         row["primary"],
         ",".join(row["shadows"]) or "-",
-        *(ms_text(row[name]) for name in ("clients_ms", "quorum_ms", "failover_ms", "load_ms", "score_ms")),
+        *map(ms_text, (row["clients_ms"], row["quorum_ms"], row.get("saved_ms", 0.0))),
+        *(ms_text(row[name]) for name in ("failover_ms", "load_ms", "score_ms")),
         "; ".join(notes),
     ]

@@ -157,6 +157,7 @@ def _row(placement: Placement, rank: int | None, *, current: bool) -> CandidateR
         "regions": list(placement.regions),
         "clients_ms": round(placement.clients_ms, 2),
         "quorum_ms": round(placement.quorum_ms, 2),
+        "saved_ms": round(placement.saved_ms, 2),
         "acknowledged_ms": round(placement.acknowledged_ms, 2),
         "failover_ms": round(placement.failover_ms, 2),
         "load_ms": round(placement.load_ms, 2),

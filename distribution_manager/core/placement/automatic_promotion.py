@@ -425,7 +425,8 @@ def nearer(here: Placement, option: Placement) -> bool:
 
 
 def _slower(here: Placement, option: Placement) -> bool:
-    return option.acknowledged_ms > here.acknowledged_ms * (1 + SLOWER_SHARE) + SLOWER_MS
+    """Saved round trips do not count, or a primary would leave its clients for load, and then follow them back."""
+    return option.by_owner_ms > here.by_owner_ms * (1 + SLOWER_SHARE) + SLOWER_MS
 
 
 def _comparison(here: Placement, option: Placement) -> str:

@@ -2,8 +2,8 @@
 
 Model: every possible set is scored with each primary that it may have. The owner is in the primary's region. The score
 is the time of one operation: a round trip from the client to the owner, and one from the owner to the replica that
-completes the quorum. The lowest score wins. The time that would be needed without the primary's region decides between
-sets that are otherwise equal.
+completes the quorum. Clients beside a shadow save the second (shard/delegations.py). The lowest score wins. The time
+that would be needed without the primary's region decides between sets that are otherwise equal.
 Invariant: the sites of a placement are in distinct regions, and include every site that had to be kept.
 
 Source of the cost model: Sharov, Shraer, Merchant & Stokely, "Take me to your leader! Online optimization of
@@ -20,6 +20,7 @@ import msgspec
 
 from distribution_manager.core.cluster.quorum import quorum
 from distribution_manager.core.cluster.records import ReplicaId
+from distribution_manager.core.limits import DELEGATED_ROUND_TRIP_MS_MIN
 from shadowq.protocol.errors import RejectedError
 
 UNKNOWN_ROUND_TRIP_MS = 1_000.0
@@ -30,6 +31,8 @@ BUSY_CPU = 0.7
 """A node that uses more of its core gets a new replica only if the others of its region do so, too."""
 FAILOVER_SHARE = 0.02
 """The weight of the time without the primary's region in the score. It is small: it only decides between equals."""
+SAVED_SHARE = 0.75
+"""The weight of a saved round trip in the score. Forwarding still costs CPU time, and not every call is delegated."""
 APART_MS_MIN = 1.0
 """The shortest round trip between two regions, whatever was measured: managers' clocks count whole milliseconds."""
 LOAD_MS = 0.2
@@ -80,6 +83,8 @@ class Preferences(msgspec.Struct, frozen=True):
 
     allowed_regions: frozenset[str] = frozenset()
     primary_region: str = ""
+    is_asynchronous: bool = False
+    """Its sends wait for no quorum, so no shadow saves them time."""
 
     def allows(self, region: str) -> bool:
         return not self.allowed_regions or region in self.allowed_regions
@@ -107,15 +112,21 @@ class Placement(msgspec.Struct, frozen=True):
     """For busy nodes: see LOAD_MS."""
     preferred: bool
     """The primary is in the region that the queue prefers, or it prefers none."""
+    saved_ms: float = 0.0
+    """``quorum_ms`` times the share of the clients that a shadow answers."""
+
+    @property
+    def by_owner_ms(self) -> float:
+        return self.clients_ms + self.quorum_ms
 
     @property
     def acknowledged_ms(self) -> float:
         """How long a client waits for an acknowledgement, without the time of the disks."""
-        return self.clients_ms + self.quorum_ms
+        return self.by_owner_ms - self.saved_ms
 
     @property
     def score_ms(self) -> float:
-        return self.acknowledged_ms + FAILOVER_SHARE * self.failover_ms + self.load_ms
+        return self.by_owner_ms - SAVED_SHARE * self.saved_ms + FAILOVER_SHARE * self.failover_ms + self.load_ms
 
     @property
     def unfit(self) -> int:
@@ -255,12 +266,11 @@ def _with_each_primary(
             (site for site in chosen if site is not primary),
             key=lambda site: (latencies.round_trip_ms(primary.region, site.region), site.node),
         )
-        preferred = preferences.primary_region in {"", primary.region}
-        yield _placement((primary, *others), latencies, weights, preferred=preferred)
+        yield _placement((primary, *others), latencies, weights, preferences)
 
 
 def _placement(
-    sites: tuple[Site, ...], latencies: Latencies, weights: dict[str, float], *, preferred: bool
+    sites: tuple[Site, ...], latencies: Latencies, weights: dict[str, float], preferences: Preferences
 ) -> Placement:
     primary, *shadows = sites
     needed = quorum(len(sites))
@@ -271,13 +281,19 @@ def _placement(
         ),
         default=0.0,
     )
+    quorum_ms, answered_share = _quorum_ms(primary, sites, needed, latencies), 0.0
+    if needed == 2 and not preferences.is_asynchronous:
+        for site in shadows:
+            if _bounded(latencies, primary.region, site.region) >= DELEGATED_ROUND_TRIP_MS_MIN:
+                answered_share += weights.get(site.region, 0.0)
     return Placement(
         sites,
         _clients_ms(primary.region, latencies, weights),
-        _quorum_ms(primary, sites, needed, latencies),
+        quorum_ms,
         failover_ms,
         LOAD_MS * (primary.cpu + FAILOVER_SHARE * sum(site.cpu for site in shadows)),
-        preferred,
+        preferences.primary_region in {"", primary.region},
+        answered_share * quorum_ms,
     )
 
 

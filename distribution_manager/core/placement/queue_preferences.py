@@ -18,6 +18,7 @@ from distribution_manager.core.queue_config.queue_attributes import (
     effective,
     region_names,
 )
+from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from shadowq.protocol.commands import ShardKey
 
 
@@ -35,6 +36,7 @@ def preferences_of(metadata: QueueMetadata) -> Preferences:
     return Preferences(
         frozenset(region_names(metadata.attributes.get(ALLOWED_REGIONS, ""))),
         metadata.attributes.get(PREFERRED_PRIMARY_REGION, ""),
+        is_asynchronous(metadata),
     )
 
 

@@ -73,6 +73,14 @@ def test_among_sets_with_equal_latency_the_fastest_after_a_failover_is_chosen() 
     assert regions(placements([site(name) for name in "abcd"], 3, table, {"a": 1})[0]) == ["a", "b", "d"]
 
 
+def test_a_shadow_goes_to_distant_clients_if_it_can_answer_them() -> None:
+    clients = {"dublin": 2, "tokyo": 1}
+    best = placements(FOUR, 3, EUROPE, clients)[0]
+    assert (regions(best), best.saved_ms) == (["dublin", "paris", "tokyo"], pytest.approx(20 / 3))
+    assert placements(FOUR, 4, EUROPE, clients)[0].saved_ms == 0
+    assert placements(FOUR, 3, EUROPE, clients, preferences=Preferences(is_asynchronous=True))[0].saved_ms == 0
+
+
 def test_unfit_nodes_come_last_even_if_they_are_near() -> None:
     nodes = [site("0"), site("1", reachable=False), site("2", draining=True), site("3", disk_free=0.01), site("9")]
     assert regions(placements(nodes, 2, Line(), {"0": 1})[0]) == ["0", "9"]
@@ -135,17 +143,17 @@ def test_no_other_set_has_a_lower_latency_than_the_best_one(
     """
     total = sum(clients.values())
 
-    def obvious(chosen: tuple[int, ...], primary: int) -> float:
+    def obvious(chosen: tuple[int, ...], primary: int, saved: float = 0.75) -> float:
         to_owner = sum(weight * abs(region - primary) for region, weight in clients.items()) / total
-        return to_owner + sorted(abs(primary - other) for other in chosen)[count // 2]
+        beside = sum(clients.get(region, 0) for region in chosen if abs(region - primary) >= 5) / total
+        return to_owner + (1 - saved * beside) * sorted(abs(primary - other) for other in chosen)[count // 2]
 
     least = min(obvious(chosen, primary) for chosen in combinations(places, count) for primary in chosen)
     weights = {str(region): float(weight) for region, weight in clients.items()}
     best = placements([site(str(place)) for place in places], count, Line(), weights)[0]
-    assert best.acknowledged_ms == pytest.approx(
-        obvious(tuple(int(region) for region in best.regions), int(best.regions[0]))
-    )
-    assert best.acknowledged_ms <= least + 0.02 * 600 + 1e-6
+    chosen = tuple(map(int, best.regions))
+    assert best.acknowledged_ms == pytest.approx(obvious(chosen, chosen[0], saved=1))
+    assert obvious(chosen, chosen[0]) <= least + 0.02 * 600 + 1e-6
 
 
 def test_reasons_why_a_node_is_not_chosen() -> None:
