@@ -1,15 +1,18 @@
 """Commits the entries that lack only this node's vote, and answers their managers: docs/design/delegated-commits.md.
 
-Model: a Delegate waits here until its entry is on disk. In any doubt it is dropped, since the owner answers, too.
-Invariant: each one that waits has an unwritten entry of its own, so the node's memory budget bounds them.
+Model: a Delegate waits here until its entry is on disk, and a turn has room for its results. In any doubt it is
+dropped, since the owner answers, too.
+Invariant: each one that waits has an unwritten entry or a kept result of its own, and those are bounded.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 
+from msgspec.structs import replace
+
 from shadow_nodes.core.manager_links import ManagerLinks
-from shadow_nodes.core.pending_output import SMALL_RESULTS_BYTES_MAX, Pending
+from shadow_nodes.core.pending_output import Pending
 from shadow_nodes.core.replica import Replica
 from shadow_nodes.core.response_size import result_bytes
 from shadowq.now import Now
@@ -25,9 +28,10 @@ class DelegatedCommits:
         self._pending = pending
         self._links = links
         self._waiting: list[Delegate] = []
+        self.lacks_room = False
 
     def take_waiting(self) -> list[Delegate]:
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting, self.lacks_room = self._waiting, [], False
         return waiting
 
     def complete(self, message: Delegate, incarnation: str, now: Now) -> None:
@@ -51,14 +55,17 @@ class DelegatedCommits:
         """Only the owner can wait for dead letters to arrive, and withhold lost messages."""
         pending, machine = self._pending, replica.machine
         answers = defaultdict[int, list[tuple[int, Result | None, int]]](list)
-        room_bytes = max(SMALL_RESULTS_BYTES_MAX, min(RESULTS_BYTES_MAX, pending.results_room_bytes))
-        for one in message.operations:
+        room_bytes = min(RESULTS_BYTES_MAX, pending.results_room_bytes)
+        for place, one in enumerate(message.operations):
+            if room_bytes <= 0:
+                self._waiting.append(replace(message, operations=message.operations[place:]))
+                self.lacks_room = True
+                break
             known, result = machine.answer(one.session, one.counter)
             if not known or (type(result) is Batch and (one.seq <= replica.dead_letters_seq or has_stand_in(result))):
                 continue
             size_bytes = result_bytes(result)
-            if (room_bytes := room_bytes - size_bytes) < 0:
-                break
+            room_bytes -= size_bytes
             pending.results_room_bytes -= size_bytes
             answers[one.session].append((one.counter, result, one.arrived_ms))
         summary = machine.summary(replica.shard_ms(now)) if machine.queue.states else None

@@ -222,6 +222,8 @@ class NodeCore:
             self._links.echo(link)
         if self._aging.given_up:
             messages = [message for message in messages if isinstance(message, Recovered | Ping)]
+        if self._delegated.lacks_room:
+            self._resume_delegated()
         if self._outbox_reads:
             self._read_outboxes(now)
         for message in messages:
@@ -595,12 +597,15 @@ class NodeCore:
                 self._pending.touch(replica)
             if write.install is not None:
                 self.copies.installed(replica, write.install)
+        self._resume_delegated()
+        return former
+
+    def _resume_delegated(self) -> None:
         for message in self._delegated.take_waiting():
             try:
                 self._delegated.complete(message, self._aging.incarnation, self._now)
             except DamagedError as error:
                 self.repairs.met(error)
-        return former
 
     def loaded(self, load: SnapshotLoad, machine: Machine | None) -> None:
         """The driver has read an installed snapshot."""

@@ -11,10 +11,12 @@ from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
 from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report, Send
 
+AVOIDED_MS = 2_000
+"""A node that has not delivered in time gets no receives for so long. By then, probes show a lasting fault."""
 _DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
 
 
-def nearby_replica(env: Environment, request: Request) -> str:
+def nearby_replica(env: Environment, request: Request, avoided_until_ms: dict[str, int]) -> str:
     """The node, for a request whose way is chosen; "" if only the owner is to answer."""
     link = env.links.managers.get(request.forwarded_to)
     if link is None or not link.round_trip.samples or link.round_trip.floor_ms < DELEGATED_ROUND_TRIP_MS_MIN:
@@ -27,5 +29,8 @@ def nearby_replica(env: Environment, request: Request) -> str:
     for replica in known[0].replicas:
         linked = env.links.nodes.get(replica.node)
         if linked is not None and linked.region == env.region and not env.links.node_probes[replica.node].slowness_ms:
-            return replica.node
+            is_avoided = type(request.command) is Receive and env.now.monotonic_ms < avoided_until_ms.get(
+                replica.node, 0
+            )
+            return "" if is_avoided else replica.node
     return ""

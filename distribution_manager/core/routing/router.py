@@ -29,7 +29,7 @@ from distribution_manager.core.overload.operation_costs import held_bytes, size_
 from distribution_manager.core.overload.waiting_limits import COUNTED_BYTES_MIN, WaitingBytes
 from distribution_manager.core.queue_config.shard_layout import further_shards
 from distribution_manager.core.routing.flow_control import FlowControl, PacedRequest
-from distribution_manager.core.routing.nearby_replica import nearby_replica
+from distribution_manager.core.routing.nearby_replica import AVOIDED_MS, nearby_replica
 from distribution_manager.core.routing.paced_retries import PacedRetries
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol import versions
@@ -121,6 +121,7 @@ class Router:
         self._retries = PacedRetries(env, self.reconsider)
         self._unlinked_ms: dict[str, int] = {}
         """Since when requests go through a node to each manager to which there is no link."""
+        self._avoided_ms: dict[str, int] = {}
         self._env = env
         self._own = own
         self._disowned = disowned
@@ -348,7 +349,7 @@ class Router:
         owner = self._next_owner(request.shard) or self._env.directory.epoch_and_owner(request.shard)[1]
         if owner is None or request.hops <= 0 or not self._choose_way(request, owner):
             return False
-        request.nearby = nearby_replica(self._env, request)
+        request.nearby = nearby_replica(self._env, request, self._avoided_ms)
         self._forward_number += 1
         request.forwarded = self._forward_number
         request.forwarded_ms = self._env.now.monotonic_ms
@@ -428,9 +429,14 @@ class Router:
             request.finish(message.verdict, message.result, message.summary)
         elif type(request) is _ClientRequest and not request.is_answered:
             # a repetition costs two round trips, so the nearby replica gets a little longer
-            self._env.later(REROUTE_INTERVAL_MS, lambda: request.finish(Verdict.RETRY))
+            self._env.later(REROUTE_INTERVAL_MS, lambda: self._missed(request))
         else:
             request.finish(_DONE)
+
+    def _missed(self, request: Request) -> None:
+        if not request.finished:
+            self._avoided_ms[request.nearby] = self._env.now.monotonic_ms + AVOIDED_MS
+            request.finish(Verdict.RETRY)
 
     def completed(self, message: Completed) -> None:
         """The nearby replica has answered. That counts until a request is repeated."""

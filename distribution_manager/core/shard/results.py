@@ -52,6 +52,7 @@ class Results:
         self._count_requests: list[tuple[int, Request]] = []
         """Requests for counts, each after its confirmed read index. A summary that has come so far answers it."""
         self.dead_letter_wait = DeadLetterWait(env, self._finish, fifo=fifo)
+        self._waits_for_commit = False
         self._asking = False
         """An Ask was sent and not answered yet. If its answer is lost, ``chase`` repeats it."""
         self._results_asked_ms: dict[str, int] = {}
@@ -233,7 +234,13 @@ class Results:
         now_ms = self._env.now.monotonic_ms
         if self._acting_is_slow():
             self.choose()
-        if opening or self._count_requests:
+        counts = self._count_requests
+        if counts and counts[0][0] > self._replication.commit_seq and not self._awaited:
+            self._waits_for_commit = True  # of a delegated entry, for which the acting replica is not to blame
+            return
+        if self._waits_for_commit:
+            self._waits_for_commit, self._asked_ms = False, now_ms
+        if opening or (counts and counts[0][0] <= self._replication.commit_seq):
             since_ms = self._asked_ms
         elif self._awaited:
             since_ms = max(self._awaited[0].since_ms, self._asked_ms)

@@ -169,3 +169,33 @@ def test_nothing_is_delegated_without_distance_or_before_the_upgrade(make):
     world.run(1_000)
     assert world.ask(SEND, manager="m2")[0] is Verdict.DONE
     assert sent(world, Delegate) == []
+
+
+def test_a_count_that_waits_for_slow_shadows_does_not_demote_the_primary():
+    world = distant()
+    world.delays |= {("b", "disk"): 300, ("c", "disk"): 300}
+    world.submit(SEND, manager="m2")
+    world.run(TRIP_MS // 2 + 5)
+    counts = world.submit(None)
+    world.run(TRIP_MS)
+    world.delays |= {("b", "disk"): 0, ("c", "disk"): 0}
+    world.run(10_000)
+    assert (counts[0][2].held, world.record.primary) == (1, "a")
+
+
+def test_the_largest_results_come_from_the_nearby_replica_too():
+    world = distant()
+    for _ in range(30):
+        world.ask(Send([Content("x" * 1_000_000)]))
+    polls = [world.submit(Receive(10), manager="m2") for _ in range(3)]
+    world.run(2_000)
+    assert [len(bodies(answers[0])) for answers in polls] == [10] * 3
+    assert not any(reply.result for reply in sent(world, Reply))
+
+
+def test_a_replica_that_has_missed_a_delivery_delays_no_further_ones():
+    world = distant()
+    world.ask(Send([Content("x"), Content("y")]))
+    world.loses = lambda source, target, message: isinstance(message, Completed)
+    assert bodies(world.ask(Receive(1), manager="m2")) == ["x"]
+    assert bodies(world.ask(Receive(1), manager="m2", within_ms=TRIP_MS + ONE_TRIP_MS)) == ["y"]
