@@ -46,6 +46,7 @@ cluster {{ name: bench, listen: {host}:{route}, routes: [{routes}] }}
 """
 NATS_CONSUMER = "taker"
 STREAMS_AT_ONCE = 16
+NATS_CALL_SECONDS_MAX = 30.0
 NATS_REQUEST_SECONDS_MAX = 2.0
 """A request during an election gets no answer, and is retried."""
 
@@ -64,12 +65,19 @@ class NatsCaller:
             await asyncio.gather(*(self._context.publish(self._subject, data) for _ in range(count)))
 
     async def take(self, count: int) -> int:
+        return await self.delete(await self.receive(count))
+
+    async def receive(self, count: int, wait_s: int = 1) -> list[Any]:
         try:
-            messages = await self._pull.fetch(count, timeout=1)
+            return list(await self._pull.fetch(count, timeout=wait_s))
         except TimeoutError:
-            return 0
-        for message in messages:
-            await message.ack()
+            return []
+
+    async def delete(self, messages: list[Any]) -> int:
+        if len(messages) == 1:
+            await messages[0].ack_sync(NATS_CALL_SECONDS_MAX)
+        else:
+            await asyncio.gather(*(message.ack_sync(NATS_CALL_SECONDS_MAX) for message in messages))
         return len(messages)
 
     async def stop_consuming(self) -> None:
@@ -80,10 +88,7 @@ class Nats(ReplicatedPeer):
     name = "NATS R3"
     leader = "bench0"
     """The name of the server at ``url``."""
-    note = (
-        "JetStream work-queue stream, R3, sync_interval always; a batch is ten publishes at once;"
-        " acks of consumers are not confirmed (ShadowQ confirms deletes)"
-    )
+    note = "JetStream work-queue stream, R3, sync_interval always, confirmed acks; a batch is ten calls at once"
 
     async def start(self, folder: Path) -> None:
         program = installed_program("nats-server")
@@ -124,7 +129,7 @@ class Nats(ReplicatedPeer):
         assert not fifo
         connection = await nats.connect(self.url, max_reconnect_attempts=2)
         stack.push_async_callback(connection.close)
-        context = connection.jetstream(timeout=30)
+        context = connection.jetstream(timeout=NATS_CALL_SECONDS_MAX)
         on_each: list[list[Caller]] = []
 
         async def add_stream() -> None:
