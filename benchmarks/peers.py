@@ -18,6 +18,7 @@ from benchmarks.measuring import run_concurrently
 from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for, wait_for_port
 from benchmarks.systems import FEW_QUEUES_MAX, REPLICAS, Caller
 from benchmarks.traffic import Regions
+from shadowq.protocol.limits import BATCH_MESSAGES_MAX
 from shadowq_tools.local_cluster.ports import free_ports
 
 
@@ -182,6 +183,11 @@ disk_free_limit.absolute = 50MB
 """
 
 
+def rabbit_prefetch(callers: int) -> int:
+    """Each caller may hold a full batch, as on the other systems."""
+    return max(2, callers) * BATCH_MESSAGES_MAX
+
+
 class RabbitCaller:
     """Consumes only from a ``take`` until ``stop_consuming``, so that a measurement of sends has no receives."""
 
@@ -289,7 +295,7 @@ class Rabbit(ReplicatedPeer):
         connection = await aio_pika.connect(self.url)
         stack.push_async_callback(connection.close)
         channel = await connection.channel()
-        await channel.set_qos(prefetch_count=max(20, 2 * callers))
+        await channel.set_qos(prefetch_count=rabbit_prefetch(callers))
         arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": REPLICAS}
         on_each: list[Caller] = []
         for _ in range(queues):
