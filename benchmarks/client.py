@@ -12,10 +12,15 @@ import itertools
 import re
 import uuid
 from collections import deque
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import msgspec
+
+from shadowq.contrib.sqs_client import _signed_headers
+
+if TYPE_CHECKING:
+    from benchmarks.credentials import Credentials
 
 Json = dict[str, Any]
 
@@ -83,17 +88,24 @@ class _Connection(asyncio.Protocol):
 
 
 class SqsClient:
-    """``connections`` is the largest number of calls in flight; further calls wait. Use it with ``async with``."""
+    """``connections`` is the largest number of calls in flight; further calls wait. Use it with ``async with``.
 
-    def __init__(self, endpoint: str, connections: int = 64) -> None:
+    With ``credentials``, it uses TLS and signs each request anew.
+    """
+
+    def __init__(self, endpoint: str, connections: int = 64, credentials: Credentials | None = None) -> None:
         parts = urlsplit(endpoint)
         self.host, self.port = parts.hostname or "127.0.0.1", parts.port or 80
         self.calls = 0
+        self._credentials = credentials
         self._free: deque[_Connection | None] = deque([None] * connections)
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._headers: dict[str, bytes] = {}
+        self._head_end = f"amz-sdk-request: attempt=1\r\namz-sdk-invocation-id: {str(uuid.uuid4())[:-12]}"
 
     async def __aenter__(self) -> SqsClient:
+        if self._credentials:  # handshakes must not fall into a measurement
+            self._free = deque([await self._connect() for _ in self._free])
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -112,8 +124,9 @@ class SqsClient:
 
     async def call_encoded(self, operation: str, body: bytes) -> bytes:
         """Sends an encoded body, which saves time for repeated calls. Raises CallError, ConnectionError."""
-        head = self._headers.get(operation)
-        if head is None:
+        if self._credentials:
+            head = self._signed_head(self._credentials, operation, body)
+        elif not (head := self._headers.get(operation, b"")):
             head = self._headers[operation] = self._head(operation)
         while not self._free:
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -141,13 +154,18 @@ class SqsClient:
         return (
             f"POST / HTTP/1.1\r\nHost: {self.host}:{self.port}\r\nX-Amz-Target: AmazonSQS.{operation}\r\n"
             f"Content-Type: application/x-amz-json-1.0\r\nX-Amz-Date: 20260101T000000Z\r\n"
-            f"Authorization: {AUTHORIZATION}\r\namz-sdk-request: attempt=1\r\n"
-            f"amz-sdk-invocation-id: {str(uuid.uuid4())[:-12]}"
+            f"Authorization: {AUTHORIZATION}\r\n{self._head_end}"
         ).encode()
+
+    def _signed_head(self, credentials: Credentials, operation: str, body: bytes) -> bytes:
+        headers = _signed_headers(credentials.signer, f"{self.host}:{self.port}", operation, body)
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        return f"POST / HTTP/1.1\r\n{lines}{self._head_end}".encode()
 
     async def _connect(self) -> _Connection:
         loop = asyncio.get_running_loop()
-        _, connection = await loop.create_connection(_Connection, self.host, self.port)
+        tls = self._credentials.client_tls if self._credentials else None
+        _, connection = await loop.create_connection(_Connection, self.host, self.port, ssl=tls)
         return connection
 
     # --- operations ------------------------------------------------------------------------------------------------

@@ -21,7 +21,7 @@ from benchmarks.peers import Nats, Rabbit
 from benchmarks.report import plot, text_of
 from benchmarks.rounds import Comparison, Pace
 from benchmarks.spawning import Absent
-from benchmarks.systems import Bare, Moto, Noop, ShadowQ, ShadowQOnPostgres, System
+from benchmarks.systems import Bare, Moto, Noop, ShadowQ, ShadowQOnPostgres, ShadowQWithTls, System
 from benchmarks.workloads import CYCLE, QUICK, SEND, SMOKE, TAKE, WORKLOADS, Result, Workload
 
 SYSTEMS: dict[str, type[System]] = {
@@ -53,7 +53,8 @@ async def run(options: argparse.Namespace, systems: list[System]) -> Result:
         options.many_queues_seconds,
         QUICK_SECONDS_MAX if options.quick else float("inf"),
     )
-    comparison = Comparison(pace, with_wrk=WRK in options.kinds and wrk.installed(), keep=options.keep)
+    with_wrk = WRK in options.kinds and wrk.installed() and not options.tls  # wrk cannot sign
+    comparison = Comparison(pace, with_wrk=with_wrk, keep=options.keep)
     report = comparison.report
     report["distance_ms"] = options.distance_ms
     if not wrk.installed():
@@ -87,17 +88,25 @@ def main() -> None:
         default=0,
         help="round trip to the other regions; needs root, and runs only shadowq, nats and rabbitmq",
     )
+    parser.add_argument(
+        "--tls",
+        action="store_true",
+        help="TLS for clients and links, and signatures on ShadowQ; runs only shadowq, nats and rabbitmq, without wrk",
+    )
     parser.add_argument("--rounds", type=int, help="5, or 3 if quick")
     parser.add_argument("--seconds", type=float, help="of each measurement: 2, or 0.5 if quick")
     parser.add_argument("--many-queues-seconds", type=float, default=5.0, help="the same with 100 queues or more: 5")
     parser.add_argument("--keep", type=Path, metavar="DIR", help="keep the servers' data and logs there")
     options = parser.parse_args()
-    near = [SYSTEMS[name]() for name in options.systems]
+    if options.tls and options.distance_ms:
+        parser.error("--tls does not work with --distance-ms")
+    chosen = [SYSTEMS[name]() for name in options.systems]
+    near: list[System] = [ShadowQWithTls(), Nats(tls=True), Rabbit(tls=True)] if options.tls else chosen
     try:
         with distant_systems() if options.distance_ms else contextlib.nullcontext(near) as systems:
-            wanted = [system for system in systems if system.name in {one.name for one in near}]
+            wanted = [system for system in systems if system.name in {one.name for one in chosen}]
             if not wanted:
-                parser.error("none of these systems runs with --distance-ms")
+                parser.error(f"none of these systems runs with {'--tls' if options.tls else '--distance-ms'}")
             report = uvloop.run(run(options, wanted))
     except Absent as error:
         parser.exit(1, f"cannot run: {error}\n")

@@ -9,11 +9,13 @@ import logging
 import os
 import shutil
 import socket
+import ssl
 from contextlib import AsyncExitStack
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from benchmarks.credentials import Credentials
 from benchmarks.measuring import run_concurrently
 from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for, wait_for_port
 from benchmarks.systems import FEW_QUEUES_MAX, REPLICAS, Caller
@@ -28,9 +30,24 @@ class ReplicatedPeer(Spawned):
     has_fifo = False
     queues_max = 1_000
     depth_max = 1_000_000
+    note = ""
     url = ""
     """The client's server. It leads every queue."""
     _numbers = itertools.count(1)
+
+    def __init__(self, *, tls: bool = False) -> None:
+        super().__init__()
+        self._has_tls = tls
+        self._client_tls: ssl.SSLContext | None = None
+        if tls:
+            self.note += "; TLS for clients, mutual TLS on links"
+
+    def _certify(self, folder: Path) -> Credentials | None:
+        if not self._has_tls:
+            return None
+        files = Credentials(folder)
+        self._client_tls = files.client_tls
+        return files
 
     def roles(self) -> dict[str, int]:
         return {}
@@ -43,8 +60,14 @@ server_name: bench{number}
 listen: {host}:{port}
 max_payload: 8MB
 jetstream {{ store_dir: "{store}", sync_interval: always }}
-cluster {{ name: bench, listen: {host}:{route}, routes: [{routes}] }}
+{tls}
+cluster {{
+    name: bench, listen: {host}:{route}, routes: [{routes}]
+    {tls}
+}}
 """
+NATS_TLS = 'tls {{ cert_file: "{files.certificate}", key_file: "{files.key}", ca_file: "{files.ca}" }}'
+"""On routes, NATS always verifies both ends."""
 NATS_CONSUMER = "taker"
 STREAMS_AT_ONCE = 16
 NATS_CALL_SECONDS_MAX = 30.0
@@ -97,6 +120,7 @@ class Nats(ReplicatedPeer):
             raise Absent("nats-py is not installed: make bench installs it")
         if program is None:
             raise Absent("nats-server is not installed: make bench installs it")
+        files = self._certify(folder)
         ports = free_ports(2 * REPLICAS)
         clients, routes = ports[:REPLICAS], ports[REPLICAS:]
         for number, (port, route) in enumerate(zip(clients, routes, strict=True)):
@@ -107,6 +131,7 @@ class Nats(ReplicatedPeer):
                     host=HOST,
                     port=port,
                     route=route,
+                    tls=NATS_TLS.format(files=files) if files else "",
                     store=folder / f"nats-{number}",
                     routes=", ".join(f"nats-route://{HOST}:{other}" for other in routes),
                 ),
@@ -128,7 +153,7 @@ class Nats(ReplicatedPeer):
         import nats  # noqa: PLC0415 - a bench-only dependency
 
         assert not fifo
-        connection = await nats.connect(self.url, max_reconnect_attempts=2)
+        connection = await nats.connect(self.url, max_reconnect_attempts=2, tls=self._client_tls)
         stack.push_async_callback(connection.close)
         context = connection.jetstream(timeout=NATS_CALL_SECONDS_MAX)
         on_each: list[list[Caller]] = []
@@ -175,12 +200,28 @@ async def _ask_nats(connection: Any, subject: str, request: object = None) -> An
 RABBIT_BIN = Path("/usr/lib/rabbitmq/bin")
 RABBIT_CONFIG = """
 loopback_users = none
-listeners.tcp.default = {host}:{port}
+listeners.{transport}.default = {host}:{port}
 cluster_formation.peer_discovery_backend = classic_config
 {nodes}
 log.console.level = warning
 disk_free_limit.absolute = 50MB
 """
+RABBIT_TLS = """
+listeners.tcp = none
+ssl_options.cacertfile = {files.ca}
+ssl_options.certfile = {files.certificate}
+ssl_options.keyfile = {files.key}
+"""
+
+
+def _erlang_tls(folder: Path, host: str) -> str:
+    """Erlang's arguments for mutual TLS between nodes. Their certificate must have the host of their names."""
+    files, config = Credentials(folder, host), folder / "links.conf"
+    both = f'{{cacertfile, "{files.ca}"}}, {{certfile, "{files.certificate}"}}, {{keyfile, "{files.key}"}}'
+    both += ", {verify, verify_peer}"
+    server = f"{both}, {{fail_if_no_peer_cert, true}}"
+    config.write_text(f"[{{server, [{server}]}}, {{client, [{both}]}}].", encoding="utf-8")
+    return f"-proto_dist inet_tls -ssl_dist_optfile {config}"
 
 
 def rabbit_prefetch(callers: int) -> int:
@@ -251,19 +292,23 @@ class Rabbit(ReplicatedPeer):
         (home / ".erlang.cookie").write_text("benchmark", encoding="ascii")
         (home / ".erlang.cookie").chmod(0o400)
         (home / "plugins").write_text("[].", encoding="ascii")
-        names = [f"bench{number}-{os.getpid()}@{socket.gethostname().split('.')[0]}" for number in range(REPLICAS)]
+        host = socket.gethostname().split(".")[0]
+        names = [f"bench{number}-{os.getpid()}@{host}" for number in range(REPLICAS)]
+        files = self._certify(folder)
+        links = _erlang_tls(home, host) if files else ""
+        template, transport = (RABBIT_CONFIG + RABBIT_TLS, "ssl") if files else (RABBIT_CONFIG, "tcp")
         mapper, *ports = free_ports(1 + 2 * REPLICAS)
         self._processes.append(spawn([epmd, "-port", str(mapper), "-address", HOST], home / "epmd.log"))
         await wait_for_port(mapper, "epmd")
         for number, name in enumerate(names):
             config = home / f"{number}.conf"
             nodes = "\n".join(f"cluster_formation.classic_config.nodes.{i} = {item}" for i, item in enumerate(names, 1))
-            config.write_text(RABBIT_CONFIG.format(host=HOST, port=ports[number], nodes=nodes), encoding="utf-8")
+            text = template.format(transport=transport, host=HOST, port=ports[number], nodes=nodes, files=files)
+            config.write_text(text, encoding="utf-8")
             environment = {
                 "HOME": str(home),
                 "ERL_EPMD_PORT": str(mapper),
                 "RABBITMQ_NODENAME": name,
-                "RABBITMQ_NODE_PORT": str(ports[number]),
                 "RABBITMQ_DIST_PORT": str(ports[REPLICAS + number]),
                 "RABBITMQ_MNESIA_BASE": str(home / "data"),
                 "RABBITMQ_LOG_BASE": str(home / "log"),
@@ -271,10 +316,10 @@ class Rabbit(ReplicatedPeer):
                 "RABBITMQ_ENABLED_PLUGINS_FILE": str(home / "plugins"),
                 "RABBITMQ_CONFIG_FILE": str(config),
                 # idle schedulers must not use CPU time that other systems need
-                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "+sbwt none +sbwtdcpu none +sbwtdio none",
+                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": f"+sbwt none +sbwtdcpu none +sbwtdio none {links}",
             }
             self._processes.append(spawn([str(server)], folder / f"rabbit-{number}.log", environment))
-        self.url = f"amqp://guest:guest@{HOST}:{ports[0]}/"
+        self.url = f"{'amqps' if files else 'amqp'}://guest:guest@{HOST}:{ports[0]}/"
         for port in ports[:REPLICAS]:
             await wait_for_port(port, self.name)
         await wait_for(self._try, self.name)
@@ -292,7 +337,7 @@ class Rabbit(ReplicatedPeer):
         import aio_pika  # noqa: PLC0415 - a bench-only dependency
 
         assert not fifo
-        connection = await aio_pika.connect(self.url)
+        connection = await aio_pika.connect(self.url, ssl_context=self._client_tls)
         stack.push_async_callback(connection.close)
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=rabbit_prefetch(callers))

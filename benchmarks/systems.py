@@ -17,11 +17,14 @@ from typing import Any, Protocol
 import msgspec
 
 from benchmarks.client import SqsClient, send_batch_body
+from benchmarks.credentials import Credentials
 from benchmarks.spawning import HOST, Absent, Spawned, group, installed_program, spawn, wait_for_port
 from benchmarks.traffic import Regions
 from shadowq_tools.local_cluster.cluster import LocalCluster
+from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
 from shadowq_tools.local_cluster.ports import free_ports
+from shadowq_tools.local_cluster.state import ClusterState, Member
 from tests.postgres_server import ABSENT, NodeOptions, PostgresServer, options_for, programs
 
 REPLICAS = 3
@@ -142,6 +145,7 @@ class SqsSystem:
     depth_max = 1_000_000
     note = ""
     endpoint = ""
+    credentials: Credentials | None = None
 
     def __init__(self) -> None:
         self._numbers = itertools.count(1)
@@ -157,7 +161,7 @@ class SqsSystem:
         return {}
 
     async def open(self, stack: AsyncExitStack, callers: int, queues: int = 1, *, fifo: bool = False) -> list[Caller]:
-        client = await stack.enter_async_context(SqsClient(self.endpoint, callers))
+        client = await stack.enter_async_context(SqsClient(self.endpoint, callers, self.credentials))
         names = [f"bench-{next(self._numbers)}" for _ in range(queues)]
         attributes = self.attributes() | {"VisibilityTimeout": "3600"} | ({"FifoQueue": "true"} if fifo else {})
         urls = [await client.create_queue(name + (".fifo" if fifo else ""), **attributes) for name in names]
@@ -201,6 +205,30 @@ class ShadowQ(SqsSystem):
             if pid is not None and member.region:
                 found.setdefault(member.region, []).append(pid)
         return found
+
+
+class TlsCommands(Commands):
+    """All links have mutual TLS. The mode "prefer" also admits LocalCluster's probes, which have none."""
+
+    def __init__(self, files: Credentials) -> None:
+        identity = [f"tls-cert={files.certificate}", f"tls-key={files.key}"]
+        links = [*identity, f"tls-ca={files.ca}", "tls-mode=prefer"]
+        manager = [*identity, *(f"link-{one}" for one in links), "require-auth", f"keys-file={files.access_keys}"]
+        super().__init__(f"--{one}" for one in manager)
+        self._node_settings = [f"--{one}" for one in (*links, f"tls-client-ca={files.ca}")]
+
+    def node(self, state: ClusterState, member: Member, data_dir: Path) -> list[str]:
+        return [*super().node(state, member, data_dir), *self._node_settings]
+
+
+class ShadowQWithTls(ShadowQ):
+    note = f"{ShadowQ.note}; TLS and SigV4 for clients, mutual TLS on links"
+
+    async def start(self, folder: Path) -> None:
+        self.credentials = Credentials(folder)
+        self.cluster = LocalCluster(folder / "shadowq", port=0, commands=TlsCommands(self.credentials))
+        await asyncio.to_thread(self.cluster.start)
+        self.endpoint = next(iter(self.cluster.endpoints.values())).replace("http:", "https:")
 
 
 class ShadowQOnPostgres(ShadowQ):

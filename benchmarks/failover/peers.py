@@ -49,7 +49,7 @@ class Nats:
         store = self._processes.folder / f"nats-{region}"
         settings = {"host": ADDRESS[region], "port": NATS_PORT, "route": NATS_ROUTE_PORT, "routes": routes}
         config = store.with_suffix(".conf")
-        config.write_text(NATS_CONFIG.format(number=region, store=store, **settings), encoding="utf-8")
+        config.write_text(NATS_CONFIG.format(number=region, store=store, tls="", **settings), encoding="utf-8")
         self._processes.start(region, "nats", [self._program, "-c", config])
 
     def require_whole(self) -> None:
@@ -122,7 +122,7 @@ class Rabbit:
 
     def start(self, region: str) -> None:
         nodes = (f"cluster_formation.classic_config.nodes.{n} = {_node(one)}" for n, one in enumerate(REGIONS, 1))
-        config = RABBIT_CONFIG.format(host=ADDRESS[region], port=AMQP_PORT, nodes="\n".join(nodes))
+        config = RABBIT_CONFIG.format(transport="tcp", host=ADDRESS[region], port=AMQP_PORT, nodes="\n".join(nodes))
         config += "cluster_formation.discovery_retry_limit = 1\n"  # the first node need not wait for the others
         (self._home / f"{region}.conf").write_text(config, encoding="utf-8")
         self._processes.start(region, "epmd", [shutil.which("epmd")])
