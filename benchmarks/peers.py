@@ -254,15 +254,22 @@ class RabbitCaller:
             await asyncio.gather(*(self._publish(data) for _ in range(count)))
 
     async def take(self, count: int) -> int:
+        return await self.delete(await self.receive(count))
+
+    async def receive(self, count: int, wait_s: int = 1) -> list[Any]:
         if not self._consuming:
             self._consuming = True
             self._tag = await self._queue.consume(self._arrived.put)
         try:
-            messages = [await asyncio.wait_for(self._arrived.get(), 1)]
+            messages = [await asyncio.wait_for(self._arrived.get(), wait_s)]
         except TimeoutError:
-            return 0
+            return []
         while len(messages) < count and not self._arrived.empty():
             messages.append(self._arrived.get_nowait())
+        return messages
+
+    async def delete(self, messages: list[Any]) -> int:
+        """AMQP 0-9-1 has no answer to an ack."""
         for message in messages:
             await message.ack()
         return len(messages)

@@ -102,7 +102,16 @@ class SqsCaller:
             raise RuntimeError(f"entries failed: {answer!r}")
 
     async def take(self, count: int) -> int:
-        messages = await self._client.receive(self._url, count, wait_s=1)
+        return await self.delete(await self.receive(count))
+
+    async def receive(self, count: int, wait_s: int = 1) -> list[Any]:
+        return await self._client.receive(self._url, count, wait_s)
+
+    async def change_visibility(self, message: Any, timeout_s: int) -> None:
+        request = {"QueueUrl": self._url, "ReceiptHandle": message["ReceiptHandle"], "VisibilityTimeout": timeout_s}
+        await self._client.call("ChangeMessageVisibility", request)
+
+    async def delete(self, messages: list[Any]) -> int:
         handles = [str(message["ReceiptHandle"]) for message in messages]
         if len(handles) == 1:
             await self._client.delete(self._url, handles[0])

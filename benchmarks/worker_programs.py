@@ -1,7 +1,7 @@
-"""The workers of workers.py and celery_brokers.py: ``python -m benchmarks.worker_programs KIND ADDRESS PORT``.
+"""The workers of the benchmarks: ``python -m benchmarks.worker_programs KIND ADDRESS PORT``.
 
 Each is one process that holds up to HELD tasks, and confirms a task after its work.
-The work is to write a byte to PORT.
+The work is to write a byte to PORT. For Django, ADDRESS is a backend of django_app.py.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from benchmarks.client import SqsClient
 
 QUEUE = "work"
 CELERY_QUEUE = "celery-work"
+DJANGO_QUEUE = "django-work"
 HELD = 60
 CELERY_SETTINGS = {
     "celery": {},
@@ -88,6 +89,10 @@ def main(kind: str, address: str, port: str) -> None:
     told.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if kind in CELERY_SETTINGS:
         run_celery(address, lambda: told.send(b"."), kind)
+    elif kind == "django":
+        from benchmarks import django_app  # noqa: PLC0415 - optional
+
+        django_app.run_worker(address, lambda: told.send(b"."))
     else:
         uvloop.run({"stream": run_stream, "polling": run_polling}[kind](address, lambda: told.send(b".")))
 

@@ -104,7 +104,8 @@ class ShadowQ:
 
         async def create(client: SqsClient, name: str, region: str) -> None:
             unique = {"UniqueSeconds": "120"} if name == "celery" else {}  # as docs/celery.md asks
-            await client.receive(await client.create_queue(name, PreferredPrimaryRegion=region, **unique))
+            fifo = {"FifoQueue": "true"} if name.endswith(".fifo") else {}
+            await client.receive(await client.create_queue(name, PreferredPrimaryRegion=region, **unique, **fifo))
 
         self._queues = queues
         asyncio.run(create_all())
