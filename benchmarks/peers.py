@@ -329,6 +329,9 @@ class Rabbit(ReplicatedPeer):
         self.url = f"{'amqps' if files else 'amqp'}://guest:guest@{HOST}:{ports[0]}/"
         for port in ports[:REPLICAS]:
             await wait_for_port(port, self.name)
+        for name in names:  # a node that reaches no other serves alone, and its queues get one replica
+            if names[0] not in (home / "data" / name / "cluster_nodes.config").read_text(encoding="utf-8"):
+                raise Absent(f"{name} has not joined RabbitMQ's cluster: see its log, with --keep")
         await wait_for(self._try, self.name)
 
     async def _try(self) -> None:
