@@ -351,7 +351,7 @@ class Rabbit(ReplicatedPeer):
         stack.push_async_callback(connection.close)
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=rabbit_prefetch(callers))
-        arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": REPLICAS}
+        arguments: dict[str, Any] = {"x-queue-type": "quorum", "x-quorum-initial-group-size": REPLICAS}
         on_each: list[Caller] = []
         for _ in range(queues):
             queue = await channel.declare_queue(f"bench-{next(self._numbers)}", durable=True, arguments=arguments)

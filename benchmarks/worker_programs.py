@@ -55,7 +55,7 @@ def run_celery(broker: str, work: Work, kind: str) -> None:
     app.conf.update(CELERY_SETTINGS[kind])
     worker_ready.connect(lambda sender, **_: sender.timer.call_repeatedly(WAKE_S, lambda: None), weak=False)
 
-    @app.task(name="work")
+    @app.task(name="work")  # type: ignore[untyped-decorator]
     def handle(body: str) -> None:
         work()
 

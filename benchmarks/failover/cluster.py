@@ -85,7 +85,8 @@ class ShadowQ:
         manager = [sys.executable, "-m", "distribution_manager", "manager", f"--name=manager-{region}", *common]
         manager += [f"--listen={host}:{SQS_PORT}", f"--link-listen={host}:{LINK_PORT}", "--allow-anonymous"]
         manager += [f"--grpc-listen={host}:{GRPC_PORT}", f"--etcd={','.join(addresses(ETCD_PORT))}"]
-        for name, command in {"etcd": etcd, "node": node, "manager": manager}.items():
+        commands: dict[str, list[Any]] = {"etcd": etcd, "node": node, "manager": manager}
+        for name, command in commands.items():
             self._processes.start(region, name, command)
 
     def require_whole(self) -> None:

@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Awaitable, Callable, Mapping
+from operator import methodcaller
 from typing import Any
 
 from benchmarks.failover.cluster import LAG_ENTRIES_MAX, NotYet
@@ -144,9 +145,7 @@ class Rabbit:
     def create(self, queues: Mapping[str, str]) -> None:
         arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": len(REGIONS)}
         for name, home in queues.items():
-            _with_channel(
-                home, lambda channel, name=name: channel.declare_queue(name, durable=True, arguments=arguments)
-            )
+            _with_channel(home, methodcaller("declare_queue", name, durable=True, arguments=arguments))
         self._queues = queues
 
     def require_leaders(self) -> None:
@@ -163,7 +162,7 @@ class Rabbit:
 
     def _evaluate(self, expression: str) -> str:
         """At the node of region b."""
-        command = [RABBIT_BIN / "rabbitmqctl", "--longnames", "eval", expression]
+        command = [str(RABBIT_BIN / "rabbitmqctl"), "--longnames", "eval", expression]
         environment = os.environ | self._environment("b")
         with self._processes.network.at("b"):
             done = subprocess.run(
