@@ -62,7 +62,7 @@ class DelegatedCommits:
                 self.lacks_room = True
                 break
             known, result = machine.answer(one.session, one.counter)
-            if not known or (type(result) is Batch and (one.seq <= replica.dead_letters_seq or has_stand_in(result))):
+            if not known or (type(result) is Batch and (one.seq in replica.dead_letter_seqs or has_stand_in(result))):
                 continue
             size_bytes = result_bytes(result)
             room_bytes -= size_bytes

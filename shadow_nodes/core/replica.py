@@ -99,6 +99,9 @@ SMALL_ENTRY_BYTES_MAX = 4 * KIB
 SMALL_ENTRIES_PER_CHECK = 8
 """See ``Replica.checkpoint_can_wait``."""
 
+DEAD_LETTER_ENTRIES_MAX = 256
+"""As many as an owner has under way."""
+
 SUSPENDED = "waiting for a repair from other nodes: "
 
 LOG_PER_COPIED_BYTE = 32
@@ -171,8 +174,8 @@ class Replica:
         """For the repair of a content that it would copy."""
         self.delegated_seq = 0
         """The last entry that it may have applied before its owner knew of the commit."""
-        self.dead_letters_seq = 0
-        """The last applied entry in which a receive made dead letters."""
+        self.dead_letter_seqs: tuple[int, ...] = ()
+        """The last applied entries in which a receive made dead letters."""
         self._expired_seq = 0
         """The log up to here goes as soon as a checkpoint covers it."""
         self._store = store
@@ -488,7 +491,7 @@ class Replica:
                 return
             self.committed = self.machine.applied
             if self.machine.dead_letters:
-                self.dead_letters_seq = number
+                self.dead_letter_seqs = (*self.dead_letter_seqs, number)[-DEAD_LETTER_ENTRIES_MAX:]
             self._log_bytes += unapplied.size_bytes
             self._outcomes.add(unapplied.entry, outcomes, self.machine.extra_outcomes)
             if results is not None:

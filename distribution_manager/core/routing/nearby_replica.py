@@ -12,7 +12,7 @@ from shadowq.protocol import versions
 from shadowq.protocol.commands import ChangeVisibility, Delete, Receive, Report, Send
 
 AVOIDED_MS = 2_000
-"""A node that has not delivered in time gets no receives for so long. By then, probes show a lasting fault."""
+"""A node that has not delivered in time gets no receives for so long."""
 _DELEGATED = (Send, Receive, Delete, ChangeVisibility, Report)
 
 

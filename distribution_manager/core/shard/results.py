@@ -99,6 +99,7 @@ class Results:
             return
         results = {(seq, index): result for seq, index, result in message.results}
         dead_letters = {(seq, index): number for seq, index, number in message.dead_letters}
+        with_dead_letters = {seq for seq, _ in dead_letters}
         missed: list[Awaited] = []
         while awaited and awaited[0].seq <= message.seq:
             item = awaited.popleft()
@@ -107,8 +108,8 @@ class Results:
                 continue
             for index, request in item.requests:
                 result = results.get((item.seq, index))
-                if dead_letters and not (isinstance(result, Batch) and has_stand_in(result)):
-                    request.is_delegated = False  # the nearby replica has probably left the answer to us
+                if item.seq in with_dead_letters and not (isinstance(result, Batch) and has_stand_in(result)):
+                    request.is_delegated = False  # the nearby replica leaves these answers to us
                 if dead_letters and (item.seq, index) in dead_letters:
                     self.dead_letter_wait.add(request, result, message.summary, dead_letters[item.seq, index])
                 else:

@@ -30,6 +30,8 @@ class WaitingReceives:
     def __init__(self) -> None:
         self.summary: Summary | None = None
         self.estimate = 0
+        self._sends_may_block = False
+        """Whether the queue holds messages back. Then a receive for every send would often find nothing."""
         self.parked: OrderedDict[int, tuple[Request, int]] = OrderedDict()
         """(request, the newest log entry when it came), by a number that rises."""
         self._number = 0
@@ -55,7 +57,7 @@ class WaitingReceives:
         """An entry is under way, which will change the number of ready messages by about this much."""
         if changes := list(filter(None, map(ready_change, commands))):
             self._under_way.append((seq, change := sum(changes)))
-            self.estimate = max(0, self.estimate + change)
+            self.estimate = self.estimate + change if self._sends_may_block else max(0, self.estimate + change)
 
     def learn(self, summary: Summary) -> None:
         """Takes the summary if it is newer than the last one."""
@@ -65,8 +67,9 @@ class WaitingReceives:
         while self._under_way and self._under_way[0][0] <= summary.seq:
             self._under_way.popleft()
         estimate = summary.ready
+        may_block = self._sends_may_block = summary.held > summary.ready + summary.in_flight
         for _, change in self._under_way:  # a receive that finds too few takes nothing from later sends
-            estimate = estimate + change if estimate > -change else 0
+            estimate = estimate + change if may_block or estimate > -change else 0
         self.estimate = estimate
 
     def expected(self, now_ms: int) -> int:

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Reply, Verdict
-from shadowq.protocol.commands import ChangeVisibility, Content, Delete, Receive, Send
+from shadowq.protocol.commands import ChangeVisibility, Content, Delete, Receive, Send, decode_entry
 from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Token
 from shadowq.protocol.versions import DELEGATED_COMMITS
 from tests.cluster.cluster import SHARD
@@ -199,3 +199,14 @@ def test_a_replica_that_has_missed_a_delivery_delays_no_further_ones():
     world.loses = lambda source, target, message: isinstance(message, Completed)
     assert bodies(world.ask(Receive(1), manager="m2")) == ["x"]
     assert bodies(world.ask(Receive(1), manager="m2", within_ms=TRIP_MS + ONE_TRIP_MS)) == ["y"]
+
+
+def test_sends_to_a_blocked_group_do_not_each_wake_a_consumer():
+    world = distant("q.fifo")
+    for _ in range(50):
+        world.submit(Receive(10), 5_000)
+    for number in range(200):
+        world.submit(Send([Content("body", group_id="g", deduplication_id=str(number))]))
+        world.run(5)
+    entries = {data for append in sent(world, Append) for data in append.entries}
+    assert sum(type(one.command) is Receive for data in entries for one in decode_entry(data).operations) < 50
