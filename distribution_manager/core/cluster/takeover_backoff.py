@@ -23,7 +23,8 @@ class TakeoverBackoff:
         """Their ends and lengths."""
         self._moves: dict[ShardKey, tuple[str, int]] = {}
         """To which node each was last moved, and when."""
-        self._barred: dict[ShardKey, tuple[str, int]] = {}
+        self._barred: dict[ShardKey, dict[str, int]] = {}
+        """Until when, by node."""
 
     def lost_to(self, manager: str, now_ms: int) -> None:
         self._lost_to_ms[manager] = now_ms
@@ -46,11 +47,10 @@ class TakeoverBackoff:
     def failed_over(self, shard: ShardKey, now_ms: int) -> None:
         node, moved_ms = self._moves.pop(shard, ("", -inf))
         if now_ms - moved_ms < MOVE_FAILS_WITHIN_MS:
-            self._barred[shard] = node, now_ms + FAILED_MOVE_BARRED_MS
+            self._barred.setdefault(shard, {})[node] = now_ms + FAILED_MOVE_BARRED_MS
 
     def is_barred(self, shard: ShardKey, node: str, now_ms: int) -> bool:
-        barred, until_ms = self._barred.get(shard, ("", 0))
-        return node == barred and now_ms < until_ms
+        return now_ms < self._barred.get(shard, {}).get(node, -inf)
 
     def forget(self, shard: ShardKey) -> None:
         for known in (self._probations, self._moves, self._barred):
