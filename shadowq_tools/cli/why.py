@@ -4,6 +4,7 @@ Model: a send goes from the client's manager to the queue's owner, and from ther
 acknowledged when a quorum has it on disk. So two numbers make its time: the way to the owner, and the slowest replica
 of the fastest quorum. Both are computed from round trips and from the times of writes, as managers and nodes measure
 them. An asynchronous queue waits for the nearest replica instead. Clients' own way to their manager is not in them.
+A shadow in the client's region may answer as soon as it and the owner's node have written.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from distribution_manager.core.cluster.quorum import quorum
+from distribution_manager.core.cluster.quorum import quorum, shadow_answers
 from shadowq.admin import routes
 from shadowq.admin.checkup import NodeCheckup
 from shadowq.admin.placement import LinkRow
@@ -69,6 +70,16 @@ class Why(msgspec.Struct, frozen=True):
     asynchronous: bool
     shard: int | None
 
+    def send_ms(self, region: str) -> float:
+        assert self.decides is not None
+        to_owner_ms, stored_ms = self.to_owner_ms[region], self.decides.stored_ms
+        well = [replica for replica in self.replicas if replica.state == "up"]
+        nearby = next((replica for replica in well if replica.region == region), None)
+        if nearby is not None and shadow_answers(len(self.replicas), to_owner_ms):
+            other_ms = min(replica.stored_ms for replica in well if replica is not nearby)
+            stored_ms = min(stored_ms, max(other_ms, nearby.write_ms or 0.0))
+        return to_owner_ms + stored_ms
+
 
 def add_commands(commands: Any) -> None:
     why = add_local_command(commands, "why", run_why, "break down a queue's send latency")
@@ -98,6 +109,7 @@ def run_why(options: argparse.Namespace) -> int:
     if queue.get("verdict") != queue["shards"][options.shard].get("verdict"):
         blocks += [f"On another shard, {text}" for text in verdict_texts.paragraphs(now.status)]
     report = msgspec.to_builtins(found) | {"limits": [limit._asdict() for limit in reached]}
+    report["send_ms"] = {region: found.send_ms(region) for region in found.to_owner_ms if found.decides}
     report |= {"findings": [finding._asdict() for finding in own], "verdict": queue.get("verdict")}
     print_result(options, report, "\n\n".join([*blocks, *map(finding_text, own), *age]))
     return 0 if found.decides else FAILED
@@ -167,9 +179,10 @@ def _advice(why: Why, home: str) -> str:
     away = ", ".join(replica.node for replica in why.replicas if replica.state == "unreachable")
     if (decides := why.decides) is None:
         return "too few replicas have reported their times: try again soon, or see shadowq doctor"
-    shares = {region: why.clients.get(region, 0.0) * ms for region, ms in why.to_owner_ms.items()}
+    slower = (region for region in why.to_owner_ms if why.send_ms(region) >= why.send_ms(home) + NEAR_MS)
+    shares = {region: why.clients.get(region, 0.0) * why.to_owner_ms[region] for region in slower}
     region = max(shares, key=shares.__getitem__, default="")
-    is_far = shares[region] and why.shard is None  # one of several shards is meant to stay in its region
+    is_far = shares.get(region) and why.shard is None  # one of several shards is meant to stay in its region
     named = why.queue if why.shard is None else f"{why.queue} --shard {why.shard}"
     longest_ms, part = max(
         (
@@ -209,11 +222,11 @@ def _text(why: Why) -> str:
     blocks = [table(["", "REPLICA", "REGION", "ROUND TRIP", "DISK"], stored)]
     if decides is not None:
         rows = [
-            [region, f"{why.clients.get(region, 0.0):.0%}", f"{ms:.1f}", f"{ms + decides.stored_ms:.1f}"]
+            [region, f"{why.clients.get(region, 0.0):.0%}", f"{ms:.1f}", f"{why.send_ms(region):.1f}"]
             for region, ms in sorted(why.to_owner_ms.items(), key=lambda item: item[1])
         ]
         role = "writes first (Acknowledge=first)" if why.asynchronous else "completes the quorum"
-        blocks.append(f"times in ms; * {role}, and only then is a send acknowledged")
+        blocks.append(f"times in ms; * {role} for the owner")
         blocks.append(table(["CLIENTS IN", "SHARE", "TO THE OWNER", "A SEND TAKES"], rows))
     if why.shard is not None:
         blocks.append(

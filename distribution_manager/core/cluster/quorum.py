@@ -7,11 +7,17 @@ from collections.abc import Callable
 import msgspec
 
 from distribution_manager.core.cluster.records import ReplicaId
+from distribution_manager.core.limits import DELEGATED_ROUND_TRIP_MS_MIN
 
 
 def quorum(size: int) -> int:
     """The majority of a set of this size: any two quorums of the set share a member."""
     return size // 2 + 1
+
+
+def shadow_answers(size: int, to_owner_ms: float) -> bool:
+    """Whether a shadow saves the clients beside it the round trip to the quorum: see shard/delegations.py."""
+    return quorum(size) == 2 and to_owner_ms >= DELEGATED_ROUND_TRIP_MS_MIN
 
 
 def always_meet(one: tuple[ReplicaId, ...], other: tuple[ReplicaId, ...]) -> bool:

@@ -18,9 +18,8 @@ from typing import Protocol
 
 import msgspec
 
-from distribution_manager.core.cluster.quorum import quorum
+from distribution_manager.core.cluster.quorum import quorum, shadow_answers
 from distribution_manager.core.cluster.records import ReplicaId
-from distribution_manager.core.limits import DELEGATED_ROUND_TRIP_MS_MIN
 from shadowq.protocol.errors import RejectedError
 
 UNKNOWN_ROUND_TRIP_MS = 1_000.0
@@ -282,9 +281,9 @@ def _placement(
         default=0.0,
     )
     quorum_ms, answered_share = _quorum_ms(primary, sites, needed, latencies), 0.0
-    if needed == 2 and not preferences.is_asynchronous:
+    if not preferences.is_asynchronous:
         for site in shadows:
-            if _bounded(latencies, primary.region, site.region) >= DELEGATED_ROUND_TRIP_MS_MIN:
+            if shadow_answers(len(sites), _bounded(latencies, primary.region, site.region)):
                 answered_share += weights.get(site.region, 0.0)
     return Placement(
         sites,

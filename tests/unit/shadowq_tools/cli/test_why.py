@@ -73,6 +73,13 @@ def test_a_send_takes_the_way_to_the_owner_and_that_of_the_quorum() -> None:
     assert found.decides.stored_ms == 42.0
 
 
+def test_a_healthy_shadow_saves_its_region_the_way_to_the_quorum() -> None:
+    assert [look(writes={"n-b": 2.0}).send_ms(region) for region in "abc"] == [42.0, 42.0, 91.0]
+    assert look(away="c").send_ms("c") == 130.0
+    assert look(away="a").send_ms("b") == 130.0
+    assert "promote" not in look(clients="b").advice
+
+
 def test_disks_are_judged_by_what_they_do_now() -> None:
     before = [
         {"name": "busy", "writes": 100, "write_seconds": 1.0},
