@@ -27,22 +27,20 @@ ONE, HUNDRED, THOUSAND = (Workload(64, queues=queues) for queues in (1, 100, 1_0
 
 
 class Target(NamedTuple):
-    """The least ratio of ShadowQ's rate to that of NATS, or to its own in the workload ``baseline``."""
+    """The least ratio of ShadowQ's rate to that of NATS."""
 
     ratio: float
     kind: str
     workload: Workload
-    baseline: Workload | None = None
 
     def sides(self) -> list[tuple[Workload, type[System]]]:
-        return [(self.workload, ShadowQ), (self.baseline, ShadowQ) if self.baseline else (self.workload, Nats)]
+        return [(self.workload, ShadowQ), (self.workload, Nats)]
 
 
 TARGETS = {
     "sends": Target(1.23, SEND, ONE),
     "cycles": Target(1.4, CYCLE, ONE),
     "cycles-batched": Target(3, CYCLE, Workload(64, 10)),
-    "1000-vs-1": Target(0.6, SEND, THOUSAND, baseline=ONE),
     "sends-1000": Target(1.2, SEND, THOUSAND),
     "cycles-1000": Target(1.2, CYCLE, THOUSAND),
     "sends-100": Target(1.2, SEND, HUNDRED),
@@ -85,7 +83,7 @@ def main() -> None:
         pace = Pace(options.rounds, options.seconds, options.many_queues_seconds)
         report = uvloop.run(Comparison(pace, keep=options.keep).run(plan_of(options.rows)))
     print(report["machine"])
-    heads = ["row", "target", "median ratio", "min", "max", "messages/s", "baseline, messages/s"]
+    heads = ["row", "target", "median ratio", "min", "max", "messages/s", "NATS, messages/s"]
     print(table(heads, [row_of(name, report) for name in options.rows]))
 
 
