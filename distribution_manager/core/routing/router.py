@@ -36,6 +36,7 @@ from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Batch,
     Command,
+    Delete,
     Receive,
     Refused,
     Result,
@@ -449,9 +450,17 @@ class Router:
             if type(result) is Batch:
                 request.visible_ms = request.forwarded_ms + result.until_ms - arrived_ms if result.until_ms else inf
                 self.received(request, result)
-            request.answer(_DONE, result, None if result is None else message.summary)
+            if result is None or self._is_standard_delete(request):
+                request.answer(_DONE, None, None)
+            else:
+                request.answer(_DONE, result, message.summary)
             if not request.forwarded:
                 request.finish(_DONE)
+
+    def _is_standard_delete(self, request: Request) -> bool:
+        """The owner acknowledges those at their commit, whatever their results."""
+        queue = self._env.directory.metadata(request.shard) if type(request.command) is Delete else None
+        return queue is not None and not queue.fifo
 
     def _replied_late(self, message: Reply) -> None:
         """An operation runs once, so any attempt's success counts. Slow links may outlast every one of them.

@@ -210,3 +210,12 @@ def test_sends_to_a_blocked_group_do_not_each_wake_a_consumer():
         world.run(5)
     entries = {data for append in sent(world, Append) for data in append.entries}
     assert sum(type(one.command) is Receive for data in entries for one in decode_entry(data).operations) < 50
+
+
+@pytest.mark.parametrize("name", ["q", "q.fifo"])
+def test_a_delete_with_a_wrong_handle_gets_the_same_answer_in_every_region(name):
+    world = distant(name)
+    world.ask(SEND)
+    (message,) = world.ask(Receive(1))[1].messages
+    delete = Delete([(message.key, message.delivery + 1)])
+    assert world.ask(delete, manager="m2", within_ms=ONE_TRIP_MS)[:2] == world.ask(delete)[:2]
