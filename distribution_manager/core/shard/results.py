@@ -235,7 +235,7 @@ class Results:
         now_ms = self._env.now.monotonic_ms
         if self._acting_is_slow():
             self.choose()
-        counts = self._count_requests
+        counts = self._count_requests = [(seq, one) for seq, one in self._count_requests if not one.finished]
         if counts and counts[0][0] > self._replication.commit_seq and not self._awaited:
             self._waits_for_commit = True  # of a delegated entry, for which the acting replica is not to blame
             return

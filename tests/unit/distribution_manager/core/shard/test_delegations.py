@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from distribution_manager.core.cluster.manager_messages import Reply, Verdict
 from shadowq.protocol.commands import ChangeVisibility, Content, Delete, Receive, Send, decode_entry
+from shadowq.protocol.limits import OPERATION_HOLD_MS
 from shadowq.protocol.node_messages import Append, Appended, Completed, Delegate, Token
 from shadowq.protocol.versions import DELEGATED_COMMITS
 from tests.cluster.cluster import SHARD
@@ -219,3 +220,14 @@ def test_a_delete_with_a_wrong_handle_gets_the_same_answer_in_every_region(name)
     (message,) = world.ask(Receive(1))[1].messages
     delete = Delete([(message.key, message.delivery + 1)])
     assert world.ask(delete, manager="m2", within_ms=ONE_TRIP_MS)[:2] == world.ask(delete)[:2]
+
+
+def test_counts_do_not_pile_up_behind_an_entry_that_the_shadows_cannot_write():
+    world = distant()
+    world.nodes["b"].disk = world.nodes["c"].disk = "full"
+    world.submit(Delete([]), manager="m2")
+    world.run(ONE_TRIP_MS)
+    counts = [world.submit(None) for _ in range(10)]
+    world.run(OPERATION_HOLD_MS + 2_000)
+    assert [verdict for ((verdict, *_),) in counts] == [Verdict.EXPIRED] * 10
+    assert not world.managers["m1"].core.ownership.leader(SHARD)._results.waiting
