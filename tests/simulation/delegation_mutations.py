@@ -25,4 +25,35 @@ DELEGATION_MUTATIONS = (
         "one.next_seq - 1 if one is follower else one.matched",
         "one.next_seq - 1",
     ),
+    Mutation(
+        "delegated: the node compares neither token nor entry",
+        f"{NODE}/delegated_commits.py",
+        "replica.promised != token or message.seq > replica.log.last.seq or not replica.log.holds(position)",
+        "message.seq > replica.log.last.seq",
+        "delegates",
+    ),
+    Mutation(
+        "delegated: a lost store's vote counts",
+        _REPLICATION,
+        "one.next_seq - 1 if one is follower else one.matched for one in self.followers)",
+        "[follower.next_seq - 1, *(one.matched for one in self.followers if one is not follower)])",
+        "deserters",
+    ),
+    Mutation(
+        "delegated: only the older set counts",
+        _REPLICATION,
+        "ballot.held_with(follower) for ballot in self._ballots",
+        "ballot.held_with(follower) for ballot in self._ballots[:1]",
+        "delegates",
+    ),
+    Mutation(
+        "delegated: a takeover drops what only a delegate has committed",
+        f"{MANAGER}/shard/takeover.py",
+        "        last = self.fenced[self.log.source].last\n",
+        "        from tests.simulation.watch import Watch\n"
+        "        last = self.fenced[self.log.source].last\n"
+        "        if Watch.current is not None and Watch.current.owner_lacks_commit(last.attempt):\n"
+        "            last = self.log.end\n",
+        "delegates",
+    ),
 )

@@ -38,7 +38,7 @@ BEYOND_MS = 60_000
 """A clock that jumps this far is wrong by more than CLOCK_SKEW_MAX_MS."""
 HARMLESS_KINDS = frozenset(
     {*PLANNED_KINDS, *LOAD_KINDS, "finish_upgrade", "read_operations", "factor", "compact"}
-    | {"evacuation", "cancelled_evacuation", "wavering", "etcd_leader_moved"}
+    | {"evacuation", "cancelled_evacuation", "wavering", "etcd_leader_moved", "mid_delegation"}
 )
 """These make no owner look gone."""
 SHORT_PAUSE_US = 200 * MS
@@ -299,6 +299,17 @@ class Faults(OutageFaults, ShardFaults):
             return False
         self._lasting(random.uniform(3, 8) * SECOND, self._cut_off(random.choice(owners).name))
         return None
+
+    def _mid_delegation(self, random: Random, fault: Fault) -> None:
+        """The next owner that delegates a commit fails before it hears of it, and perhaps before its delegate does."""
+        loop, kind = self.world.loop, random.choice(("region_dark", "region_dark", "region_killed", "owner_restart"))
+        lasts_us = int(random.uniform(1, 3) * SECOND)
+
+        def begin(region: str) -> None:
+            if self.world.working:
+                self._begin(Fault(loop.now_us, kind, lasts_us, fault.pick, (region,)))
+
+        self.world.watch.at_delegation = lambda region: loop.later(random.uniform(0, 10 * MS), begin, region)
 
     def _region_cut(self, random: Random, fault: Fault) -> Callable[[], None] | bool:
         """An owner reaches only its own region."""

@@ -60,6 +60,7 @@ LOAD_PROFILES = frozenset({"all", "moves", "swarm"})
 AIMED_KINDS: dict[str, tuple[str, ...]] = {
     "tails": ("minority",),
     "deserters": ("deserter",),
+    "delegates": ("mid_delegation",),
     "relearn": ("late_retire", "slow_retire", "wavering"),
     "room": ("all_full", "handoff", "manager_promote", "manager_crash", "resets"),
     "locks": ("etcd_loss", "etcd_slow", "etcd_cut", "manager_crash", "owner_cut", "handoff"),
@@ -320,6 +321,7 @@ def _basic_plan(seed: int, profile: str, random: Random) -> Plan:
         heal_after_ms=healing.choice((0, 1_500, 4_000) if profile in {"all", "single", "swarm"} else (1_500, 4_000)),
     )
     plan = _aim(plan, profile, random) if profile in AIMED_KINDS else plan
+    plan = _for_delegation(plan, random) if profile == "delegates" else plan
     plan = _deepen(plan, random) if profile == "deep" else plan
     return _share(plan, profile) if profile in SHARED_PROFILES else plan
 
@@ -349,6 +351,8 @@ def _swarm(plan: Plan, random: Random) -> Plan:
     if (gray := Random(f"gray links {plan.seed}")).random() < swarm.GRAY_CHANCE:
         faults += [Fault(*fault) for fault in swarm.draw_faults(gray, gray.choice(swarm.GRAY_KINDS), plan.load_us)]
         plan.codec = True
+    if (aimed := Random(f"delegations {plan.seed}")).random() < swarm.MID_DELEGATION_CHANCE:
+        faults += [Fault(*fault) for fault in swarm.draw_faults(aimed, "mid_delegation", plan.load_us)]
     plan = msgspec.structs.replace(plan, faults=sorted([*upgrades, *faults], key=_order))
     rots = plan.files and plan.seed % 4 in {1, 2} and swarm.COPY_TAKING_KINDS.isdisjoint(kinds)
     return _with_bit_rot(plan, Random(f"bit rot {plan.seed}")) if rots else plan
@@ -406,6 +410,24 @@ def _aim(plan: Plan, profile: str, random: Random) -> Plan:
         think_us=50 * MS,
         weights={**plan.weights, "recreate": 0, "purge": 0, **idle},
         heal_after_ms=0 if profile == "deserters" else plan.heal_after_ms,
+    )
+
+
+def _for_delegation(plan: Plan, random: Random) -> Plan:
+    """Three distant regions, each with a manager and a replica. Sets change seldom, and then wait long for etcd."""
+    regions, load_us = plan.regions[:3], 12 * SECOND
+    faults = [fault for fault in plan.faults if fault.at_us < load_us and fault.kind != "finish_upgrade"]
+    return msgspec.structs.replace(
+        plan,
+        regions=regions,
+        nodes={node: region for node, region in plan.nodes.items() if region in regions},
+        managers={f"m{region[1:]}a": region for region in regions},
+        latency_us=_latencies(random, regions, (60_000,)),
+        etcd_us=100 * MS,
+        queues=[{**queue, "factor": 2} for queue in plan.queues],
+        version=NEWEST,
+        load_us=load_us,
+        faults=sorted([*faults, Fault(random.randrange(load_us), "wavering", 0, random.getrandbits(32))], key=_order),
     )
 
 

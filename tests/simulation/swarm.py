@@ -47,6 +47,7 @@ FAMILIES = {
 """The chance of each family, and its kinds. A test checks that none is missing."""
 GRAY_CHANCE, GRAY_KINDS = 0.2, ("region_mtu", "region_thin", "region_firewall", "owner_throttled")
 """Drawn apart from the others, since they need frames in bytes."""
+MID_DELEGATION_CHANCE = 0.1
 DURATIONS_S = ((0.01, 0.4), (0.4, 3), (3, 9), (3, 9), (9, 20))
 OPERATOR_KINDS = frozenset({"cancelled_evacuation", "drain", "factor", "manager_promote"})
 

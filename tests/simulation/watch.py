@@ -16,7 +16,7 @@ Invariants checked here:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from copy import copy
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -46,10 +46,12 @@ from distribution_manager.core.shard.read_index import ReadIndex
 from distribution_manager.core.shard.replication_and_commit import Replication
 from distribution_manager.core.shard.takeover import Takeover
 from distribution_manager.core.sharding.autoscaler import ShardAutoscaler
+from shadow_nodes.core.delegated_commits import DelegatedCommits
 from shadow_nodes.core.machine import Machine
 from shadow_nodes.core.machine.backlog.stored_content import StoredContent
 from shadow_nodes.core.machine.idempotency.session_results import with_contents
 from shadow_nodes.core.replica import EntryResults, Replica
+from shadowq.now import Now
 from shadowq.protocol.commands import (
     Accept,
     Batch,
@@ -72,6 +74,7 @@ from shadowq.protocol.node_messages import (
     NO_TOKEN,
     Appended,
     Claim,
+    Delegate,
     Fenced,
     LinkState,
     Position,
@@ -135,6 +138,8 @@ class Watch:
         """By attempt."""
         self.delegated: dict[int, int] = {}
         """By attempt: the last entry that a replica has committed before its owner."""
+        self.at_delegation: Callable[[str], None] | None = None
+        """Is called once, with the region of the next owner that delegates an uncommitted entry."""
         self.entries = 0
         self.suspicions = 0
         self.replica_moves = Counter[str]()
@@ -328,6 +333,10 @@ class Watch:
             self.delegated[position.attempt] = position.seq
             self.on_commit(_with_commit(replication, position.seq), replication.commit_seq)
 
+    def owner_lacks_commit(self, attempt: int) -> bool:
+        """Whether a replica has committed more than this owner knows. A mutation aims at that moment."""
+        return attempt in self.delegated and self.delegated[attempt] > self.replications[attempt].commit_seq
+
     def on_change(self, replication: Replication, before: ShardRecord, after: ShardRecord) -> None:
         """An owner asks etcd to change the replica set. A new member must already hold all committed entries."""
         shard, seq = replication.shard, replication.commit_seq
@@ -408,6 +417,16 @@ class WatchedReplica(Replica):
         super().finish_install(machine)
         if Watch.current is not None:
             Watch.current.check_digest(self)
+
+
+class WatchedDelegatedCommits(DelegatedCommits):
+    def complete(self, message: Delegate, incarnation: str, now: Now) -> None:
+        """The next owner would lift the quarantine of a replica that has taken a former one's word."""
+        replica = self._replicas.get(message.shard)
+        was_well = replica is not None and not replica.quarantined
+        super().complete(message, incarnation, now)
+        if Watch.current is not None and replica is not None and was_well and replica.diverged:
+            Watch.current.check_quarantine(replica)
 
 
 class WatchedMachine(Machine):
@@ -517,8 +536,13 @@ class WatchedLeader(leader_module.Leader):
         super()._open(takeover, metadata, cause)
 
     def receive(self, node: str, message: Any) -> None:
+        before = self.replication.delegated_seq
         super().receive(node, message)
         self._check_alarm()
+        watch = Watch.current
+        if watch and watch.at_delegation and self.replication.delegated_seq > max(before, self.replication.commit_seq):
+            strike, watch.at_delegation = watch.at_delegation, None
+            strike(self._env.region)
 
     def flush(self, sets_alarm: bool) -> bool:
         wanted = super().flush(sets_alarm)
@@ -551,6 +575,7 @@ def watching(watch: Watch) -> Iterator[None]:
     places: list[tuple[Any, str, Any]] = [
         (manager_module, "ShardAutoscaler", WatchedAutoscaler),
         (node_module, "Replica", WatchedReplica),
+        (node_module, "DelegatedCommits", WatchedDelegatedCommits),
         (replica_module, "Machine", WatchedMachine),
         (owner_module, "Leader", WatchedLeader),
         (leader_module, "Replication", WatchedReplication),
