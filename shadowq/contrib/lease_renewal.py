@@ -12,7 +12,7 @@ import logging
 import threading
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -39,7 +39,7 @@ log = logging.getLogger("shadowq.contrib.leases")  # as released: log settings m
 
 
 class _Step(NamedTuple):
-    """What to do with a message. ``visibility_s``: None deletes it. ``result``: for its status."""
+    """What to do with a message. ``visibility_s``: None deletes it. ``result``: for its status, or its progress."""
 
     visibility_s: int | None
     result: str = ""
@@ -71,10 +71,16 @@ def checked_lease_s(value: object, setting: str) -> int:
 
 
 class LeaseRenewer:
-    """For one process. Threads may share it. Only ``flush`` and ``close`` wait for the network."""
+    """For one process. Threads may share it. Only ``flush`` and ``close`` wait for the network.
 
-    def __init__(self, managers: SqsClient, lease_s: int) -> None:
+    ``progress_of``: what to save with a message that is given back; "" for nothing.
+    """
+
+    def __init__(
+        self, managers: SqsClient, lease_s: int, progress_of: Callable[[Delivery], str] = lambda delivery: ""
+    ) -> None:
         self.lease_s = lease_s
+        self._progress_of = progress_of
         self._interval_s = lease_s / HEARTBEATS_PER_LEASE
         self._managers = managers
         self._changed = threading.Condition()
@@ -102,7 +108,7 @@ class LeaseRenewer:
         self._end(delivery, _Step(None, result))
 
     def give_back(self, delivery: Delivery, after_s: int = 0) -> None:
-        self._end(delivery, _Step(after_s))
+        self._end(delivery, _Step(after_s, self._progress_of(delivery)))
 
     def flush(self) -> bool:
         """Waits, for one lease at most, until the cluster knows what was finished or given back so far."""

@@ -112,6 +112,45 @@ def test_a_throttled_worker_does_not_give_its_task_back(caplog: pytest.LogCaptur
     assert "goes back" not in caplog.text
 
 
+def test_a_first_attempt_starts_before_its_record_is_stored() -> None:
+    call, started = SqsClient.call, threading.Event()
+
+    def held_back(client: SqsClient, action: str, **request: Any) -> object:
+        assert action != "ChangeMessageVisibility" or started.wait(WAIT_S)
+        return call(client, action, **request)
+
+    def receiver(**_: object) -> None:
+        started.set()
+
+    signals.task_started.connect(receiver)  # until it is freed
+    with patch.object(SqsClient, "call", held_back), working() as worker:
+        assert finished(tasks.add.enqueue(1, 2)).worker_ids == [worker.id]
+
+
+@pytest.mark.parametrize(("attempts_max", "earlier"), [(1, []), (2, ["unknown"])])
+def test_a_lost_first_delivery_counts_unless_it_is_the_only_attempt(url: str, attempts_max: int, earlier: list) -> None:
+    with options(URL=url, MAX_ATTEMPTS=attempts_max):
+        result = tasks.add.enqueue(1, 2)
+        assert queues_at(url).receive("default", 1, 0)
+        with working() as worker:
+            assert (finished(result).return_value, result.worker_ids) == (3, [*earlier, worker.id])
+
+
+def test_a_task_that_is_given_back_has_had_no_attempt() -> None:
+    backend = type(task_backends["default"])
+    task_of, errors = backend.task_of, [InvalidTask("only newer workers know it")]
+
+    def known_later(self: Any, call: Call) -> Any:
+        if errors and threading.current_thread().name.startswith("shadowq-task"):
+            raise errors.pop()
+        return task_of(self, call)
+
+    no_pause = patch("shadowq.contrib.django.worker.UNKNOWN_TASK_PAUSE_S", 0)
+    with patch.object(backend, "task_of", known_later), no_pause, working() as worker:
+        assert finished(tasks.add.enqueue(1, 2)).worker_ids == [worker.id]
+    assert not errors
+
+
 def test_failures_and_large_values() -> None:
     with working():
         (error,) = finished(tasks.noise.enqueue(50_000, fail=True)).errors

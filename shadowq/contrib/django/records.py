@@ -22,7 +22,10 @@ TOO_LARGE: Final = "<arguments too large to show>"
 
 
 class Call(msgspec.Struct, frozen=True):
-    """``attempts``: (worker id, when it began) of each. ``trace``: the sender's."""
+    """``attempts``: (worker id, when it began) of each. ``trace``: the sender's.
+
+    ``requeued``: its first worker has given it back without running it.
+    """
 
     id: str
     path: str
@@ -34,6 +37,7 @@ class Call(msgspec.Struct, frozen=True):
     enqueued: float
     trace: dict[str, str] = {}
     attempts: list[tuple[str, float]] = []
+    requeued: bool = False
 
     def body(self) -> str:
         return _json(self)

@@ -1,7 +1,9 @@
 """Runs Django's tasks, each in a thread.
 
-Invariants: an attempt is recorded before it begins, so a task that kills its workers ends after MAX_ATTEMPTS. A message
-is deleted only together with its outcome. A task that this worker does not know is left for another one.
+Model: an attempt is recorded before it begins, except for a message's first delivery. That one starts at once, which
+saves a round trip. If its record is lost in a crash, the receive count shows the attempt to the next worker.
+Invariants: a task that kills its workers ends after MAX_ATTEMPTS. No task is abandoned without a recorded attempt.
+A message is deleted only together with its outcome. A task that this worker does not know is left for another one.
 A task that may have crashed earlier workers runs alone.
 """
 
@@ -22,17 +24,18 @@ from msgspec.structs import replace
 
 from shadowq.client.poison_tasks import is_suspect
 from shadowq.client.tracing import consumer_span
-from shadowq.contrib.django.backend import ShadowQBackend, TaskAbandoned
+from shadowq.contrib.django.backend import ShadowQBackend, TaskAbandoned, attempts_being_recorded
 from shadowq.contrib.django.framework import base, normalize_json, signals
 from shadowq.contrib.django.records import Call, Outcome, decode
 from shadowq.contrib.lease_renewal import LeaseRenewer
 from shadowq.contrib.multi_queue_poll import Inbox, Subscription
 from shadowq.contrib.queues import Delivery
-from shadowq.contrib.sqs_client import NoSuchQueueError, ThrottledError, UnavailableError
+from shadowq.contrib.sqs_client import NoSuchQueueError, RefusedError, ThrottledError, UnavailableError
 
 UNKNOWN_TASK_PAUSE_S: Final = 60
 """During a deployment, a newer worker may know the task."""
 STOP_CHECK_S: Final = 0.2
+UNKNOWN_WORKER: Final = "unknown"
 
 log = logging.getLogger(__name__)
 
@@ -46,10 +49,11 @@ class Worker:
         self._cluster = backend.cluster
         self._queues = [self._cluster.name_for(name) for name in queue_names]
         self._threads = threads
-        self._leases = LeaseRenewer(self._cluster.managers, backend.lease_s)
+        self._leases = LeaseRenewer(self._cluster.managers, backend.lease_s, _progress_when_requeued)
         self._inbox = Inbox(self._cluster, self._leases)
         self._running: set[Delivery] = set()
         self._pool = ThreadPoolExecutor(threads, "shadowq-task")
+        self._recorders = ThreadPoolExecutor(threads, "shadowq-attempt")
         self._entrance = threading.Lock()
         self._places = threading.Semaphore(threads)
 
@@ -67,6 +71,7 @@ class Worker:
         finally:
             self._inbox.close()
             self._pool.shutdown()
+            self._recorders.shutdown()
             self._leases.close()
 
     def _room(self) -> int:
@@ -92,14 +97,24 @@ class Worker:
     def _attempt(self, delivery: Delivery) -> None:
         call = decode(delivery.body, Call)
         task = self._backend.task_of(call)
-        if progress := delivery.attributes.get("shadowq.progress"):
-            call = replace(call, attempts=decode(progress, Call).attempts)
+        call = replace(call, attempts=self._earlier_attempts(delivery))
         lost, attempts_max = len(call.attempts), self._backend.attempts_max
         alone = lost < attempts_max and is_suspect(lost + 1, lost, attempts_max)
         if alone:
             log.warning("task %s may have crashed a worker: it will run alone", call.id)
         with self._taking(self._threads if alone else 1):
             self._begin(delivery, task, call)
+
+    def _earlier_attempts(self, delivery: Delivery) -> list[tuple[str, float]]:
+        saved = decode(delivery.attributes.get("shadowq.progress") or delivery.body, Call)
+        if saved.attempts or saved.requeued or delivery.receive_count == 1 or not self._starts_unrecorded:
+            return saved.attempts
+        return [(UNKNOWN_WORKER, time.time())]
+
+    @property
+    def _starts_unrecorded(self) -> bool:
+        """A delivery that never reached its worker looks like a crash, so it must not be the only attempt."""
+        return self._backend.attempts_max > 1
 
     @contextlib.contextmanager
     def _taking(self, places: int) -> Iterator[None]:
@@ -115,7 +130,10 @@ class Worker:
         exhausted = len(call.attempts) >= self._backend.attempts_max
         if not exhausted:
             call = replace(call, attempts=[*call.attempts, (self.id, time.time())])
-            self._record_attempt(delivery, call)
+            if delivery.receive_count == len(call.attempts) == 1 and self._starts_unrecorded:
+                attempts_being_recorded[call.id] = self._recorders.submit(self._record_attempt, delivery, call)
+            else:
+                self._record_attempt(delivery, call)
         try:
             if exhausted:
                 raise TaskAbandoned(f"Its worker was lost in each of {len(call.attempts)} attempts.")
@@ -148,6 +166,19 @@ class Worker:
         return task.call(*context, *result.args, **result.kwargs)
 
     def _finish(self, delivery: Delivery, task: Any, call: Call, outcome: Outcome) -> None:
+        if (recording := attempts_being_recorded.pop(call.id, None)) is not None and recording.exception():
+            try:
+                self._record_attempt(delivery, call)
+            except (RefusedError, UnavailableError) as error:
+                log.warning("the result of task %s will not name its attempt: %s", call.id, error)
         self._leases.finish(delivery, outcome.result())
         self._leases.flush()  # before the next task, which may kill the process
         signals.task_finished.send_robust(type(self._backend), task_result=self._backend.result_of(task, call, outcome))
+
+
+def _progress_when_requeued(delivery: Delivery) -> str:
+    """Tells the next worker that the first delivery was no attempt."""
+    with contextlib.suppress(ValueError):
+        if delivery.receive_count == 1:
+            return replace(decode(delivery.body, Call), requeued=True).progress()
+    return ""
