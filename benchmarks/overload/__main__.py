@@ -79,7 +79,7 @@ def run(options: argparse.Namespace) -> bool:
         for system, times in itertools.product(options.systems if case == COMPARED else ["shadowq"], loads):
             with Network(MTU) as network:
                 if not rows:
-                    print(f"{hardware()}. TCP uses {CONGESTION_CONTROL.read_text().strip()}.\n")
+                    print(f"{hardware()}. TCP's default is {CONGESTION_CONTROL.read_text().strip()}.\n")
                     print_head(*HEADS)
                 try:
                     rows.append(measure(network, case, system, times, options))

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket as sockets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from struct import Struct
@@ -23,6 +24,8 @@ GREETING_TIMEOUT_S = 5.0
 CLOSE_TIMEOUT_S = 1.0
 CLOSE_REASON_BYTES_MAX = 120
 """A WebSocket close frame has room for 123 bytes of text."""
+CONGESTION_CONTROL = b"cubic"
+"""Linux's default. BBR stops a busy connection for 200 ms every 10 s, and its bursts overflow routers' buffers."""
 
 _BINARY, _CLOSE, _PING, _PONG = 0x82, 0x88, 0x89, 0x8A
 """A frame's first byte: its opcode, and the bit that says that it is whole."""
@@ -60,6 +63,7 @@ class LinkSocket(asyncio.Protocol):
         self._heard_s, self._pinged = self._loop.time(), False
         self._timer = self._loop.call_later(ping_after_s, self._check_silence)
         transport.set_protocol(self)
+        _set_congestion_control(transport)
 
     async def read(self, on_frame: Callable[[bytes], object]) -> None:
         """Passes all frames on, until the link has ended. Raises ProtocolError, and what ``on_frame`` raises."""
@@ -155,6 +159,14 @@ class LinkSocket(asyncio.Protocol):
             self._pinged, wait_s = True, self._ping_after_s / 2
             self.send(b"", _PING)
         self._timer = self._loop.call_later(wait_s, self._check_silence)
+
+
+def _set_congestion_control(transport: asyncio.Transport) -> None:
+    """Where the system lacks or forbids it, its own choice stays."""
+    connection, option = transport.get_extra_info("socket"), getattr(sockets, "TCP_CONGESTION", None)
+    if connection is not None and option is not None:
+        with suppress(OSError):
+            connection.setsockopt(sockets.IPPROTO_TCP, option, CONGESTION_CONTROL)
 
 
 def take_frame(data: bytearray) -> tuple[int, bytes] | None:

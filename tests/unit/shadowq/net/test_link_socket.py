@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
+import socket as sockets
+import sys
 from collections.abc import AsyncIterator
 from functools import partial
 
@@ -73,3 +76,20 @@ def test_a_frame_that_arrives_byte_by_byte(head: bytes) -> None:
 def test_frames_that_links_lack(head: bytes) -> None:
     with pytest.raises(ProtocolError):
         take_frame(bytearray(head))
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="TCP_CONGESTION")
+@pytest.mark.parametrize(("wanted", "used"), [(b"cubic", b"cubic"), (b"no such", b"reno")])
+async def test_a_link_chooses_its_congestion_control_if_it_may(monkeypatch, wanted: bytes, used: bytes) -> None:
+    monkeypatch.setattr("shadowq.net.link_socket.CONGESTION_CONTROL", wanted)
+    with sockets.create_server(("127.0.0.1", 0)) as server, sockets.create_connection(server.getsockname()) as ours:
+        try:
+            ours.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_CONGESTION, used)
+        except OSError:
+            pytest.skip(f"this user may not choose {used}")
+        ours.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_CONGESTION, b"reno")
+        transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, sock=ours)
+        link = LinkSocket(transport, dialled=True, ping_after_s=60)
+        assert ours.getsockopt(sockets.IPPROTO_TCP, sockets.TCP_CONGESTION, 16).rstrip(b"\0") == used
+        transport.close()
+        await link.read(len)
