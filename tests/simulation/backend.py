@@ -20,6 +20,7 @@ from tests.simulation.manager_process import ManagerProcess
 Answer = Callable[[str, Any], None]
 
 ETCD_SILENT = "etcd did not answer"
+UNREADABLE = "the queue's record cannot be read"
 """The value of an operation that was refused because the queue could not be looked up."""
 
 
@@ -43,7 +44,7 @@ class Backend:
         try:
             found = self.process.directory.queue(name)
         except UnreadableValueError:
-            answer("refused", None)
+            answer("refused", UNREADABLE)
             return
         if found is not None:
             then(found)

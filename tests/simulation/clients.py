@@ -28,7 +28,7 @@ from shadowq.protocol.commands import (
 from shadowq.protocol.limits import BATCH_MESSAGES_MAX, BUNDLE_MESSAGES_MAX
 from shadowq.protocol.versions import CALLS_RUN_ONCE
 from tests.cluster.loop import MS
-from tests.simulation.backend import ETCD_SILENT, Backend
+from tests.simulation.backend import ETCD_SILENT, UNREADABLE, Backend
 from tests.simulation.history import GotMessage, Op, SentMessage
 from tests.simulation.manager_process import ManagerProcess
 
@@ -399,7 +399,7 @@ class Client:
             return
 
         def dropped(op: Op, value: Any) -> None:
-            if op.status == "unknown" or value in (DEAD, ETCD_SILENT):
+            if op.status == "unknown" or value in (DEAD, ETCD_SILENT, UNREADABLE):
                 self.world.loop.later(500 * MS, drop)
             else:
                 self.create(queue, self._think)
