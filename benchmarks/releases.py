@@ -1,6 +1,6 @@
 """CPU time per operation and throughput, compared with an earlier commit.
 
-    python -m benchmarks.releases [COMMIT] [--work cycles] [--rounds 40] [--calls 256] [--in-flight 64]
+    python -m benchmarks.releases [COMMIT] [--work cycles] [--rounds 40] [--calls 256] [--in-flight 64] [--queues 1]
 
 ``COMMIT`` is the last release by default. Its cluster and this checkout's run side by side. In each round, one after
 the other does the work: first with one call in flight, then with 64. So other load on the machine affects both alike.
@@ -16,12 +16,14 @@ import tempfile
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 
 import uvloop
 
 from benchmarks.client import SqsClient
 from benchmarks.measuring import by_kind, cpu_seconds, python_build, run_concurrently, table
+from benchmarks.queues import each
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.commands import Commands
 from shadowq_tools.local_cluster.state import ClusterState, Member
@@ -59,8 +61,27 @@ async def send(client: SqsClient, url: str) -> None:
 WORKS: dict[str, Callable[[SqsClient, str], Awaitable[None]]] = {"cycles": life, "sends": send}
 
 
+async def prepare(client: SqsClient, region: str, work: str, queues: int) -> Callable[[], Awaitable[None]]:
+    """Returns a call that takes the queues in turn. Each has been used once."""
+    names = [f"compared-{number}" for number in range(queues)]
+    await each(
+        [client], names, partial(SqsClient.create_queue, VisibilityTimeout="3600", PreferredPrimaryRegion=region)
+    )
+    await each([client], names, life)
+    turns = cycle(names)
+    return lambda: WORKS[work](client, next(turns))
+
+
 async def run(
-    commit: str, work: str, rounds: int, calls: int, folder: Path, *, now: Commands, in_flight: Sequence[int]
+    commit: str,
+    work: str,
+    rounds: int,
+    calls: int,
+    folder: Path,
+    *,
+    now: Commands,
+    in_flight: Sequence[int],
+    queues: int,
 ) -> str:
     """Returns the table of results."""
     unpack(commit, folder / "tree")
@@ -72,10 +93,7 @@ async def run(
             cluster = stack.enter_context(LocalCluster(folder / name, port=0, commands=command))
             endpoint = next(iter(cluster.endpoints.values()))
             client = await stack.enter_async_context(SqsClient(endpoint, max(in_flight)))
-            url = await client.create_queue(
-                "compared", VisibilityTimeout="3600", PreferredPrimaryRegion=cluster.regions[0]
-            )
-            measured[name] = cluster, partial(WORKS[work], client, url)
+            measured[name] = cluster, await prepare(client, cluster.regions[0], work, queues)
         for number in range(rounds + 1):
             for callers in in_flight:
                 for name, (cluster, call) in sorted(measured.items(), reverse=bool(number % 2)):
@@ -88,8 +106,8 @@ async def run(
                         for counted in (before, after):
                             counted["server"] = counted["manager"] + counted["node"]
                         for kind in after:
-                            each = (after[kind] - before[kind]) / count * 1e6
-                            spent.setdefault((kind, callers, name), []).append(each)
+                            each_us = (after[kind] - before[kind]) / count * 1e6
+                            spent.setdefault((kind, callers, name), []).append(each_us)
     rows = []
     for kind in ("manager", "node", "server", "rate"):
         for callers in in_flight:
@@ -124,6 +142,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--calls", type=int, default=256, help="per round, with 64 in flight")
     parser.add_argument("--in-flight", type=int, nargs="+", default=IN_FLIGHT, metavar="CALLS", help="default: 1 64")
+    parser.add_argument("--queues", type=int, default=1, help="calls go to them in turn (default: 1)")
     parser.add_argument("--trace-percent", type=float, help="default: tracing is off")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="shadowq-releases-") as folder, receiving() as receiver:
@@ -131,7 +150,7 @@ def main() -> None:
         if options.trace_percent is not None:
             now = Commands([f"--trace-percent={options.trace_percent}", "--traces-per-second=0"], receiver.url)
         what = options.commit, options.work, options.rounds, options.calls
-        print(uvloop.run(run(*what, Path(folder), now=now, in_flight=options.in_flight)))
+        print(uvloop.run(run(*what, Path(folder), now=now, in_flight=options.in_flight, queues=options.queues)))
 
 
 if __name__ == "__main__":
