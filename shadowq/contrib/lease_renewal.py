@@ -48,6 +48,7 @@ class _Step(NamedTuple):
 @dataclass(eq=False)
 class _Message(Lease[_Step]):
     delivery: Delivery
+    received_s: float
 
 
 _Batch = list[tuple[_Message, _Step]]
@@ -97,12 +98,18 @@ class LeaseRenewer:
                     queue = _Queue(delivery.queue)
                     threading.Thread(target=self._run, args=[queue], name="shadowq-leases", daemon=True).start()
                     self._queues[queue.name] = queue
-                known = queue.known.setdefault(delivery.message_id, _Message(delivery))
+                known = queue.known.setdefault(delivery.message_id, _Message(delivery, time.monotonic()))
                 known.delivery.handle = delivery.handle
                 queue.leases.add(known)
                 if known.delivery is delivery:
                     new.append(delivery)
         return new
+
+    def is_fresh(self, delivery: Delivery) -> bool:
+        """Whether its first lease still lasts, so that no other consumer can have got it since."""
+        with self._changed:
+            message = self._message_of(delivery)
+            return message is not None and time.monotonic() - message.received_s < self.lease_s - self._interval_s
 
     def finish(self, delivery: Delivery, result: str = "") -> None:
         self._end(delivery, _Step(None, result))
@@ -127,11 +134,15 @@ class LeaseRenewer:
             if not self.flush():
                 log.warning("ShadowQ is unreachable: %d messages will be delivered again", len(self._ending))
 
+    def _message_of(self, delivery: Delivery) -> _Message | None:
+        queue = self._queues.get(delivery.queue)
+        message = queue.known.get(delivery.message_id) if queue else None
+        return message if message and message.delivery is delivery else None
+
     def _end(self, delivery: Delivery, step: _Step) -> None:
         with self._changed:
-            queue = self._queues.get(delivery.queue)
-            message = queue.known.get(delivery.message_id) if queue else None
-            if queue and message and message.delivery is delivery and not message.outcome:
+            if (message := self._message_of(delivery)) and not message.outcome:
+                queue = self._queues[delivery.queue]
                 message.outcome = step
                 self._ending.add(message)
                 queue.leases.add(message)  # even if it is lost

@@ -8,12 +8,13 @@ import os
 import secrets
 import subprocess
 import threading
+import time
 import zlib
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import django
 import pytest
@@ -134,6 +135,28 @@ def test_a_lost_first_delivery_counts_unless_it_is_the_only_attempt(url: str, at
         assert queues_at(url).receive("default", 1, 0)
         with working() as worker:
             assert (finished(result).return_value, result.worker_ids) == (3, [*earlier, worker.id])
+
+
+def test_a_task_that_was_finished_elsewhere_while_its_worker_stood_still_does_not_run(url: str) -> None:
+    attempt, clock, ended = Worker._attempt, Mock(wraps=time), threading.Event()
+
+    def after_a_pause(worker: Worker, delivery: Any) -> None:
+        try:
+            queues_at(url).managers.call("DeleteMessage", QueueUrl=delivery.queue, ReceiptHandle=delivery.handle)
+            clock.monotonic = lambda: time.monotonic() + worker._leases.lease_s
+            attempt(worker, delivery)
+        finally:
+            ended.set()
+
+    tasks.add.enqueue(1, 2)
+    with (
+        patch("shadowq.contrib.lease_renewal.time", clock),
+        patch.object(Worker, "_attempt", after_a_pause),
+        patch.object(Worker, "_call", return_value=3) as run,
+        working(),
+    ):
+        assert ended.wait(WAIT_S)
+    run.assert_not_called()
 
 
 def test_a_task_that_is_given_back_has_had_no_attempt() -> None:

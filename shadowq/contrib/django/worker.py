@@ -2,6 +2,7 @@
 
 Model: an attempt is recorded before it begins, except for a message's first delivery. That one starts at once, which
 saves a round trip. If its record is lost in a crash, the receive count shows the attempt to the next worker.
+One that has waited here for most of a lease is recorded first, which fails if another worker has finished it.
 Invariants: a task that kills its workers ends after MAX_ATTEMPTS. No task is abandoned without a recorded attempt.
 A message is deleted only together with its outcome. A task that this worker does not know is left for another one.
 A task that may have crashed earlier workers runs alone.
@@ -130,7 +131,8 @@ class Worker:
         exhausted = len(call.attempts) >= self._backend.attempts_max
         if not exhausted:
             call = replace(call, attempts=[*call.attempts, (self.id, time.time())])
-            if delivery.receive_count == len(call.attempts) == 1 and self._starts_unrecorded:
+            is_first = delivery.receive_count == len(call.attempts) == 1
+            if is_first and self._starts_unrecorded and self._leases.is_fresh(delivery):
                 attempts_being_recorded[call.id] = self._recorders.submit(self._record_attempt, delivery, call)
             else:
                 self._record_attempt(delivery, call)
