@@ -72,10 +72,13 @@ class RecordRepair:
             while await driver.between_writes(steps) is not None:
                 pass
             done = planned
-        before = self._repairs.repaired
+        before, dropped = self._repairs.repaired, self._repairs.dropped.get(wanted.shard, 0)
         driver.guard(self._repairs.ended, wanted, answers, done, driver.now())
         if count := self._repairs.repaired - before:
             log.warning("repaired %d damaged records: check this node's disk", count, extra={"shard": wanted.shard})
+        if (seq := self._repairs.dropped.get(wanted.shard, 0)) > dropped:
+            text = "dropping the log up to the damaged entry %d, which no replica has supplied: check this node's disk"
+            log.warning(text, seq, extra={"shard": wanted.shard})
         for content in starmap(content_of, done.rows.items()):
             if lost := is_lost(content) and content.deduplication_id:
                 log.error("message %s is lost: it is damaged on every replica", lost, extra={"shard": wanted.shard})

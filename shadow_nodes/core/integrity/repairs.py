@@ -58,7 +58,10 @@ class _Case:
 
 
 class Repairs:
-    """``lost``: the ids of lost messages, by shard and key. ``repaired`` counts records, ``resynced`` replicas."""
+    """``lost``: the ids of lost messages, by shard and key. ``repaired`` counts records, ``resynced`` replicas.
+
+    ``dropped``: by shard, the last damaged entry that nobody has supplied. The log gives up all entries up to it.
+    """
 
     def __init__(
         self,
@@ -72,6 +75,7 @@ class Repairs:
     ) -> None:
         self.repaired = self.resynced = 0
         self.lost: dict[tuple[ShardKey, int], str] = {}
+        self.dropped: dict[ShardKey, int] = {}
         self._node = node
         self._next_lost_check_ms = 0
         self._checked = checked
@@ -92,6 +96,7 @@ class Repairs:
         self._checked.clear(shard, self._checked.noted(shard))
         self._cases.pop(shard, None)
         self._to_resume.pop(shard, None)
+        self.dropped.pop(shard, None)
 
     def replaced(self, shard: ShardKey) -> None:
         """A snapshot has taken the place of all its records."""
@@ -242,7 +247,9 @@ class Repairs:
             self._room.checkpoint_soon(shard)
             if wanted.entries and (are_all or is_stuck):
                 replica.release_log()  # a copy cannot get past these entries either
-                replica.expire_log(max(at.seq for at in wanted.entries))
+                replica.expire_log(seq := max(at.seq for at in wanted.entries))
+                if self.dropped.get(shard, 0) < seq <= replica.committed.seq:
+                    self.dropped[shard] = seq
             is_its_turn = all(one.is_whole or (one.serves and one.node > self._node) for one in answers.values())
             if is_stuck and are_all and whole and is_its_turn and not wanted.entries:
                 replica.suspend("it copies a snapshot", keeps_machine=True)

@@ -430,6 +430,21 @@ def test_a_scrub_repairs_files_that_nobody_reads(damage: Callable[[Path], object
     assert sorted(world.drain()) == world.bodies
 
 
+@pytest.mark.parametrize(("nodes", "is_dropped"), [("ab", False), ("abc", True)])
+def test_a_log_that_is_dropped_for_damage_is_reported(nodes: str, is_dropped: bool) -> None:
+    world = Backlog(size_bytes=3)
+    world.drain()
+    world.checkpoint()
+    world.restart("abc")
+    seq = world.replica("a").checkpoint.seq - 1
+    for node in nodes:
+        flip_entry(world.files(node), SHARD, seq)
+    world.scrub()
+    world.assert_whole()
+    assert [world.replica(node).log.start.seq == seq for node in "abc"] == [is_dropped] * 3
+    assert world.counts("dropped") == [{SHARD: seq} if is_dropped else {}] * 3
+
+
 def test_a_scrub_ends_although_rows_keep_coming() -> None:
     world = Backlog(10)
     core = world.nodes["a"].core
