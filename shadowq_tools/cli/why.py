@@ -184,12 +184,13 @@ def _advice(why: Why, home: str) -> str:
     region = max(shares, key=shares.__getitem__, default="")
     is_far = shares.get(region) and why.shard is None  # one of several shards is meant to stay in its region
     named = why.queue if why.shard is None else f"{why.queue} --shard {why.shard}"
+    remedy = (
+        f"If most clients are in {region}: shadowq promote {why.queue} --to {region}"
+        if any(replica.region == region and replica.state == "up" for replica in why.replicas)
+        else f"The queue has no healthy replica in {region}: see shadowq explain {named}"
+    )
     longest_ms, part = max(
-        (
-            why.to_owner_ms[region] if is_far else 0.0,
-            f"the hop from {region} to the owner in {home}. If most clients are in {region}: shadowq promote "
-            f"{why.queue} --to {region}",
-        ),
+        (why.to_owner_ms[region] if is_far else 0.0, f"the hop from {region} to the owner in {home}. {remedy}"),
         (
             decides.write_ms or 0.0,
             f"the disk of {decides.node}: a faster one helps, or less load on that node",

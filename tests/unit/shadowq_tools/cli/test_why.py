@@ -50,6 +50,7 @@ def look(
             "n-b",
             "the hop from c to the owner in a. If most clients are in c: shadowq promote q --to c",
         ),
+        (look(clients="c", away="c"), "n-b", "the hop from c to the owner in a. The queue has no healthy replica in c"),
         (look(clients="c", shard=2), "n-b", "the hop to n-b in b. shadowq explain q --shard 2 "),
         (look(asynchronous=True), "n-a", "nothing stands out"),
         (look(asynchronous=True, away="bc"), None, "cannot be used"),
