@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
+from copy import deepcopy
 from typing import NamedTuple
 
 import msgspec
@@ -184,6 +185,10 @@ class FaultyStore(MemoryStore):
         self._gone = "crashed"
         self._shards, self._staged, self._begun = {}, {}, {}
         return after
+
+    def disk_image(self) -> FaultyStore:
+        """A copy without the unfinished writes. Their late rows refer to the running node."""
+        return deepcopy(self, {id(self._begun): {}}).crash()
 
     def corrupt(self, reason: str) -> None:
         """Damages everything: every later call raises CorruptError, also after a crash."""

@@ -6,7 +6,6 @@ Invariant: lost replicas are a minority of each replica set, both before and aft
 from __future__ import annotations
 
 from collections.abc import Callable
-from copy import deepcopy
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -73,7 +72,7 @@ class HealingFaults(FaultBase):
         node = random.choice(self.world.node_list)
         if not node.alive or node.corrupted:
             return False
-        copy = deepcopy(node.store).crash()
+        copy = node.store.disk_image()
         self.world.loop.later(SET_BACK_US + fault.lasts_us, self._put_back, node, copy)
         return None
 
