@@ -54,10 +54,12 @@ class Ticket(msgspec.Struct, eq=False):
 
 
 class CpuScheduler:
+    """``left``: of this round's cost. While the round ``is_open``, a call may subtract its cost and begin."""
+
     def __init__(self, shedding: LoadShedding) -> None:
         self.queue = FairQueue[Ticket](shedding.waiting_calls)
         self._shedding = shedding
-        self._left: float = ROUND_COST
+        self.left: float = ROUND_COST
         self._share, self._reserve = SHARE_MIN, 0.0
         self._quiet_until_ms = 0
         self._refused_cost = 0
@@ -66,13 +68,13 @@ class CpuScheduler:
         """When the last round began, if it has left calls waiting."""
 
     def is_open(self) -> bool:
-        return self._left > 0 and not self.queue.flows and not self._shedding.refused_early
+        return self.left > 0 and not self.queue.flows and not self._shedding.refused_early
 
     def begins_now(self, cost: int) -> bool:
         """The usual case. Otherwise, call ``enqueue``."""
         if not self.is_open():
             return False
-        self._left -= cost
+        self.left -= cost
         return True
 
     def enqueue(self, ticket: Ticket, flow: FlowId, cost: int, now_ms: int, is_new: Callable[[], bool]) -> None:
@@ -118,15 +120,15 @@ class CpuScheduler:
         if is_short:
             spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
             self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
-            budget = self._share * ROUND_COST + min(0, self._left)
+            budget = self._share * ROUND_COST + min(0, self.left)
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
-        self._left, self._refused_cost = budget + credit, 0
+        self.left, self._refused_cost = budget + credit, 0
         self._reserve = RESERVE_SHARE * ROUND_COST
         if self._sheds_more:
             self.shed(now_ms)
-        while self._left > 0 and self.queue.flows:
+        while self.left > 0 and self.queue.flows:
             waiter = self.queue.pop(now_ms)
-            self._left -= waiter.cost
+            self.left -= waiter.cost
             self._release(waiter).on_turn(None)
         self._busy_ms = now_ms if self.queue.flows else None
         return now_ms + SHORT_ROUND_MS * is_short

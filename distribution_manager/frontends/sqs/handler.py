@@ -19,7 +19,7 @@ from urllib.parse import unquote
 from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Origin, request_id_of
 from distribution_manager.core.overload.cpu_scheduler import CALL_COST, Ticket
-from distribution_manager.core.overload.fair_queue import RECEIVES
+from distribution_manager.core.overload.fair_queue import RECEIVES, FlowId
 from distribution_manager.driver import ORIGIN
 from distribution_manager.frontends.http.application import Cancellable, respond_after
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem, Respond
@@ -107,7 +107,7 @@ class SqsEndpoint:
 
     def begin(self, request: HttpRequest, respond: Respond) -> Cancellable | None:
         began_s, number, query = time.perf_counter(), next(self._requests), not json_codec.is_json(request)
-        record = self._new_record(number, request, request.remote)
+        record, is_open = self._new_record(number, request, request.remote), self._scheduler.is_open()
         try:
             if request.method not in ("GET", "POST"):
                 raise SqsError(errors.METHOD_NOT_ALLOWED, f"The HTTP method {request.method} is not supported.")
@@ -115,7 +115,7 @@ class SqsEndpoint:
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
-            flow = None if query or self._scheduler.is_open() else peeked_flow(request, record.key)
+            flow = None if query or is_open else peeked_flow(request, record.key)
             if flow is not None and self._early_refusals.takes(flow, request, record, respond):
                 return None
             body = self._inflater.body_of(request)
@@ -142,16 +142,25 @@ class SqsEndpoint:
             self._end_without_call(record, time.perf_counter() - began_s)
             respond(request, response)
             return None
-        bundling = None if asked is None else _prepare(call, operation)
-        cost = cost_of(call) if bundling is None else CALL_COST + len(body)
+        bundling, is_plain = operation.bundling, call.body_bytes <= KEPT_BODY_BYTES and self._traced is None
+        if is_open and is_plain and bundling is not None and bundling.suits(asked):  # most calls: the same, inlined
+            self._scheduler.left -= CALL_COST + call.body_bytes
+            self._bundles.add(bundling, call)
+            return call
+        return self._admit(call, operation, flow)
+
+    def _admit(self, call: Call, operation: ApiOperation, flow: FlowId | None) -> Cancellable | None:
+        """The call begins, waits for its turn, or is refused."""
+        bundling = None if call.asked is None else _prepare(call, operation)
+        cost = cost_of(call) if bundling is None else CALL_COST + call.body_bytes
         if self._scheduler.begins_now(cost):
             return self._run(call, bundling) or call
         flow = flow or flow_of(call)
         call.named_queue = flow[1]
-        call.ticket = Ticket(partial(self._after_wait, call), len(body))
-        is_new = partial(self._queues.refused_attempts.is_new, request.headers, principal.access_key_id)
+        call.ticket = Ticket(partial(self._after_wait, call), call.body_bytes)
+        is_new = partial(self._queues.refused_attempts.is_new, call.request.headers, call.principal.access_key_id)
         self._queues.driver.enqueue(call.ticket, flow, cost, is_new)
-        return None if record.unix_s else call
+        return None if call.record.unix_s else call
 
     def _after_wait(self, call: Call, refusal: Bottleneck | None) -> None:
         """Decoding waits for the turn: a call then holds less memory, and is in the CPU's cache when it runs."""
