@@ -8,6 +8,7 @@ import pytest
 
 from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
+from distribution_manager.core.routing import router
 from tests.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.peak import PeakWorld
@@ -82,7 +83,19 @@ def test_waiting_long_polls_do_not_flood_a_link_that_replication_fills():
     assert percentile(quiet, 0.99) < 1.5
 
 
-def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue():
+def test_a_backlog_drains_from_the_nearby_shadow_faster_than_a_link_could_carry_it():
+    world = LoadedWorld(LINK)
+    world.produce("a", [1], 10_000, 250, 6)
+    world.run_until(7)
+    quiet = world.produce("b", [0], 100, 20, 11)
+    receives, _ = world.consume("b", 1, 80, 11)
+    world.run_until(12)
+    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+    assert goodput(receives, 7, 8) * 10_000 > 4 * LINK.link
+
+
+def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue(monkeypatch):
+    monkeypatch.setattr(router, "nearby_replica", lambda *_: "")  # as in a region without a replica
     world = LoadedWorld(LINK)
     world.produce("a", [1], 10_000, 250, 6)
     world.run_until(7)
