@@ -528,12 +528,12 @@ class WatchedMembership(Membership):
 class WatchedLeader(leader_module.Leader):
     """It skips flushes and alarms for speed. Other traffic would hide one that is missing."""
 
-    def _open(self, takeover: Takeover, metadata: QueueMetadata, cause: str) -> None:
+    def open(self, takeover: Takeover, *others: Any) -> None:
         if Watch.current is not None:
             world = Watch.current.world
             waited = {node.name: node.waited[self.shard] for node in world.node_list if self.shard in node.waited}
             world.network.hold_ups += unwitnessed_pauses(takeover.fenced, waited)
-        super()._open(takeover, metadata, cause)
+        super().open(takeover, *others)
 
     def receive(self, node: str, message: Any) -> None:
         before = self.replication.delegated_seq

@@ -67,7 +67,7 @@ class AttemptFences:
             request.needs_result = True
         elif self._ends_ms:
             self._forget_ended(now_ms)
-            request.needs_result = not self._ends_ms.keys().isdisjoint(fingerprints(command.calls))
+            request.needs_result |= not self._ends_ms.keys().isdisjoint(fingerprints(command.calls))
         return command
 
     def _forget_ended(self, now_ms: int) -> None:

@@ -1,8 +1,8 @@
 """A shard's owner while it leads: it sequences operations, replicates them and answers clients.
 
-Model: it begins with the log that the takeover chose, and an opening entry of its own epoch. When that is committed and
-applied, the owner serves. Each request waits in one of four parts: WaitingReceives, Sequencer, Results or ReadIndex.
-These parts do the work; this file connects them.
+Model: it begins with the log that the takeover chose, an opening entry of its own epoch, and the operations that have
+waited for it. When that entry is committed and applied, the owner serves. Each request waits in one of four parts:
+WaitingReceives, Sequencer, Results or ReadIndex. These parts do the work; this file connects them.
 Invariant: nothing is answered before a quorum holds it under this epoch. The one exception is in async_acks.py.
 Whatever waits here has a flush or an alarm ahead of it: the simulation checks that.
 """
@@ -68,6 +68,7 @@ from shadowq.protocol.commands import (
     QueueRecord,
     Receive,
     Seal,
+    Send,
     Settle,
     Summary,
     Tick,
@@ -138,10 +139,10 @@ class Leader:
         self._unsummarized_seq = 0
         """The last commit whose notice has asked for no summary."""
         self._clock_doubts: set[str] = set()
-        self._open(takeover, metadata, cause)
+        self._opening_seq = self.replication.last.seq + 1
 
-    def _open(self, takeover: Takeover, metadata: QueueMetadata, cause: str) -> None:
-        """Replicates the chosen log, and an opening entry of our own epoch."""
+    def open(self, takeover: Takeover, metadata: QueueMetadata, cause: str, arrived: list[Request]) -> None:
+        """Replicates the chosen log, an opening entry of our own epoch, and the operations that have ``arrived``."""
         record, sequencer = self.record, self._sequencer
         members = self.membership.to_log()
         sequencer.add(Open(self._env.me.manager, cause, record.primary, record.nodes, record.version, members))
@@ -150,17 +151,24 @@ class Leader:
         if not self.queue_record_is_outdated:
             sequencer.add(Configure(self._settings, self._queue_to_log(metadata)))
         seq, commands = sequencer.append(self.replication, [])
-        self._opening_seq = seq
         self._receives.sequenced(seq, commands)
         for node in takeover.still_fenced:
             self.replication.follow(node, fenced=True)
         self.membership.log_members(seq, takeover.former)
+        for request in arrived:
+            self.take(request)
+        if takeover.log.base.seq:  # a new shard's first send must tell the disks that the queue's record is committed
+            self._sequence()
         # the longest logs first: a replica that is far behind copies from one of them
         for node, answer in sorted(takeover.fenced.items(), key=lambda item: item[1].last, reverse=True):
             self.replication.fenced(node, answer)
         self._results.choose()
         self._env.flush_soon(self.shard)
         self.name_owner()
+
+    def _sequence(self) -> None:
+        for seq, commands in self._sequencer.sequence(self.replication):
+            self._receives.sequenced(seq, commands)
 
     def name_owner(self) -> None:
         """Until etcd does, a hint tells other managers who serves the shard."""
@@ -195,6 +203,8 @@ class Leader:
             self._watchers = self._watchers or Watchers(self._env, self._receives, self._sequencer, self.traffic)
             self._watchers.waiting.append(request)
         else:
+            if not self.serving and isinstance(request.command, Send):
+                request.needs_result = True  # the inherited log may have a Seal
             self._sequencer.offer(request)
             self._env.sequence_soon(self.shard)
             return
@@ -476,7 +486,7 @@ class Leader:
             self._sequencer.early_acks.summary = self._receives.summary or summary
         elif summary.acknowledges_first:
             self._sequencer.early_acks = AsyncAcks(self._env, self.replication, summary)
-        if not self.serving and summary.seq >= self.replication.commit_seq > 0:
+        if not self.serving and min(summary.seq, self.replication.commit_seq) >= self._opening_seq:
             self.serving = True
             self._inherit_fences(node, summary)
             took_ms = self._env.now.monotonic_ms - self._began_ms
@@ -553,8 +563,7 @@ class Leader:
         if self.serving:
             if self._receives.parked:
                 self._attend_receives()
-            for seq, commands in self._sequencer.sequence(replication):
-                self._receives.sequenced(seq, commands)
+            self._sequence()
             if self._watchers:
                 self._attend_watchers(self._watchers)
         waits = not self.serving or self._waits_for_results()
@@ -647,7 +656,7 @@ class Leader:
 
     def _queue_alarm(self, now_ms: int) -> float:
         """When the queue itself needs attention, on the monotonic clock; infinite if it needs none."""
-        next_entry_ms = self._sequencer.next_ms()
+        next_entry_ms = self._sequencer.next_ms() if self.serving else None
         alarm_ms = inf if next_entry_ms is None else next_entry_ms
         summary = self._receives.summary
         if summary is None:

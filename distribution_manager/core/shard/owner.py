@@ -214,8 +214,7 @@ class ShardOwner:
             leader = self.state = Leader(self._env, takeover, metadata, self.cause, self.traffic)
             self.has_led = True
             arrived, self._arrived = self._arrived, []
-            for request in arrived:
-                leader.take(request)
+            leader.open(takeover, metadata, self.cause, arrived)
 
     def lose(self) -> None:
         """The shard is not ours any more, or never was."""

@@ -146,12 +146,12 @@ class Sequencer:
         return made
 
     def _may_make_entry(self) -> bool:
-        """Group commit: while an entry is under way, the next one gathers operations for a moment."""
+        """Group commit: while an entry with requests is under way, the next one gathers operations for a moment."""
         if not self._under_way:
             return True
         if self.blocked:
             return False
-        if len(self.waiting) >= ENTRY_FULL_OPERATIONS:
+        if len(self.waiting) >= ENTRY_FULL_OPERATIONS or not self._under_way[-1].requests:
             return True
         return self._env.now.monotonic_ms - self._sequenced_ms >= ENTRY_PACE_MS
 

@@ -67,6 +67,16 @@ def test_a_send_is_acknowledged_when_a_quorum_has_written_it() -> None:
     assert answers == [DONE]
 
 
+def test_a_waiting_send_is_replicated_together_with_the_opening_entry() -> None:
+    """Each of the takeover's two writes, the promise and the entries, takes 100 ms."""
+    world = serving(managers=2)
+    world.delays |= {(node, "disk"): 100 for node in "abc"}
+    world.managers["m2"].take(SHARD)
+    answers = world.submit(SEND, manager="m2")
+    world.run(250)
+    assert answers == [DONE]
+
+
 def test_a_receive_is_answered_when_it_is_committed_and_applied() -> None:
     world = serving()
     world.loses = lambda source, target, message: isinstance(message, Applied)
@@ -302,3 +312,10 @@ def test_a_sealed_queue_accepts_only_another_seal() -> None:
     world.run(500)
     assert world.ask(SEND)[0] is Verdict.GONE, "the next owner knows it from the log"
     assert world.ask(Seal()) == DONE
+
+
+def test_a_new_owner_acknowledges_no_send_before_it_knows_whether_the_queue_is_sealed() -> None:
+    world = serving(managers=2)
+    assert world.ask(Seal()) == DONE
+    world.managers["m2"].take(SHARD)
+    assert world.ask(SEND, manager="m2")[:2] == (Verdict.DONE, Refused(Refusal.SEALED))
