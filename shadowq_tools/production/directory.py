@@ -2,7 +2,7 @@
 
 Model: the top level has the sources: cluster.json, secrets, authorities, the wheel and the operator's own settings.
 Apart from their keys and certificates, the directories in hosts/ are derived from these on every run.
-Invariant: a secret is created only if no host has been given one of that name.
+Invariant: a secret is created only if no run has finished, and no host has been given one of that name.
 """
 
 from __future__ import annotations
@@ -87,6 +87,8 @@ def _create_secrets(folder: Path) -> None:
                 raise ConfigError(f"{folder / name} is empty: restore it from your copy")
         elif copy := next(folder.glob(f"hosts/*/etc/{name}"), None):
             raise ConfigError(f"{folder / name} is missing, and a new one would not fit: restore it from {copy}")
+        elif (folder / "cluster.json").exists():
+            raise ConfigError(f"{folder / name} is missing, and a new one would not fit: restore it from your copy")
         elif name in SECRETS:
             write(folder / name, secrets.token_hex(32) + "\n")
 

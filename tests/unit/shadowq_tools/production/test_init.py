@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import socket
 import subprocess
 import tomllib
@@ -140,6 +141,8 @@ def test_a_lost_secret_is_not_replaced(name: str, capsys: pytest.CaptureFixture[
     (LIVE / name).write_text("")
     assert "restore it" in refusal(capsys, "--renew")
     (LIVE / name).unlink()
+    assert f"{name} is missing" in refusal(capsys, "--renew")
+    shutil.rmtree(LIVE / "hosts")
     assert f"{name} is missing" in refusal(capsys, "--renew")
 
 
