@@ -52,8 +52,18 @@ check_identity() {
   for file in $SECRETS; do
     [ ! -s "$ETC/$file" ] || check_rotation "$file"
   done
+  check_authority ca.crt host.crt
+  check_authority etcd-ca.crt etcd.crt
   [ ! -e $ETC/node.toml ] || grep -qxF "$(grep '^region ' $ETC/node.toml)" etc/node.toml ||
     fail "$DATA has data of $(grep '^region ' $ETC/node.toml): give this host that region, or move the data away"
+}
+
+# check_authority CA CERTIFICATE: services reload both at once, and would be cut off from the other hosts.
+check_authority() {
+  [ -s "$ETC/$1" ] && command -v openssl >/dev/null || return 0
+  openssl verify -no_check_time -CAfile "$ETC/$1" "etc/$2" &>/dev/null ||
+    fail "$ETC/$1 does not trust the new $2: deploy from that cluster's directory." \
+      "To change the CA, first add the new one to that file on every host"
 }
 
 # keys FILE: one per line, and first the one in use. Only node-key can have comments.

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from shadowq_tools.production.authority import Authority
 from shadowq_tools.production.files import write
 from shadowq_tools.production.rendering import TEMPLATES
 
@@ -54,3 +55,18 @@ def test_a_file_that_a_setting_names_must_exist(tmp_path: Path, place: str) -> N
     assert "my own.crt: add that file to hosts/q1/etc" in refusal(tmp_path, "check_named_files")
     write(tmp_path / place / "my own.crt", "")
     assert refusal(tmp_path, "check_named_files") == "accepted"
+
+
+@pytest.mark.parametrize(("ca", "certificate"), [("ca.crt", "host.crt"), ("etcd-ca.crt", "etcd.crt")])
+def test_a_host_takes_only_certificates_that_it_trusts(tmp_path: Path, ca: str, certificate: str) -> None:
+    def verdict() -> str:
+        return refusal(tmp_path, "SECRETS=; check_identity")
+
+    write(tmp_path / "installed/secret", "a")
+    Authority(tmp_path / "etc" / ca, 1, renews=False).certify(tmp_path / "etc" / certificate, "q1")
+    assert verdict() == "accepted"
+    installed = tmp_path / "installed" / ca
+    Authority(installed, 1, renews=False)
+    assert f"installed/{ca} does not trust the new {certificate}" in verdict()
+    write(installed, installed.read_bytes() + (tmp_path / "etc" / ca).read_bytes())
+    assert verdict() == "accepted"
