@@ -132,7 +132,8 @@ def _write_monitoring(folder: Path, cluster: Cluster, alerts: str) -> None:
         write(source / "alertmanager.yml", render("alertmanager.yml", url=json.dumps(alerts, ensure_ascii=False)))
     if (source / "alertmanager.yml").exists():
         places = [folder / "hosts" / host / "monitoring" for host in cluster.hosts.values()]
-        for target in sorted(places, key=Path.exists, reverse=True)[:MONITORS]:
+        count = max(MONITORS, sum(map(Path.exists, places)))  # a name that is used again has its old files
+        for target in sorted(places, key=Path.exists, reverse=True)[:count]:
             _copy(source, target, *(file.name for file in source.glob("[!.]*") if file.is_file()))
 
 

@@ -70,6 +70,13 @@ def test_later_runs_change_only_what_they_are_asked_to() -> None:
     assert (FIRST / "constraints.txt").read_text() == "msgspec==2"
 
 
+def test_a_name_that_is_used_again_gets_no_stale_monitoring() -> None:
+    init(*HOSTS, "--alerts=http://pager.test")
+    init("a=q4.test", "b=q2.test", "c=10.0.0.3")
+    init("a=q4.test", "b=q2.test", "c=q1.test")
+    assert (FIRST / "monitoring/prometheus.yml").read_text() == (LIVE / "monitoring/prometheus.yml").read_text()
+
+
 def test_files_are_private_and_each_authority_vouches_only_for_its_own() -> None:
     init(*HOSTS, "--alerts=http://pager.test")
     assert not [file for file in (LIVE, *LIVE.rglob("*")) if file.stat().st_mode & 0o077 and file.name != "hosts"]
