@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import stat
 from pathlib import Path
 
 from shadowq.runtime.disk import sync_file
@@ -11,7 +12,8 @@ from shadowq.runtime.private_files import make_private_directory, private_opener
 def write(path: Path, content: str | bytes) -> None:
     """Only the owner can read it, and run it if it is a script. Raises OSError."""
     data = content.encode() if isinstance(content, str) else content
-    if path.exists() and path.read_bytes() == data:
+    mode = 0o700 if data.startswith(b"#!") else 0o600
+    if path.exists() and path.read_bytes() == data and stat.S_IMODE(path.stat().st_mode) == mode:
         return
     make_private_directory(path.parent)
     new = path.with_name(".new")
@@ -19,5 +21,5 @@ def write(path: Path, content: str | bytes) -> None:
         file.write(data)
         file.flush()
         sync_file(file.fileno())
-    new.chmod(0o700 if data.startswith(b"#!") else 0o600)
+    new.chmod(mode)
     new.replace(path)

@@ -86,6 +86,15 @@ def test_files_are_private_and_each_authority_vouches_only_for_its_own() -> None
         assert (subprocess.call(verify.split(), cwd=FIRST / "etc") == 0) == is_valid
 
 
+def test_a_copy_that_has_lost_its_modes_is_private_and_runs_again() -> None:
+    init(*HOSTS)
+    for file in (LIVE, *LIVE.rglob("*")):
+        file.chmod(0o755 if file.is_dir() else 0o644)
+    assert init() == set()
+    modes = [file.stat().st_mode & 0o777 for file in (LIVE, LIVE / "deploy.sh", FIRST / "etc", FIRST / "etc/secret")]
+    assert modes == [0o700, 0o700, 0o700, 0o600]
+
+
 def test_nodes_encrypt_unless_their_release_cannot() -> None:
     for version, encrypts in (("0.4.0", True), ("0.3.0", False)):
         init(*HOSTS, "--package", wheel(version))
