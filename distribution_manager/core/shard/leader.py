@@ -167,7 +167,7 @@ class Leader:
         self.name_owner()
 
     def _sequence(self) -> None:
-        for seq, commands in self._sequencer.sequence(self.replication):
+        for seq, commands in self._sequencer.sequence(self.replication, may_be_sealed=not self.serving):
             self._receives.sequenced(seq, commands)
 
     def name_owner(self) -> None:

@@ -34,10 +34,14 @@ from distribution_manager.core.shard.waiting_receives import ready_change
 from shadowq.protocol import versions
 from shadowq.protocol.commands import (
     Bars,
+    ChangeVisibility,
     Command,
+    Delete,
     Entry,
     Operation,
     Recall,
+    Receive,
+    Report,
     Seal,
     Send,
     Session,
@@ -47,6 +51,8 @@ from shadowq.protocol.limits import CLOCK_SKEW_MAX_MS, ENTRY_BYTES_MAX, ENTRY_OP
 
 UNIX_STEP_MS = 1_000
 """From this difference on, an entry corrects the offset to Unix time."""
+_REFUSED_IF_SEALED = (Send, Receive, Delete, ChangeVisibility, Report, Recall)
+"""By the replicas. They would carry out an Accept, for example."""
 
 
 class UnderWay(msgspec.Struct, gc=False):
@@ -136,13 +142,17 @@ class Sequencer:
 
     # --- entries ---------------------------------------------------------------------------------------------------
 
-    def sequence(self, replication: Replication) -> list[tuple[int, list[Command]]]:
-        """Makes as many entries as the bounds allow. Returns their sequence numbers and commands."""
+    def sequence(self, replication: Replication, *, may_be_sealed: bool = False) -> list[tuple[int, list[Command]]]:
+        """Makes as many entries as the bounds allow. Returns their sequence numbers and commands.
+
+        ``may_be_sealed``: the inherited log may have a Seal. Stops at a request that only the owner would refuse then.
+        """
         made = []
         while (self.waiting or self.internal) and self._may_make_entry():
-            requests = self._take()
-            if requests or self.internal:
-                made.append(self.append(replication, requests))
+            requests = self._take(may_be_sealed=may_be_sealed)
+            if not (requests or self.internal):
+                break
+            made.append(self.append(replication, requests))
         return made
 
     def _may_make_entry(self) -> bool:
@@ -175,11 +185,13 @@ class Sequencer:
             return None
         return self._env.now.monotonic_ms + SWEEP_INTERVAL_MS if self.blocked else self._sequenced_ms + ENTRY_PACE_MS
 
-    def _take(self) -> list[Request]:
+    def _take(self, *, may_be_sealed: bool = False) -> list[Request]:
         requests: list[Request] = []
         size_bytes = 0
         unix_ms = self._unix_ms()
         while self.waiting and len(requests) < ENTRY_OPERATIONS_MAX and size_bytes < ENTRY_BYTES_MAX:
+            if may_be_sealed and not isinstance(self.waiting[0].command, _REFUSED_IF_SEALED):
+                break
             request = self.waiting.popleft()
             self.expected_messages += ready_change(request.command)
             if request.finished:

@@ -12,11 +12,14 @@ from distribution_manager.core.limits import FIFO_EXPIRY_PACE_MS, TAKEN_WITHOUT_
 from shadow_nodes.core.machine.backlog import memory_window
 from shadow_nodes.core.memory_budget import MemoryBudget
 from shadowq.protocol.commands import (
+    Accept,
     Batch,
     Command,
     Configure,
     Content,
     Delete,
+    OutboxMessage,
+    Purge,
     Receive,
     Refusal,
     Refused,
@@ -319,3 +322,13 @@ def test_a_new_owner_acknowledges_no_send_before_it_knows_whether_the_queue_is_s
     assert world.ask(Seal()) == DONE
     world.managers["m2"].take(SHARD)
     assert world.ask(SEND, manager="m2")[:2] == (Verdict.DONE, Refused(Refusal.SEALED))
+
+
+@pytest.mark.parametrize("command", [Accept("source", [OutboxMessage(1, (1, 1, 0), Content("x"), 0, "q")]), Purge()])
+def test_a_new_owner_of_a_sealed_queue_takes_no_dead_letter_and_no_purge(command: Command) -> None:
+    """Replicas would take the dead letter, and its source would then drop it."""
+    world = serving(managers=2)
+    assert world.ask(Seal()) == DONE
+    world.managers["m2"].take(SHARD)
+    world.submit(SEND, manager="m2")
+    assert world.ask(command, manager="m2")[0] is Verdict.GONE
