@@ -68,7 +68,6 @@ from shadowq.protocol.commands import (
     QueueRecord,
     Receive,
     Seal,
-    Send,
     Settle,
     Summary,
     Tick,
@@ -203,8 +202,6 @@ class Leader:
             self._watchers = self._watchers or Watchers(self._env, self._receives, self._sequencer, self.traffic)
             self._watchers.waiting.append(request)
         else:
-            if not self.serving and isinstance(request.command, Send):
-                request.needs_result = True  # the inherited log may have a Seal
             self._sequencer.offer(request)
             self._env.sequence_soon(self.shard)
             return

@@ -200,6 +200,8 @@ class Sequencer:
             if late or request.deadline_ms + DEADLINE_SLACK_MS <= unix_ms:
                 request.finish(Verdict.EXPIRED)
                 continue
+            if may_be_sealed and isinstance(request.command, Send):
+                request.needs_result = True
             requests.append(request)
             size_bytes += request.size_bytes
             if type(request.command) is Seal:

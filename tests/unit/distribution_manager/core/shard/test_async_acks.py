@@ -48,6 +48,15 @@ def test_a_send_waits_for_one_disk_until_the_attribute_is_changed(world: Sharded
     assert world.take("m1", 10) == ["x"] * 3
 
 
+def test_a_send_that_waits_for_the_opening_entry_then_waits_for_one_disk(world: ShardedWorld) -> None:
+    world.managers["m2"].take(SHARD)
+    world.wait(lambda: world.managers["m2"].core.ownership.owners[SHARD].has_led)
+    answers = world.submit(Send([Content("x")]), manager="m2")
+    world.wait(lambda: world.managers["m2"].core.ownership.leader(SHARD))
+    world.run(QUORUM_MS // 8)
+    assert answers == [(Verdict.DONE, None, None)]
+
+
 def test_each_region_is_answered_by_its_own_shard() -> None:
     world = ShardedWorld(3, Acknowledge="first")
     world.run(500)
