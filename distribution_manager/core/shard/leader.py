@@ -156,7 +156,8 @@ class Leader:
         self.membership.log_members(seq, takeover.former)
         for request in arrived:
             self.take(request)
-        if takeover.log.base.seq:  # a new shard's first send must tell the disks that the queue's record is committed
+        # the first send to a new or restored shard must tell the disks that the queue's record is committed
+        if all(answer.queue_version for answer in takeover.fenced.values()):
             self._sequence()
         # the longest logs first: a replica that is far behind copies from one of them
         for node, answer in sorted(takeover.fenced.items(), key=lambda item: item[1].last, reverse=True):

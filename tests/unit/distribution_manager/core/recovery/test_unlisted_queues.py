@@ -21,7 +21,7 @@ from distribution_manager.core.cluster.transactions import Put, Remove, Transact
 from distribution_manager.core.events import QueuesUnlisted
 from distribution_manager.core.limits import UNLISTED_LOOK_MS
 from distribution_manager.core.recovery.logged_queues import FoundQueue, found_queues
-from shadowq.protocol.commands import Batch, Configure, Content, Receive, Seal, Send, decode_entry
+from shadowq.protocol.commands import Batch, Configure, Content, Receive, Restore, Seal, Send, decode_entry
 from shadowq.protocol.node_messages import Inspected, ListShards
 from shadowq.protocol.versions import NEWEST
 from tests.cluster.cluster import QUEUE_ID, SHARD
@@ -141,6 +141,20 @@ def test_a_replica_keeps_the_record_through_a_restart() -> None:
     world.crash("a")
     world.start("a")
     assert world.nodes["a"].core.replicas[SHARD].machine.queue.version == 1
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_the_disks_have_the_record_once_the_first_send_is_acknowledged(is_restored: bool) -> None:
+    world = World(managers=2)
+    if is_restored:
+        world.ask(Restore(SHARD, "cut"))
+        world.run(2_000)
+        world.managers["m2"].take(SHARD)
+    send(world, "1", manager="m2")
+    for node in "abc":
+        world.crash(node)
+        world.start(node)
+    assert len(found(world)) == 1
 
 
 def test_a_shard_from_before_gets_the_record_when_the_upgrade_is_finished() -> None:
