@@ -82,7 +82,8 @@ def etcd_command(
         "initial-cluster": ",".join(f"{member}=http://127.0.0.1:{port}" for member, port in members.items()),
         "heartbeat-interval": str(max(HEARTBEAT_MS, election_ms // 10)),
         "election-timeout": str(election_ms),
-        "auto-compaction-retention": "1h",
+        "auto-compaction-retention": "10m",
+        "snapshot-count": "10000",
         "log-level": "warn",
     }
     return [str(find_etcd()), *(f"--{key}={value}" for key, value in options.items())]

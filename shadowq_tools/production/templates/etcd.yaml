@@ -9,7 +9,8 @@ initial-cluster-state: existing
 heartbeat-interval: 200
 election-timeout: 2000
 auto-compaction-mode: periodic
-auto-compaction-retention: 1h
+auto-compaction-retention: 10m
+snapshot-count: 10000
 client-transport-security: &tls
   trusted-ca-file: /etc/shadowq/etcd-ca.crt
   cert-file: /etc/shadowq/etcd.crt
