@@ -116,6 +116,8 @@ class Takeover:
         self._fenced_over: dict[str, NodeLink | None] = {}
         self._asked_ms = 0
         self._transacting = False
+        self._unconfirmed: ShardRecord | None = None
+        """Our latest lock, if etcd has not said whether it has stored it. No replica has seen its token."""
         self.log: LogFetch
         """From FETCH on."""
         self.predecessor: ShardRecord | None = None
@@ -187,7 +189,7 @@ class Takeover:
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
             return
-        self.step = Step.LOCK
+        self.step, self._unconfirmed = Step.LOCK, None
         self._asked_ms = self._env.now.monotonic_ms
         self._transacting = True
         wanted = msgspec.structs.replace(
@@ -208,10 +210,9 @@ class Takeover:
         if self.step is not Step.LOCK:
             return
         if outcome is not None and outcome.succeeded:
-            self.record, self.revision, self._value = wanted, outcome.revision, encode_record(wanted)
-            self._fence_asked_ms, self._absent_keys, self._rival, self._tied = {}, [], None, False
-            self._begin_fence()
+            self._won(wanted, outcome.revision)
             return
+        self._unconfirmed = wanted if outcome is None else None
         if outcome is not None and any(key in outcome.found for key in self._absent_keys):
             self.step = Step.LOST
             self._env.wake(self.shard, self._env.now.monotonic_ms)
@@ -220,6 +221,17 @@ class Takeover:
             self._read_again()
             return
         self._refused(outcome.found.get(shard_record_key(self.shard)))
+
+    def _won(self, record: ShardRecord, revision: int) -> None:
+        self.record, self.revision, self._value, self._unconfirmed = record, revision, encode_record(record), None
+        self._fence_asked_ms, self._absent_keys, self._rival, self._tied = {}, [], None, False
+        self._begin_fence()
+
+    def _confirm_by_watch(self) -> None:
+        """etcd may have failed since. The former owner resigns when it sees our lock, so nobody would serve."""
+        known = self._env.directory.shards.get(self.shard)
+        if self.step is Step.LOCK and known is not None and known[0] == self._unconfirmed:
+            self._won(*known)
 
     def _read_again(self) -> None:
         """The outcome is unknown: the record says who has the lock. Even if it is ours, a new epoch is taken."""
@@ -464,6 +476,7 @@ class Takeover:
 
     def retry(self) -> None:
         """Repeats what was not answered in time. If the replica with the chosen log is gone, another is chosen."""
+        self._confirm_by_watch()
         nodes = [self.log.source] if self.step is Step.FETCH else self.record.nodes
         bound_ms = max((self._env.timeout_ms(node, TAKEOVER_RETRY_MS) for node in nodes), default=TAKEOVER_RETRY_MS)
         if self._transacting or self._env.now.monotonic_ms - self._asked_ms < bound_ms:

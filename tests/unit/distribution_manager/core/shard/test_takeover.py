@@ -83,6 +83,17 @@ def test_managers_that_lose_the_race_for_a_lock_forward_their_requests_at_once()
     assert answers == [[(Verdict.DONE, None, None)]] * 3
 
 
+def test_a_lock_that_only_the_watch_confirms_is_enough() -> None:
+    world = World(managers=2)
+    assert world.ask(SEND)[0] is Verdict.DONE
+    world.loses = lambda source, target, message: source == "etcd" and message[1] is not None  # every outcome
+    world.managers["m2"].take(SHARD)
+    world.run(10)
+    for manager in world.managers:
+        assert world.ask(SEND, manager=manager, within_ms=9_000)[0] is Verdict.DONE
+    assert world.managers["m2"].core.ownership.leader(SHARD) is not None
+
+
 @pytest.mark.parametrize("error_ms", [-HOUR_MS, HOUR_MS])
 def test_one_regions_wrong_clock_does_not_set_the_shards_time(error_ms: int) -> None:
     """P2, P6: the owner and the node of its region answer first, and agree on a wrong time."""
