@@ -97,9 +97,10 @@ check_named_files() {
 }
 
 check_local_edits() {
-  local file edits
+  local file edits from_guide='auto-compaction-retention: 1h' # of release 0.3
   for file in manager.toml node.toml etcd.yaml; do
-    edits=$(grep -Esv "$LISTS|^\s*(#|$)" $ETC/$file | grep -vxFf <(cat etc/$file $APPLIED/$file 2>/dev/null)) || continue
+    edits=$(grep -Esv "$LISTS|^\s*(#|$)" $ETC/$file |
+      grep -vxF -e "$from_guide" -f <(cat etc/$file $APPLIED/$file 2>/dev/null)) || continue
     fail "$ETC/$file was edited, and would lose: $(cut -d' ' -f1 <<<"$edits" | paste -sd' ')." \
       'Move these lines: see "Change settings" in docs/init.md'
   done

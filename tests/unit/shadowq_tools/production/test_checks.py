@@ -70,3 +70,10 @@ def test_a_host_takes_only_certificates_that_it_trusts(tmp_path: Path, ca: str, 
     assert f"installed/{ca} does not trust the new {certificate}" in verdict()
     write(installed, installed.read_bytes() + (tmp_path / "etc" / ca).read_bytes())
     assert verdict() == "accepted"
+
+
+@pytest.mark.parametrize(("retention", "expected"), [("1h", "accepted"), ("5h", "lose: auto-compaction-retention")])
+def test_a_setting_of_the_former_guide_is_no_local_edit(tmp_path: Path, retention: str, expected: str) -> None:
+    write(tmp_path / "etc/etcd.yaml", (TEMPLATES / "etcd.yaml").read_text())
+    write(tmp_path / "installed/etcd.yaml", f"election-timeout: 2000\nauto-compaction-retention: {retention}\n")
+    assert expected in refusal(tmp_path, "LISTS=^join APPLIED=none; check_local_edits")
