@@ -87,6 +87,7 @@ def test_an_owner_that_is_heard_but_hears_nothing_is_replaced():
     world = busy()
     world.loses = lambda source, target, message: target == "m1" and source != "a"
     assert world.ask(send("x"), manager="m2", within_ms=QUICKLY_MS) == DONE
+    world.run(10)  # the record follows the first answer
     assert world.record.owner.manager == "m2"
 
 
