@@ -213,9 +213,9 @@ def test_a_dead_letter_that_moves_between_the_copies_of_its_two_queues_is_there_
 
 
 def end_before(place: Place, *kinds: type) -> None:
-    """Makes the backup one whose logs end just before these commands."""
+    """Makes the second backup one whose logs end just before these commands. The first has earlier snapshots."""
     repository = place.repository
-    manifest = repository.manifest(1)
+    manifest = repository.manifest(2)
     for shard, copy in manifest.shards.items():
         for item in reversed([item for piece in copy.log for item in repository.entries(piece)]):
             if any(isinstance(operation.command, kinds) for operation in decode_entry(item.data).operations):
@@ -233,6 +233,8 @@ def test_a_dead_letter_in_an_outbox_is_there_once_after_an_interrupted_restore(
             raise KeyboardInterrupt
 
     queues.prepare_dead_letter()
+    queues.attributes("dead")  # its first use
+    place.backup("create")
     queues.receive("jobs")
     until(lambda: held(cluster, "jobs") == 0)
     place.backup("create")
@@ -259,7 +261,10 @@ def test_tasks_are_restored_and_copies_go_only_to_subscribers_that_are_restored_
 ) -> None:
     queues.create("live")
     queues.create("our-audit", MaxInFlight="1")
-    queues.create("our-orders", "before", CopyTo="live,our-audit", KeepOriginals="false")
+    queues.create("our-orders", CopyTo="live,our-audit", KeepOriginals="false")
+    queues.attributes("our-orders")  # its first use
+    place.backup("create")
+    queues.send("our-orders", "before")
     until(lambda: held(cluster, "our-audit") == 1 and held(cluster, "our-orders") == 0)
     place.backup("create")
     end_before(place, Settle)
