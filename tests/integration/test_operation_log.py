@@ -140,7 +140,8 @@ def test_the_log_names_callers_calls_takeovers_and_their_reasons(
     assert not any("body" in message for one in found for message in one.get("messages", []))
     seqs = sorted({one["seq"] for one in found})
     assert sorted({one["seq"] for one in log(cluster, "orders", "--from", seqs[2], "--to", seqs[4])}) == seqs[2:5]
-    assert log(cluster, "orders", "--since", found[-1]["time"])[0]["seq"] == found[-1]["seq"]
+    first_of_last_ms = next(one for one in found if one["time"] == found[-1]["time"])
+    assert log(cluster, "orders", "--since", found[-1]["time"])[0]["seq"] == first_of_last_ms["seq"]
 
 
 def test_following_the_log_survives_killed_nodes_and_managers(cluster: LocalCluster, keys: tuple[Pair, Pair]) -> None:
