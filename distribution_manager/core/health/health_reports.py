@@ -48,6 +48,10 @@ class HealthReports:
     def is_unanswered(self, shard: ShardKey) -> bool:
         return self._router.has_overdue(shard, UNANSWERED_MS)
 
+    def is_relayed(self, shard: ShardKey) -> bool:
+        """Whether a third manager has just brought an answer. The owner's view may be unknown here."""
+        return shard in self._router.relayed_ms
+
     def own(self) -> View:
         env, has_etcd = self._env, not self._env.directory.age_ms
         nodes = {node: _node_view(link) for node, link in env.links.nodes.items()}

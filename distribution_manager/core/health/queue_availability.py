@@ -57,6 +57,7 @@ class Judge:
         self._env = env
         self._recoveries = recoveries
         self._is_unanswered = views.is_unanswered
+        self._is_relayed = views.is_relayed
         self._heard = {env.me: views.own()} | views.of_others()
         self.views = {process: view for process, view in self._heard.items() if view is not None}
         self._nodes = {node: one for view in reversed(self.views.values()) for node, one in view.nodes.items()}
@@ -100,7 +101,12 @@ class Judge:
             return self._unanswered()
         if self._alike[key].state == "unavailable" and self._behind is not None:
             return self._behind
-        return self._alike[key]
+        is_relayed = self._alike[key].cause == "no-quorum" and self._is_relayed(shard)
+        return self._by_relay() if is_relayed else self._alike[key]
+
+    def _by_relay(self) -> QueueVerdict:
+        reason = f"{self._env.me.manager} reaches no quorum, and the owner only through another manager"
+        return QueueVerdict("unknown", "owner-unreachable", reason, "Repair the network between the regions.")
 
     def _unanswered(self) -> QueueVerdict:
         reason = f"a request has waited at {self._env.me.manager} for over {UNANSWERED_MS // 1000} s"

@@ -46,7 +46,7 @@ from shadowq.protocol.commands import (
     Watch,
     weight_bytes,
 )
-from shadowq.protocol.limits import OPERATION_HOLD_MS
+from shadowq.protocol.limits import NO_PROGRESS_MS, OPERATION_HOLD_MS
 from shadowq.protocol.link_reports import DOWN_MS
 from shadowq.protocol.node_messages import Completed
 
@@ -143,6 +143,8 @@ class Router:
         """Requests of other managers that are not finished, by connection and number."""
         self.turned_down: set[ShardKey] = set()
         """The shards for which another manager's request has found no owner here. owner_search.py empties it."""
+        self.relayed_ms: dict[ShardKey, int] = {}
+        """When a third manager last brought an answer of the shard's owner, within NO_PROGRESS_MS."""
         self._waiting_bytes = shedding.waiting_bytes
         self._passing_bytes = WaitingBytes()
         """Apart from those: other managers have admitted these requests, and our clients must not crowd them out."""
@@ -426,6 +428,8 @@ class Router:
                 self._found_no_way(request)
         elif message.owner == owner:  # a successor serves before etcd names it
             self._env.directory.hint(request.shard, message.epoch, owner)
+        if message.verdict is _DONE and message.owner and message.owner.manager != request.forwarded_to:
+            self.relayed_ms[request.shard] = self._env.now.monotonic_ms
         if message.verdict is not Verdict.DELEGATED:
             request.finish(message.verdict, message.result, message.summary)
         elif type(request) is _ClientRequest and not request.is_answered:
@@ -574,6 +578,7 @@ class Router:
                 self._forwarded.pop(request.forwarded, None)
             request.finish(Verdict.EXPIRED)
         self.flow.sweep(request for mine in self._mine.values() for request in mine.values())
+        self.relayed_ms = {shard: at_ms for shard, at_ms in self.relayed_ms.items() if now_ms - at_ms < NO_PROGRESS_MS}
         self._recalled = {number: entry for number, entry in self._recalled.items() if not entry[0].finished}
         for shard, requests in list(self._waiting.items()):
             left = [request for request in requests if not request.finished]
