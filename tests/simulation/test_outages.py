@@ -39,14 +39,14 @@ def test_many_queues_are_taken_over_as_quickly(outage: str, queues: int) -> None
     assert Script(OUTAGES[outage][0], queues=queues).longest_call_s() <= MANY_QUEUES_S
 
 
-@pytest.mark.parametrize(("minutes", "takeovers_max"), [(1, 1), pytest.param(10, 4, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("minutes", "takeovers_max"), [(1, 0), pytest.param(10, 1, marks=pytest.mark.long)])
 @pytest.mark.slow
 def test_a_little_loss_on_all_links_seldom_moves_an_owner(minutes: int, takeovers_max: int) -> None:
-    """Here every loss costs a retransmission timeout, so two links stall together about once in five minutes.
+    """Here every loss costs a retransmission timeout, so the count depends on the seed: 1 and 3 have two in ten minutes.
 
-    Real TCP recovers sooner. ``python -m benchmarks.failover --price`` counts its takeovers.
+    ``python -m benchmarks.failover --price`` counts takeovers over real TCP.
     """
-    run = Script(fault("light_loss", 60 * minutes), think_us=SECOND)
+    run = Script(fault("light_loss", 60 * minutes), think_us=SECOND, seed=2)
     assert len(run.history.lapses) > 100 * minutes
     assert len(run.history.takeovers) <= takeovers_max
     assert run.longest_call_s() < 3
