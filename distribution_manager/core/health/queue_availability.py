@@ -102,11 +102,12 @@ class Judge:
         if self._alike[key].state == "unavailable" and self._behind is not None:
             return self._behind
         is_relayed = self._alike[key].cause == "no-quorum" and self._is_relayed(shard)
-        return self._by_relay() if is_relayed else self._alike[key]
+        return self._by_relay(self._alike[key]) if is_relayed else self._alike[key]
 
-    def _by_relay(self) -> QueueVerdict:
-        reason = f"{self._env.me.manager} reaches no quorum, and the owner only through another manager"
-        return QueueVerdict("unknown", "owner-unreachable", reason, "Repair the network between the regions.")
+    def _by_relay(self, local: QueueVerdict) -> QueueVerdict:
+        """The quorum may have failed since that answer, so the nodes' names and the advice stay."""
+        reason = f"{local.reason}, but the owner has just answered through another manager"
+        return QueueVerdict("unknown", "owner-unreachable", reason, local.advice)
 
     def _unanswered(self) -> QueueVerdict:
         reason = f"a request has waited at {self._env.me.manager} for over {UNANSWERED_MS // 1000} s"
