@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import KIB, MIB
 
 DISK_BYTES = 128 * MIB
+PAGE_BYTES = 4 * KIB
 
 
 @contextlib.contextmanager
@@ -35,3 +38,17 @@ def small_disks(*paths: Path) -> Iterator[None]:
         for path in paths:
             stack.enter_context(mounted(path))
         yield
+
+
+def fill(disk: Path, left_bytes: int = 0) -> Path:
+    """Fills the disk with another file, except ``left_bytes``. Running processes may take some of the space first."""
+    ballast = disk / "ballast"
+    with ballast.open("ab") as file:
+        while (size_bytes := (shutil.disk_usage(disk).free - left_bytes) // PAGE_BYTES * PAGE_BYTES) > 0:
+            try:
+                os.posix_fallocate(file.fileno(), file.tell(), size_bytes)
+                break
+            except OSError as error:
+                if error.errno != errno.ENOSPC:
+                    raise
+    return ballast

@@ -5,7 +5,6 @@ messages make room again.
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 import time
 from collections.abc import Iterable, Iterator
@@ -22,7 +21,7 @@ from shadowq_tools.drills.workload import make_client
 from shadowq_tools.local_cluster.cluster import LocalCluster
 from shadowq_tools.local_cluster.plan import REGIONS_DEFAULT
 from tests.drills.databases import Databases
-from tests.small_disks import DISK_BYTES, small_disks
+from tests.small_disks import DISK_BYTES, fill, small_disks
 from tests.waiting import wait_for
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -30,7 +29,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 BODY_BYTES = 200 * KIB
 SENDS_MAX = DISK_BYTES // BODY_BYTES
 ROOM_TIMEOUT_S = 90.0
-PAGE_BYTES = 4 * KIB
 
 
 @pytest.fixture
@@ -127,12 +125,7 @@ def test_a_full_queue_still_serves_receives_and_deletes(
 
         # receives and deletes still work, even when another program fills the disk: nodes have a reserve for them
         deleted = take(client, url, 10)
-        ballasts = [path / "ballast" for path in list(disks.values())[:2]]
-        for ballast in ballasts:
-            ballast.touch()
-            if (free_bytes := shutil.disk_usage(ballast.parent).free // PAGE_BYTES * PAGE_BYTES) > 0:
-                with ballast.open("wb") as file:
-                    os.posix_fallocate(file.fileno(), 0, free_bytes)
+        ballasts = [fill(path) for path in list(disks.values())[:2]]
         deleted += take(client, url, 10)
         assert len(deleted) == 20
         if not databases:  # a database has another disk

@@ -21,7 +21,7 @@ from tests.backups import Place
 from tests.certificates import certify, make_authority
 from tests.integration import test_backup
 from tests.integration.test_backup import Queues
-from tests.small_disks import small_disks
+from tests.small_disks import fill, small_disks
 from tests.waiting import wait_for
 
 pytestmark = [
@@ -176,8 +176,7 @@ def test_a_full_bucket_is_left_as_it_was(minio: Minio, queues: Queues, place: Pl
     queues.send("small", secrets.token_hex(100_000))
     disk = minio.folder / "disk"
     if disk.is_mount():
-        with (disk / "other").open("wb") as other:
-            os.posix_fallocate(other.fileno(), 0, shutil.disk_usage(disk).free)
+        fill(disk)
     else:
         minio.mc("admin", "config", "set", "it", "scanner", "speed=fastest")
         minio.mc("quota", "set", f"it/{BUCKET}", "--size", "1MiB")
@@ -186,7 +185,7 @@ def test_a_full_bucket_is_left_as_it_was(minio: Minio, queues: Queues, place: Pl
     assert "more space or quota" in place.backup("create", status=1)
     assert (minio.objects(), place.backup("check")["intact"]) == (before, [1])
 
-    (disk / "other").unlink(missing_ok=True)
+    (disk / "ballast").unlink(missing_ok=True)
     wait_for(lambda: minio.mc("quota", "clear", f"it/{BUCKET}", check=False) and not is_full(), 200)
     assert place.backup("create")["messages"] == 2
     assert place.backup("prune", "--keep-last", 1)["removed"] == [1]

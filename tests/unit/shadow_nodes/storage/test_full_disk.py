@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import random
 import shutil
 from collections.abc import Iterator
@@ -24,7 +23,7 @@ from shadow_nodes.storage.write_buffer import Projection
 from shadowq.protocol.errors import NoRoomError
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import LOG_START, Position, Token
-from tests.small_disks import mounted
+from tests.small_disks import fill, mounted
 from tests.unit.shadow_nodes.storage.stored import contents
 
 A, B = "00000000000000aa/0", "00000000000000bb/0"
@@ -36,15 +35,6 @@ FRAME_BYTES = FRAME_HEADER_BYTES + PAGE_BYTES
 def disk(tmp_path: Path) -> Iterator[Path]:
     with mounted(tmp_path / "disk", size_bytes=DISK_BYTES) as path:
         yield path
-
-
-def fill(disk: Path, left_bytes: int = 0) -> Path:
-    """Fills the disk with another file, except ``left_bytes``."""
-    ballast = disk / "ballast"
-    with ballast.open("ab") as file:
-        if free := shutil.disk_usage(disk).free - left_bytes:
-            os.posix_fallocate(file.fileno(), file.tell(), free // PAGE_BYTES * PAGE_BYTES)
-    return ballast
 
 
 def entries(first: int, last: int, size_bytes: int = 20_000) -> list[LogEntry]:
