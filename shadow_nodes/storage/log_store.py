@@ -49,10 +49,9 @@ from shadow_nodes.core.store_interface import (
 from shadow_nodes.storage.chunks import RowsByKind, by_kind, first_values, in_chunks
 from shadow_nodes.storage.data_directory import DirectoryLock
 from shadow_nodes.storage.database.sqlite import SqliteStore
-from shadow_nodes.storage.log.entry_locations import NOWHERE, LogPlaces, Run
+from shadow_nodes.storage.log.entry_locations import NOWHERE, AllLogs, LogPlaces, Run
 from shadow_nodes.storage.log.error_correction import corrected
 from shadow_nodes.storage.log.log_part import PART_BYTES_MIN, LogPart, Place, as_parts, parts_at, segment_of
-from shadow_nodes.storage.log.segment_use import SegmentUse
 from shadow_nodes.storage.log.segments import BLOCK_BYTES, Commit, SegmentLog, data_place, place_after
 from shadow_nodes.storage.transitions import after_write, check_erase
 from shadow_nodes.storage.write_buffer import Projection, Unfolded
@@ -105,9 +104,9 @@ class _CommitHead(msgspec.Struct, array_like=True):
 class _Shard:
     __slots__ = ("places", "record")
 
-    def __init__(self, record: ReplicaRecord) -> None:
+    def __init__(self, record: ReplicaRecord, all_logs: AllLogs) -> None:
         self.record = record
-        self.places = LogPlaces()
+        self.places = LogPlaces(all_logs)
 
 
 class _Before(NamedTuple):
@@ -142,8 +141,7 @@ class LogStore:
         self._unfolded: dict[ShardKey, Unfolded] = {}
         """For every shard that has changed since the last fold."""
         self._unfolded_bytes = 0
-        self._entries = SegmentUse()
-        """Where the logs are. For the shards of ``_unfolded`` it is outdated until the next fold."""
+        self._entries = AllLogs(Path(path_dir))
         self._fold_soon = False
         """Whether rows were deleted, a log was trimmed, or a copy has begun a segment, since the last fold."""
         self._more_to_remove = False
@@ -170,7 +168,7 @@ class LogStore:
         """Replays the log: all commits say where entries are, and those after the last fold what has changed."""
         folded, unfinished = self._database.meta.commit, 0
         for record in self._database.read_records():
-            self._shards[record.shard] = _Shard(record)
+            self._shards[record.shard] = _Shard(record, self._entries)
         unknown: list[_Shard] | None = None
         for commit in self._commits():
             head = _decode(commit.head)
@@ -190,7 +188,7 @@ class LogStore:
                 self._log.note_missing(self._database.meta.log_segments)  # otherwise they were emptied after the fold
         for shard in unknown:
             self._complete_log(shard)
-        self._count_entries(self._shards)
+            shard.places.trim(shard.record.log_start.seq)
 
     def _commits(self) -> Iterator[Commit]:
         try:
@@ -223,7 +221,7 @@ class LogStore:
             lacking = IncompleteError(f"shard {record.shard}: the log lacks entries up to {record.last}")
             self._lose_end(next(iter(faults.values()), lacking))
             record = msgspec.structs.replace(record, last=record.checkpoint, commit_seq=record.checkpoint.seq)
-            shard.places.runs = []
+            shard.places.reset()
         shard.record = msgspec.structs.replace(record, log_start=record.checkpoint)
 
     @property
@@ -231,31 +229,28 @@ class LogStore:
         """They may have the entries that are NOWHERE. So they stay, and the next start looks at them again."""
         return set(map(segment_of, self._log.faults)) if NOWHERE in self._entries.size_bytes else set()
 
-    def _count_entries(self, keys: Iterable[ShardKey]) -> None:
-        for key in keys:
-            runs = self._shards[key].places.runs if key in self._shards else []
-            self._entries.count(key, [(run.segment, run.size_bytes) for run in runs])
-
     def _replay(self, place: Place, head: _CommitHead, *, is_new: bool) -> None:
         if is_new and head.identity is not None:
             self.identity = head.identity
         for item in head.shards:
             shard = self._shards.get(item.shard)
             if shard is None and is_new:
-                shard = self._shards[item.shard] = _Shard(ReplicaRecord(item.shard))
-            places = LogPlaces() if shard is None else shard.places
-            if item.change is _Change.BEGUN:
-                places.runs = []
-            added = LogPlaces() if item.change is _Change.MOVED else places
+                shard = self._shards[item.shard] = _Shard(ReplicaRecord(item.shard), self._entries)
+            entries = []
             for epoch, seq, attempt, data_bytes in item.entries:
-                added.add(Position(epoch, seq, attempt), place, data_bytes)
+                entries.append((Position(epoch, seq, attempt), place, data_bytes))
                 place = place_after(place, data_bytes)
-            if item.change is _Change.MOVED:
-                for run in added.runs:
-                    places.put(run)
+            if shard is None:
                 continue
-            places.cut(item.last.seq)
-            if is_new and shard is not None:
+            if item.change is _Change.MOVED:
+                shard.places.put(entries)
+                continue
+            if item.change is _Change.BEGUN:
+                shard.places.reset()
+            for entry in entries:
+                shard.places.add(*entry)
+            shard.places.cut(item.last.seq)
+            if is_new:
                 shard.record = msgspec.structs.replace(
                     shard.record,
                     promised=item.promised,
@@ -294,13 +289,18 @@ class LogStore:
             extras = _places_after(place, data, extra) if extra else ()
             before = self._before(writes) if folds_at_once else None
             self.identity = identity or self.identity
-            for write in writes:
-                place = self._adopt(write, after[write.shard], place, extras)
+            try:
+                for write in writes:
+                    place = self._adopt(write, after[write.shard], place, extras)
+            except OSError as error:
+                self._database.fail(error)
+                raise
             if before is not None:
                 try:
                     self._fold()
                 except NoRoomError:
-                    self._take_back(before)
+                    with self._database.guarding("writing the log"):
+                        self._take_back(before)
                     raise
 
     def _before(self, writes: list[ShardWrite]) -> _Before:
@@ -310,17 +310,19 @@ class LogStore:
 
     def _take_back(self, before: _Before) -> None:
         """Undoes a write for which the database has no room. Everything before it is folded."""
-        with self._database.guarding("writing the log"):
-            self._log.take_back()
+        self._log.take_back()
         self.identity = before.identity
         self._unfolded, self._unfolded_bytes, self._fold_soon = {}, 0, False
         for key, state in before.shards.items():
-            self._shards.pop(key, None)
+            self._forget(key)
             if state is not None:
-                shard = self._shards[key] = _Shard(state[0])
-                shard.places.runs = state[1]
+                shard = self._shards[key] = _Shard(state[0], self._entries)
+                shard.places.reset(state[1])
                 shard.places.cut(shard.record.last.seq)  # entries may have been added to the last run
-        self._count_entries(before.shards)
+
+    def _forget(self, key: ShardKey) -> None:
+        if (shard := self._shards.pop(key, None)) is not None:
+            shard.places.reset()
 
     def _append(self, head: bytes, entries: list[bytes]) -> Place:
         try:
@@ -345,7 +347,7 @@ class LogStore:
                     raise ValueError(f"{write.shard}: two writes at once")
                 shard = None if write.shard in after else self._shards.get(write.shard)
                 record = ReplicaRecord(write.shard) if shard is None else shard.record
-                places = LogPlaces() if shard is None else shard.places
+                places = LogPlaces(self._entries) if shard is None else shard.places
                 staged = self._database.staged_position(write.shard, write.install)
                 after[write.shard] = after_write(record, write, places.position_at, staged)
         except ValueError:
@@ -373,17 +375,17 @@ class LogStore:
     def _adopt(self, write: ShardWrite, record: ReplicaRecord | None, place: Place, extras: Iterable[Place]) -> Place:
         """The write is durable. Returns the place after its entries. ``extras``: those of ``_in_no_entry``."""
         if write.erase:
-            self._shards.pop(write.shard, None)
+            self._forget(write.shard)
             self._unfolded[write.shard] = Unfolded(erased=True)
             return place
         assert record is not None
         shard = self._shards.get(write.shard)
         if shard is None:
-            shard = self._shards[write.shard] = _Shard(record)
+            shard = self._shards[write.shard] = _Shard(record, self._entries)
         unfolded = self._unfolded.get(write.shard) or self._unfolded.setdefault(write.shard, Unfolded())
         if write.install is not None:
             unfolded.install = write.install
-            shard.places.runs = []
+            shard.places.reset()
         if write.cut_after is not None:
             shard.places.cut(write.cut_after)
         for entry in write.entries:
@@ -430,7 +432,6 @@ class LogStore:
 
         Raises NoRoomError. Then nothing has changed.
         """
-        self._count_entries(self._unfolded)
         log_segments = sorted({*self._entries.size_bytes, *self._faulty_segments, self._log.newest_segment})
         changes = []
         for key, unfolded in self._unfolded.items():
@@ -484,17 +485,11 @@ class LogStore:
 
     def _move_entries(self, segment: int) -> None:
         """Raises NoRoomError, DamagedError."""
-        moved: dict[ShardKey, list[LogEntry]] = {}
-        for key in self._entries.shards_in(segment):
-            shard = self._shards[key]
-            runs = (run.part(shard.record.log_start.seq + 1, run.end_seq) for run in shard.places.runs)
-            shard.places.runs = [run for run in runs if run is not None]  # the first may begin with trimmed entries
-            moved[key] = [
-                LogEntry(run.epoch, seq, _intact(self._log.read(run.place(seq))), run.attempt)
-                for run in shard.places.runs
-                if run.segment == segment
-                for seq in range(run.first_seq, run.end_seq + 1)
-            ]
+        moved = {
+            key: [LogEntry(at.epoch, at.seq, _intact(self._log.read(place)), at.attempt) for at, place in found]
+            for key, shard in self._shards.items()
+            if (found := shard.places.entries_in(segment))
+        }
         if moved:
             self._append_again(moved)
 
@@ -506,7 +501,6 @@ class LogStore:
         ]
         head, data = _CommitHead(heads, None), [entry.data for entries in moved.values() for entry in entries]
         self._replay(self._log.append(_encode(head), data), head, is_new=False)
-        self._count_entries(moved)
 
     def rewrite(self, shard: ShardKey, entries: list[LogEntry], rows: list[Row]) -> None:
         with self._lock:
