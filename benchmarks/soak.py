@@ -1,6 +1,6 @@
 """Whether a region's manager, node and etcd member fit a small machine, and whether their memory levels off.
 
-    python -m benchmarks.soak [--minutes 120] [--queues 100] [--rate 100] [--churn 2]
+    python -m benchmarks.soak [--minutes 120] [--queues 100] [--rate 100] [--churn 3]
 
 Starts a local cluster, without TLS or access keys. Each message is sent, received and deleted. Prints the resident
 memory of the largest process of each kind. Fails if a call fails, the load falls short, the three together exceed
@@ -101,7 +101,7 @@ def main() -> int:
     parser.add_argument("--minutes", type=positive_number, default=120)
     parser.add_argument("--queues", type=positive_number, default=100)
     parser.add_argument("--rate", type=positive_number, default=100, help="messages a second")
-    parser.add_argument("--churn", type=float, default=2, help="further queues created, used and deleted a second")
+    parser.add_argument("--churn", type=float, default=3, help="further queues created, used and deleted a second")
     options = parser.parse_args()
     print(python_build())
     with (
