@@ -20,6 +20,7 @@ Sources: Lamport, Malkhi & Zhou 2009 (Vertical Paxos); Ongaro & Ousterhout 2014,
 from __future__ import annotations
 
 import enum
+from functools import partial
 from math import inf
 
 import msgspec
@@ -231,15 +232,19 @@ class Takeover:
         """etcd may have failed since. The former owner resigns when it sees our lock, so nobody would serve."""
         known = self._env.directory.shards.get(self.shard)
         if self.step is Step.LOCK and known is not None and known[0] == self._unconfirmed:
+            self._transacting = False
             self._won(*known)
 
     def _read_again(self) -> None:
         """The outcome is unknown: the record says who has the lock. Even if it is ours, a new epoch is taken."""
         self._transacting = True
         self._asked_ms = self._env.now.monotonic_ms
-        self._env.transact(Transaction([], [], [shard_record_key(self.shard)]), self._record_read)
+        read = Transaction([], [], [shard_record_key(self.shard)])
+        self._env.transact(read, partial(self._record_read, self.revision))
 
-    def _record_read(self, outcome: Outcome | None) -> None:
+    def _record_read(self, known_revision: int, outcome: Outcome | None) -> None:
+        if known_revision != self.revision:  # the watch was quicker
+            return
         self._transacting = False
         if self.step is not Step.LOCK or outcome is None:
             return

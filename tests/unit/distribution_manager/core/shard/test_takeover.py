@@ -8,7 +8,7 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.cluster.records import ShardRecord
 from distribution_manager.core.shard.takeover import Step, Takeover
 from shadowq.protocol.commands import Batch, Content, Receive, Send
-from shadowq.protocol.node_messages import LOG_START, Fenced, Fetch, Position, Token
+from shadowq.protocol.node_messages import LOG_START, Fence, Fenced, Fetch, Position, Token
 from tests.cluster.cluster import SHARD
 from tests.cluster.process import EPOCH_MS
 from tests.cluster.virtual_cluster import World
@@ -91,6 +91,26 @@ def test_a_lock_that_only_the_watch_confirms_is_enough() -> None:
     world.run(10)
     for manager in world.managers:
         assert world.ask(SEND, manager=manager, within_ms=9_000)[0] is Verdict.DONE
+    assert world.managers["m2"].core.ownership.leader(SHARD) is not None
+
+
+def test_lost_fences_are_repeated_while_the_read_of_such_a_lock_has_no_answer() -> None:
+    world = World(managers=2)
+    assert world.ask(SEND)[0] is Verdict.DONE
+    lost = []
+
+    def loses(source, target, message) -> bool:
+        if isinstance(message, Fence) and target not in lost:
+            lost.append(target)
+            return True
+        return source == "etcd" and message[1] is not None
+
+    world.loses = loses
+    world.managers["m2"].take(SHARD)
+    for _ in range(100):
+        world.run(0 if lost else 100)
+    assert len(lost) == 3
+    world.run(800)
     assert world.managers["m2"].core.ownership.leader(SHARD) is not None
 
 
