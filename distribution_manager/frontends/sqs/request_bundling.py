@@ -30,11 +30,13 @@ from distribution_manager.queues.errors import InvalidMessageError, OperationRef
 from distribution_manager.queues.message_validation import messages_max
 from distribution_manager.queues.results import RefusalReason
 from shadowq.protocol.commands import ShardKey
-from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, MESSAGE_BYTES_MAX
+from shadowq.protocol.limits import BUNDLE_MESSAGES_MAX, KIB
 
 Outcome: TypeAlias = ApiResult | BaseException | None
 """What became of one call of a bundle."""
 
+BUNDLE_BYTES_MAX = 64 * KIB
+"""Flow control cannot split an operation, and other queues wait while a link carries it. Larger ones save little."""
 _BODY_BYTES = attrgetter("body_bytes")
 _NOT_FOR_ALL = (RefusalReason.FULL, RefusalReason.RETRIED)
 """Refusals of a bundle that some of its calls may not get alone. A queue may have a size that this manager has not
@@ -150,7 +152,7 @@ class Bundles:
 def _split(calls: list[Call], calls_max: int) -> list[list[Call]]:
     """Into bundles that one operation can hold, judged by the largest request."""
     largest_bytes = max(1, *map(_BODY_BYTES, calls))
-    count = max(1, min(calls_max, MESSAGE_BYTES_MAX // largest_bytes))
+    count = max(1, min(calls_max, BUNDLE_BYTES_MAX // largest_bytes))
     return [calls[start : start + count] for start in range(0, len(calls), count)]
 
 

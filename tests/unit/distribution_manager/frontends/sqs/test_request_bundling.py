@@ -109,7 +109,7 @@ async def test_each_send_gets_the_id_of_its_own_message(sqs: Endpoint) -> None:
     ]
 
 
-@pytest.mark.parametrize(("name", "text"), [("q", "x" * 100_000), ("q.fifo", "x")], ids=["large", "FIFO"])
+@pytest.mark.parametrize(("name", "text"), [("q", "x" * 6_200), ("q.fifo", "x")], ids=["large", "FIFO"])
 async def test_smaller_bundles(sqs: Endpoint, name: str, text: str) -> None:
     await sqs.queues.create_queue(name, {} if name == "q" else FIFO | {"ContentBasedDeduplication": "true"}, {})
     assert await statuses(*(sqs.send(text, QueueUrl=name, MessageGroupId="g") for _ in range(25))) == [200] * 25
