@@ -738,11 +738,12 @@ class Replica:
         """
         machine = self.machine
         from_memory, from_rows = machine.unwritten_outbox_bytes()
+        backlog_bytes = BACKLOG_CHECKPOINT_BYTES * self._checkpoint_share
         is_due = (
             machine.upgraded
             or self._expired_seq > self.checkpoint.seq
             or self._log_bytes >= CHECKPOINT_LOG_BYTES_MAX
-            or (self._log_bytes >= BACKLOG_CHECKPOINT_BYTES and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
+            or (self._log_bytes >= backlog_bytes and machine.contents_bytes >= CHECKPOINT_LOG_BYTES_MAX)
             or self._outcomes.size_bytes >= OUTCOME_BYTES_MAX
             or from_memory >= CHECKPOINT_COPIED_BYTES_MAX
         )
