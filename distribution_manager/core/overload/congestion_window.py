@@ -29,8 +29,12 @@ PACING_GAIN = 1.03
 PACING_LATENCIES_MAX = 1.2
 RAMP_GAIN = 0.8
 """The growth per round trip until the first delay."""
+RAMP_GAIN_MIN, RAMP_SPEEDUP = 0.05, 0.5
+"""A path that has had a backlog is probably near its capacity. Its next ramp begins gently, and gets steeper."""
 GROW_GAIN, SHRINK_GAIN = 0.5, 0.25
 """Of the error, per round trip. With more, the rate overshoots, and a router drops packets."""
+LARGE_BYTES = 64 * KIB
+"""Such operations grow a window no faster than they shrink it. One too many is a long queue."""
 FAR_TOO_LARGE = 0.4
 """If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
@@ -60,11 +64,16 @@ class CongestionWindow:
         self._is_probed = False
         """Until then, the base is the least latency."""
         self._ramps_up = True
+        self._ramp_gain = RAMP_GAIN
+        self._needed_size = 0.0
+        """Its size in the last backlog."""
         self._next_probe_ms = 0
         self._full_ms = 0.0
         """The latency at which the window neither grows nor shrinks."""
         self._latency_ms = self._usual_cost = 0.0
         """Over about the last window."""
+        self._last_ms = 0
+        """The latest latency of an operation of the usual size."""
         self._probe_ms = self._probe_end_ms = self._refilled_ms = self._cut_ms = -inf
         self._probe_limit = 0.0
         self._late_since: tuple[int, float] | None = None
@@ -85,15 +94,15 @@ class CongestionWindow:
         if latency_ms < self.base_ms and not self._is_probed:
             self.base_ms = latency_ms
         if sent_ms < self._refilled_ms:
-            is_limiting = False
             if self._probe_ms <= sent_ms < self._probe_end_ms:
                 self._probed.append((cost, latency_ms))
         elif self._probed:
             self._learn_base()
-        if (is_limiting or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
-            self._resize(cost, latency_ms, now_ms, is_limiting)
+        may_grow = is_limiting and sent_ms >= self._refilled_ms
+        if (may_grow or latency_ms > self.base_ms + DELAY_MS or self._late_since) and sent_ms >= self._cut_ms:
+            self._resize(cost, latency_ms, now_ms, may_grow)
         if now_ms >= self._next_probe_ms:
-            self._probe_if_queued(cost, now_ms)
+            self._probe_if_queued(cost, now_ms, is_limiting)
         self.limit = self._probe_limit if now_ms < self._probe_end_ms else self.size
 
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
@@ -102,6 +111,8 @@ class CongestionWindow:
         target_ms += ROUNDS_PER_OPERATION * self.round_ms
         self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
         self._usual_cost += min(1, 2 * cost / self.size) * (cost - self._usual_cost)
+        if 2 * cost >= self._usual_cost:
+            self._last_ms = latency_ms
         hops = 2 if self.to_owner_ms else 1
         slack = sqrt(SLACK_BYTES * self.size) + hops * max(0, max(cost, self._usual_cost) - self._base_cost)
         self._full_ms = target_ms + self._latency_ms * slack / self.size
@@ -118,14 +129,15 @@ class CongestionWindow:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
             if self._ramps_up and latency_ms < target_ms and self.size < SIZE_BYTES_MAX:
-                gain = max(gain, RAMP_GAIN)
+                self._ramp_gain = min(RAMP_GAIN, self._ramp_gain * (1 + RAMP_SPEEDUP * cost / self.size))
+                gain = max(gain, self._ramp_gain)
             if gain >= RAMP_GAIN / 2:
                 self.ramped_ms = now_ms
             else:
-                gain *= GROW_GAIN
+                gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
             self.size = min(SIZE_BYTES_MAX, self.size + gain * cost)
 
-    def _probe_if_queued(self, cost: int, now_ms: int) -> None:
+    def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
         mean_ms = self._byte_ms / self._bytes
         if now_ms < max(self._refilled_ms, self.ramped_ms) + 2 * mean_ms:  # distant and growing paths skip probes
@@ -135,6 +147,10 @@ class CongestionWindow:
             self._base_cost = 0
         self.base_ms = min(self.base_ms, mean_ms)
         self._ramps_up = mean_ms < self.base_ms + DELAY_MS / 2
+        if is_limiting:
+            self._ramp_gain, self._needed_size = RAMP_GAIN_MIN, self.size
+        elif (1 + RAMP_GAIN) * self.size < self._needed_size:
+            self._ramp_gain = RAMP_GAIN
         if not self._ramps_up:
             self._probe_ms, self._probe_end_ms = now_ms, now_ms + max(mean_ms, PROBE_MS_MIN)
             self._refilled_ms = self._probe_end_ms + mean_ms * (1.5 if self._is_probed else 0.5)
@@ -155,16 +171,16 @@ class CongestionWindow:
     def pace(self, cost: int, now_ms: int) -> None:
         """Spreads a window over a round trip. In one piece, it would keep only one stage of the path busy at a time."""
         if self._ramps_up:
-            trip_ms = self._latency_ms / (1 + RAMP_GAIN)
-        else:  # neither a stall nor an emptied path changes the rate much
-            halfway_ms = (self._full_ms + self._latency_ms) / 2
-            trip_ms = min(halfway_ms, self._full_ms, PACING_LATENCIES_MAX * self._latency_ms) / PACING_GAIN
+            trip_ms = self._latency_ms / (1 + self._ramp_gain)
+        else:  # a growing queue slows it at once, but neither a stall nor an emptied path changes the rate much
+            halfway_ms = (self._full_ms + self._last_ms) / 2
+            trip_ms = min(halfway_ms, PACING_LATENCIES_MAX * min(self._full_ms, self._latency_ms)) / PACING_GAIN
         pause_ms = min(1, cost / self.limit) * trip_ms
         self.next_send_ms = max(self.next_send_ms, now_ms - BURST_MS - 2 * self.round_ms) + pause_ms
 
     def forget_base(self) -> None:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""
         self.base_ms, self._is_probed, self._ramps_up = inf, False, True
-        self._base_cost, self._probed = 0, []
+        self._base_cost, self._probed, self._ramp_gain = 0, [], RAMP_GAIN
         self._probe_end_ms = self._refilled_ms = -inf
         self.size = max(self.size, self._size_before)
