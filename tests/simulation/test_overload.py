@@ -9,6 +9,7 @@ import pytest
 from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.routing import router
+from shadowq.protocol.commands import Receive
 from tests.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.peak import PeakWorld
@@ -39,6 +40,16 @@ def test_a_burst_that_takes_three_seconds_to_drain_is_absorbed(*, region, size, 
     burst = world.produce(region, list(range(queues)), size, 3 * link / size / lasts_s, lasts_s)
     world.run_until(4 + 30 * trip_ms / 1000)
     assert statuses(burst) == {"ok"}
+
+
+def test_a_window_near_its_links_capacity_does_not_overshoot_after_a_probe():
+    world = LoadedWorld(Capacities(link=5e6), fsync_us=4 * MS)
+    calm = world.produce("b", [0], 100, 20, 1)
+    world.run_until(1)
+    quiet, sends = world.produce("b", [0], 100, 20, 8), world.produce("b", [1], 100_000, 100, 8)
+    world.run_until(9)
+    assert percentile(quiet, 0.99) < 3 * percentile(calm, 0.5)
+    assert goodput(sends, 4, 8) > 0.9 * 50
 
 
 def test_keys_share_equally_however_many_queues_they_use():
@@ -104,6 +115,18 @@ def test_many_consumers_of_a_distant_backlog_leave_the_link_to_a_quiet_queue(mon
     world.run_until(12)
     assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
     assert goodput(receives, 8, 11) * 10_000 > 0.8 * LINK.link
+
+
+@pytest.mark.parametrize("region", "ab")
+def test_receives_do_not_time_out_behind_others_whose_messages_come_back_at_once(region):
+    world = LoadedWorld(LINK)
+    world.produce("a", [1], 20_000, 1, 0.1)
+    world.run_until(1)
+    receives = [world.call(region, "", 1, Receive(10, 0)) for _ in range(300)]
+    quiet = world.produce(region, [0], 100, 10, 7)
+    world.run_until(8)
+    assert all(call.status == "ok" and call.messages for call in receives)
+    assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
 
 
 @pytest.mark.slow
