@@ -23,6 +23,9 @@ DELAY_SHARE = 0.15
 """Of the base latency at the owner, if that is more: slow disks are uneven, too."""
 SLACK_BYTES = 1 * KIB
 """A window may queue the geometric mean of this and its size on top of that delay."""
+ANSWER_WAIT_BYTES = 256 * KIB
+"""A remote owner's answer may wait on its link behind the next operation's replication, however small the window is.
+The target delay covers that up to this size."""
 ROUNDS_PER_OPERATION = 3
 BURST_MS = 5
 PACING_GAIN = 1.03
@@ -92,7 +95,7 @@ class CongestionWindow:
         self._bytes += cost
         self._byte_ms += cost * latency_ms
         if latency_ms < self.base_ms and not self._is_probed:
-            self.base_ms = latency_ms
+            self.base_ms, self._base_cost = latency_ms, cost
         if sent_ms < self._refilled_ms:
             if self._probe_ms <= sent_ms < self._probe_end_ms:
                 self._probed.append((cost, latency_ms))
@@ -115,6 +118,8 @@ class CongestionWindow:
             self._last_ms = latency_ms
         hops = 2 if self.to_owner_ms else 1
         slack = sqrt(SLACK_BYTES * self.size) + hops * max(0, max(cost, self._usual_cost) - self._base_cost)
+        if self.to_owner_ms:
+            slack += max(0, self._usual_cost - ANSWER_WAIT_BYTES)
         self._full_ms = target_ms + self._latency_ms * slack / self.size
         gain = min(1.0, target_ms / latency_ms - 1 + slack / self.size)
         if self._late_since is None:
