@@ -12,7 +12,7 @@ import asyncio
 import logging
 import secrets
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable
 from contextvars import Context, ContextVar
 from functools import partial
@@ -61,8 +61,6 @@ the time that the last answered call took, if that is less."""
 ITERATIONS_PER_ROUND = 4
 """Of the event loop, at least, while quiet calls compete with a backlog. Such a call needs several on its way in, and
 should not wait for the backlog's calls in each of them."""
-ITERATION_ANSWERS_MAX = 16
-"""Operations answered in one iteration meanwhile. After a stall, hundreds of the backlog's end together."""
 
 log = logging.getLogger(__name__)
 
@@ -277,12 +275,6 @@ class ManagerDriver:
 
     def _give_answers(self) -> None:
         answers, self._answers, calls = self._answers, [], self._calls
-        core = self.core
-        if len(answers) > ITERATION_ANSWERS_MAX and core.cpu_scheduler.favours_quiet_calls(core.env.now.monotonic_ms):
-            counts = Counter(answer.shard for _, answer, _ in answers)
-            answers.sort(key=lambda one: counts[one[1].shard])
-            answers, self._answers = answers[:ITERATION_ANSWERS_MAX], answers[ITERATION_ANSWERS_MAX:]
-            self.enter()
         steps = self._after_answers = []
         for later, answer, request in answers:
             calls += 1 + len(request.origin.bundled)
@@ -381,7 +373,7 @@ class ManagerDriver:
                 self._loop.call_soon(self._next_round)
 
     def _after_iterations(self, left: int, due_s: float) -> None:
-        if left > 1 or len(self._answers) > ITERATION_ANSWERS_MAX:
+        if left > 1:
             self._loop.call_soon(self._after_iterations, left - 1, due_s)
         else:
             self._loop.call_at(due_s, self._next_round)

@@ -103,10 +103,6 @@ class CpuScheduler:
         self._reserve -= cost
         return True
 
-    def favours_quiet_calls(self, now_ms: int) -> bool:
-        """Whether one has lately met a backlog."""
-        return now_ms < self._quiet_until_ms
-
     def _has_backlog(self, now_ms: int) -> bool:
         return bool(self.queue.flows) and now_ms - self.queue.since_ms >= BACKLOG_AFTER_MS
 
@@ -118,7 +114,7 @@ class CpuScheduler:
     def next_round(self, now_ms: int) -> int:
         """Returns when the next one is due, if calls still wait."""
         took_ms = 0 if self._busy_ms is None else min(now_ms - self._busy_ms, ROUND_MS_MAX)
-        is_short = self.favours_quiet_calls(now_ms) and self._has_backlog(now_ms)
+        is_short = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
         self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_short) - self._shedding.round_ms)
         budget = float(ROUND_COST)
         if is_short:

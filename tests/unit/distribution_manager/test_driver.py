@@ -12,7 +12,7 @@ import pytest
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
 from distribution_manager.core.manager import CoreConfig
-from distribution_manager.driver import ITERATION_ANSWERS_MAX, RETURN_MS_MAX, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
+from distribution_manager.driver import RETURN_MS_MAX, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from shadowq.net.name_resolution import Resolver
@@ -185,21 +185,6 @@ async def test_no_answer_waits_for_the_end_of_a_pause(turns: Turns) -> None:
     assert not await turns.call(1)
     await turns.answer(10)
     assert not second.waits
-
-
-async def test_a_quiet_queues_answer_overtakes_a_bunch_and_the_loop_runs_in_between(driver, monkeypatch):
-    submitted, order = [], []
-    monkeypatch.setattr(driver.core, "submit", lambda *arguments, key, origin: submitted.append(arguments))
-    monkeypatch.setattr(driver.core.cpu_scheduler, "favours_quiet_calls", lambda _: True)
-    for number, shard in enumerate(["loud"] * 100 + ["quiet"]):
-        driver.submit(shard, None).then(lambda _, number=number: order.append(number))
-    for shard, _, answered in submitted:
-        answered(Mock(shard=shard, origin=NO_ORIGIN, arrived_ms=0), Verdict.DONE, None, None)
-    await asyncio.sleep(0)
-    assert len(order) == ITERATION_ANSWERS_MAX
-    for _ in range(10):
-        await asyncio.sleep(0)
-    assert order == [100, *range(100)]
 
 
 async def test_a_turn_without_calls_never_pauses(turns: Turns) -> None:
