@@ -150,10 +150,16 @@ class Bundles:
 
 
 def _split(calls: list[Call], calls_max: int) -> list[list[Call]]:
-    """Into bundles that one operation can hold, judged by the largest request."""
-    largest_bytes = max(1, *map(_BODY_BYTES, calls))
-    count = max(1, min(calls_max, BUNDLE_BYTES_MAX // largest_bytes))
-    return [calls[start : start + count] for start in range(0, len(calls), count)]
+    if len(calls) <= calls_max and sum(map(_BODY_BYTES, calls)) <= BUNDLE_BYTES_MAX:
+        return [calls]
+    bundles, size_bytes = list[list[Call]](), 0
+    for call in calls:
+        size_bytes += call.body_bytes
+        if not bundles or len(bundles[-1]) == calls_max or size_bytes > BUNDLE_BYTES_MAX:
+            bundles.append([])
+            size_bytes = call.body_bytes
+        bundles[-1].append(call)
+    return bundles
 
 
 def _give_up(calls: list[Call], error: BaseException) -> None:

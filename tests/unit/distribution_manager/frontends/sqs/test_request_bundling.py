@@ -116,6 +116,11 @@ async def test_smaller_bundles(sqs: Endpoint, name: str, text: str) -> None:
     assert [1 + len(origin.bundled) for origin in sqs.submitted] == [10, 10, 5]
 
 
+async def test_a_large_send_goes_alone_and_its_neighbours_stay_together(sqs: Endpoint) -> None:
+    assert await statuses(*(sqs.send("x" * size) for size in (1, 1, 1, 100_000, 1, 1))) == [200] * 6
+    assert [1 + len(origin.bundled) for origin in sqs.submitted] == [3, 1, 2]
+
+
 async def test_a_trace_header_has_a_bound(sqs: Endpoint) -> None:
     """Otherwise a bundle, or the result of a receive, could be larger than any frame."""
     await sqs.queues.create_queue("q", {}, {})
