@@ -159,6 +159,7 @@ class LogStore:
                     self._load()
                 except BaseException:
                     self._log.close()
+                    self._entries.spill_file.close()
                     raise
         except BaseException:
             self._database.close(keeps_lock=lock is not None)
@@ -314,10 +315,12 @@ class LogStore:
         self.identity = before.identity
         self._unfolded, self._unfolded_bytes, self._fold_soon = {}, 0, False
         for key, state in before.shards.items():
-            self._forget(key)
-            if state is not None:
-                shard = self._shards[key] = _Shard(state[0], self._entries)
+            if state is None:
+                self._forget(key)
+            else:
+                shard = self._shards.setdefault(key, _Shard(state[0], self._entries))
                 shard.places.reset(state[1])
+                shard.record = state[0]
                 shard.places.cut(shard.record.last.seq)  # entries may have been added to the last run
 
     def _forget(self, key: ShardKey) -> None:
@@ -741,6 +744,7 @@ class LogStore:
                     self._fold()
             self._writing = False
             self._log.close()
+            self._entries.spill_file.close()
             self._database.close(keeps_lock=keeps_lock)
 
 

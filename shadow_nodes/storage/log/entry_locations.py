@@ -99,7 +99,7 @@ class Run:
         _count(use, _use_of(self._read(first_seq, end_seq)), -1)
         _count(use, newer.use, 1)
         slots = self._read(0, first_seq - 1) + newer._read(0, end_seq) + self._read(end_seq + 1, self.end_seq)
-        return Run(self.position(min(self.first_seq, first_seq)), slots, dict(use.items()))
+        return Run(self.position(min(self.first_seq, first_seq)), slots, dict(use.items()))  # a compact copy
 
     def spill_if_complete(self, file: SpillFile) -> None:
         if (self.end_seq + 1) % RUN_ENTRIES_MAX == 0 and isinstance(self._slots, bytearray):

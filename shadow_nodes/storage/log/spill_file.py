@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import tempfile
-import weakref
 from errno import EIO
 from pathlib import Path
 
@@ -36,10 +35,16 @@ class SpillFile:
             if self.descriptor < 0:
                 with tempfile.TemporaryFile(dir=self._path_dir) as file:
                     self.descriptor = os.dup(file.fileno())
-                weakref.finalize(self, os.close, self.descriptor)
             return page if os.pwrite(self.descriptor, data, page.offset) == len(data) else None
         except OSError:
             return None
+
+    def close(self) -> None:
+        descriptor, self.descriptor = self.descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
+    __del__ = close
 
 
 class SpilledPage:
