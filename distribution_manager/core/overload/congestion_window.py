@@ -95,7 +95,8 @@ class CongestionWindow:
         self._bytes += cost
         self._byte_ms += cost * latency_ms
         if latency_ms < self.base_ms and not self._is_probed:
-            self.base_ms, self._base_cost = latency_ms, cost
+            self.base_ms = latency_ms
+            self._base_cost = 0 if self.to_owner_ms else cost  # a remote owner's answers meet transfers on both hops
         if sent_ms < self._refilled_ms:
             if self._probe_ms <= sent_ms < self._probe_end_ms:
                 self._probed.append((cost, latency_ms))
