@@ -9,7 +9,7 @@ import pytest
 from distribution_manager.core.overload import congestion_window
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.routing import router
-from shadowq.protocol.commands import Receive
+from shadowq.protocol.commands import Content, Receive, Send
 from tests.cluster.loop import MS
 from tests.simulation.overload.costs import Capacities
 from tests.simulation.overload.peak import PeakWorld
@@ -127,6 +127,17 @@ def test_receives_do_not_time_out_behind_others_whose_messages_come_back_at_once
     world.run_until(8)
     assert all(call.status == "ok" and call.messages for call in receives)
     assert percentile(quiet, 0.99) < 3 * percentile(quiet, 0)
+
+
+def test_idle_long_polls_do_not_spin_through_the_log_while_delayed_messages_become_due():
+    world = LoadedWorld(Capacities())
+    receives, deletes = world.consume("a", 1, 100, 6)
+    for number in range(250):
+        world.run_until(number / 50)
+        world.call("a", "", 1, Send([Content("x", delay_ms=1_000)]))
+    world.run_until(9)
+    assert statuses(receives) == {"ok"}
+    assert len(receives) < len(deletes) + 6 * 100
 
 
 @pytest.mark.slow

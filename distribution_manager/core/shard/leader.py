@@ -605,6 +605,8 @@ class Leader:
         for request in self._receives.admit(now_ms, self._sequencer.expected_messages):
             self._sequencer.offer(request)
         self._read_index.waiting += self._receives.give_up(self._env.now.monotonic_ms, now_ms)
+        for request in self._receives.take_starved(self._env.now.monotonic_ms):
+            self._sequencer.offer(request)
 
     def due(self) -> None:
         """Called at the time asked for with ``wake``."""

@@ -2,8 +2,6 @@
 
 Model: a replica's last ``summary`` says how many messages it had ready. Entries that it has not applied yet will change
 that. Both together give ``estimate``: what a receive would probably find. If that is nothing, the receive waits here.
-If messages come back as quickly as they are taken, the queue is never empty, and the estimate holds back too many. So
-once a receive has *starved*, flow control takes the estimate's place until the queue is empty.
 When its client hangs up (core/routing/receive_call.py), its request is finished, and it takes no messages.
 Invariant: a receive is answered with "empty" only from a state that is no older than the receive, and only by an owner
 that a quorum still follows (read_index.py).
@@ -19,9 +17,13 @@ from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.limits import ENTRY_PACE_MS, METERED_BACKLOG_BYTES
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Command, Receive, Send, Summary
+from shadowq.protocol.limits import KIB
 
 STARVED_MS = 1_000
 """Beyond a receive's own wait."""
+STARVED_BYTES_MAX = 128 * KIB
+STARVED_RECEIVES_MAX = 128
+"""Per round trip: flow control does not meter them."""
 
 
 def ready_change(command: Command | None) -> int:
@@ -29,10 +31,6 @@ def ready_change(command: Command | None) -> int:
     if isinstance(command, Send):
         return len(command.messages)
     return -command.max_messages if type(command) is Receive else 0
-
-
-def _is_empty(summary: Summary, now_ms: int) -> bool:
-    return summary.ready <= 0 and not 0 < summary.next_ready_ms <= now_ms
 
 
 class WaitingReceives:
@@ -44,7 +42,7 @@ class WaitingReceives:
         self.parked: OrderedDict[int, tuple[Request, int]] = OrderedDict()
         """(request, the newest log entry when it came), by a number that rises."""
         self._number = 0
-        self._has_starved = False
+        self._last_seq = self._starved_after_seq = 0
         self._metering: set[int] = set()
         """The managers, by session, whose latest receive was metered. They get their earlier ones back."""
         self._under_way: deque[tuple[int, int]] = deque()
@@ -65,6 +63,7 @@ class WaitingReceives:
 
     def sequenced(self, seq: int, commands: list[Command]) -> None:
         """An entry is under way, which will change the number of ready messages by about this much."""
+        self._last_seq = seq
         if changes := list(filter(None, map(ready_change, commands))):
             self._under_way.append((seq, change := sum(changes)))
             self.estimate = self.estimate + change if self._sends_may_block else max(0, self.estimate + change)
@@ -74,7 +73,6 @@ class WaitingReceives:
         if self.summary is not None and summary.seq < self.summary.seq:
             return
         self.summary = summary
-        self._has_starved = self._has_starved and summary.held > 0
         while self._under_way and self._under_way[0][0] <= summary.seq:
             self._under_way.popleft()
         estimate = summary.ready
@@ -99,14 +97,13 @@ class WaitingReceives:
         self.estimate = self.expected(now_ms)
         admitted = []
         expected, summary = self.estimate - promised, self.summary
-        self._has_starved = self._has_starved and not _is_empty(summary, now_ms)
-        while (expected > 0 or self._has_starved) and self.parked:
+        while expected > 0 and self.parked:
             _, (request, _) = self.parked.popitem(last=False)
             if request.finished:
                 continue
             assert isinstance(request.command, Receive)
             beyond = min(summary.ready, self.estimate) - request.command.max_messages
-            has_backlog = self._has_starved or beyond * summary.held_bytes > METERED_BACKLOG_BYTES * summary.held
+            has_backlog = beyond * summary.held_bytes > METERED_BACKLOG_BYTES * summary.held
             if request.unmetered and (has_backlog or request.session in self._metering):
                 request.finish(Verdict.BACKLOG, summary=summary)
                 continue
@@ -123,15 +120,35 @@ class WaitingReceives:
         while self._ends and (self._ends[0][0] <= monotonic_ms or self._ends[0][1] not in self.parked):
             self._overdue.append(heappop(self._ends)[1])
         self._overdue = [number for number in self._overdue if number in self.parked]
-        if summary is None or not self._overdue:
-            return []
-        if not _is_empty(summary, now_ms):
-            oldest, seq = self.parked[self._overdue[0]]
-            self._has_starved |= summary.seq > seq and monotonic_ms >= oldest.wait_until_ms + STARVED_MS
+        if summary is None or summary.ready > 0 or 0 < summary.next_ready_ms <= now_ms:
             return []
         numbers = sorted(number for number in self._overdue if summary.seq >= self.parked[number][1])
         ended = [self.parked.pop(number)[0] for number in numbers]
         return [request for request in ended if not request.finished]
+
+    def take_starved(self, monotonic_ms: int) -> list[Request]:
+        """Returns long overdue receives, for the log to answer. Call it after ``give_up``.
+
+        A queue never looks empty if messages come back, or become due, as quickly as they are taken.
+        """
+        summary, size_bytes = self.summary, 0.0
+        if not self._overdue or summary is None or summary.seq <= self._starved_after_seq:
+            return []
+        starved: list[Request] = []
+        for number in filter(self.parked.__contains__, self._overdue[:STARVED_RECEIVES_MAX]):
+            request, seq = self.parked[number]
+            if (
+                size_bytes >= STARVED_BYTES_MAX
+                or monotonic_ms < request.wait_until_ms + STARVED_MS
+                or summary.seq <= seq
+            ):
+                break
+            del self.parked[number]
+            if not request.finished:
+                size_bytes += summary.held_bytes * min(1, -ready_change(request.command) / max(1, summary.held))
+                self._starved_after_seq = self._last_seq
+                starved.append(request)
+        return starved
 
     def next_ms(self, now_ms: int, clock_offset_ms: int) -> float:
         """When a receive has waited long enough, or a message becomes visible. Call it after ``give_up``."""
