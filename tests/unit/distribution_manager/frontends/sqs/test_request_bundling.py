@@ -117,6 +117,7 @@ async def test_smaller_bundles(sqs: Endpoint, name: str, text: str) -> None:
 
 
 async def test_a_large_send_goes_alone_and_its_neighbours_stay_together(sqs: Endpoint) -> None:
+    await sqs.queues.create_queue("q", {}, {})
     assert await statuses(*(sqs.send("x" * size) for size in (1, 1, 1, 100_000, 1, 1))) == [200] * 6
     assert [1 + len(origin.bundled) for origin in sqs.submitted] == [3, 1, 2]
 
