@@ -15,7 +15,6 @@ import functools
 import os
 import secrets
 import socket
-import tempfile
 from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
@@ -26,6 +25,8 @@ PORT_RANGE: Final = range(20_000, 32_000)
 ATTEMPTS: Final = 1_000
 RESERVED_PORTS_MAX: Final = 500
 """For each process. Beyond that, its oldest reservation ends, so that a long test run does not use up the range."""
+LOCK_DIRECTORY: Final = Path("/tmp")
+"""Not TMPDIR, which differs between processes that compete for the same ports."""
 
 _reserved: Final[deque[int]] = deque()
 
@@ -42,8 +43,8 @@ def is_free(port: int) -> bool:
 
 @functools.cache
 def _lock_file() -> int | None:
-    with contextlib.suppress(OSError):  # a cluster also starts without a temporary directory
-        path = Path(tempfile.gettempdir(), f"shadowq-ports-{os.getuid()}.lock")
+    with contextlib.suppress(OSError):  # a cluster also starts without that directory
+        path = LOCK_DIRECTORY / f"shadowq-ports-{os.getuid()}.lock"
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
     return None
 

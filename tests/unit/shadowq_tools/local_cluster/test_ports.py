@@ -17,11 +17,12 @@ for choose in ports.free_ports, ports.free_run:
 """
 
 
-def test_another_process_chooses_no_port_of_a_cluster_that_is_about_to_start():
+def test_another_process_chooses_no_port_of_a_cluster_that_is_about_to_start(monkeypatch, tmp_path):
     state = plan(None, ["r1", "r2", "r3"], 0)
     add_stream_ports(state)
     claim_ports(state)
     assert all(map(ports.is_free, state.taken_ports))
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     assert subprocess.check_output([sys.executable, "-c", CHOOSE, *map(str, state.taken_ports)], text=True) == ""
 
 
