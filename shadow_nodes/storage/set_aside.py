@@ -10,6 +10,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, closing, suppress
+from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 
 from shadow_nodes.core.async_losses import Losses
 from shadow_nodes.core.integrity.checked_store import ENTRY, CheckedStore
-from shadow_nodes.core.integrity.mending import damaged_entry, position_of, stored_entry, stored_row
+from shadow_nodes.core.integrity.mending import damaged_entry, position_of, sent_in, stored_entry, stored_row
 from shadow_nodes.core.integrity.merging import merged
 from shadow_nodes.core.log_index import LogIndex
 from shadow_nodes.core.machine.backlog.stored_content import whole
@@ -33,9 +34,10 @@ from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import open_locked
 from shadowq.now import Now
 from shadowq.protocol.browsing import Found
-from shadowq.protocol.commands import OutboxMessage, ShardKey, encode
-from shadowq.protocol.damage import lost_content
+from shadowq.protocol.commands import Content, OutboxMessage, ShardKey, decode_entry, encode
+from shadowq.protocol.damage import is_lost, lost_content
 from shadowq.protocol.errors import CorruptError, DamagedError, UnreadableError
+from shadowq.protocol.limits import APPEND_BYTES_MAX
 from shadowq.protocol.salvage import Cut, Place, Salvage
 
 STORE_ERRORS = (CorruptError, UnreadableError, OSError)
@@ -72,7 +74,17 @@ def messages_in(stores: list[Store], report: Report) -> Iterator[tuple[ShardKey,
             record, store = left.pop(0)
             related = [one for one in found if _share_history((record, store), one)]
             try:
-                yield from _messages_of(record, CheckedStore(_Patched(store, [one for _, one in related])), report)
+                patched = CheckedStore(_Patched(store, [one for _, one in related]))
+                replica = _replayed(record, patched)
+                read_seq = replica.log.last.seq
+                later = [one[0].last.seq for one in related if one in left and one[0].checkpoint.seq > read_seq]
+                if (end_seq := max(later, default=read_seq)) < record.last.seq:
+                    left_out = f"log entries {end_seq + 1} to {record.last.seq} are left out"
+                    report(f"shard {shard}: {left_out}: entry {read_seq + 1} is damaged")
+                if later:  # such a copy does not need the damaged entry. This one remains in case that is unreadable
+                    left.append((record, store))
+                    continue
+                yield from _messages_of(replica, patched, related)
                 left = [one for one in left if one not in related]
             except STORE_ERRORS as error:
                 report(f"a copy of shard {shard} cannot be read: {error}")
@@ -87,24 +99,43 @@ def _share_history(*copies: tuple[ReplicaRecord, Store]) -> bool:
     return False
 
 
-def _messages_of(
-    record: ReplicaRecord, store: CheckedStore, report: Report
-) -> Iterator[tuple[ShardKey, str, Found, str]]:
+def _replayed(record: ReplicaRecord, store: CheckedStore) -> Replica:
+    """Its log ends before the first damaged entry."""
     replica = Replica(replace(record, commit_seq=record.last.seq), store, 0, Losses(""))
     if damaged := [seq for kind, seq in store.noted(record.shard) if kind == ENTRY]:
-        report(
-            f"shard {record.shard}: log entries {min(damaged)} to {record.last.seq} are left out: the first is damaged"
-        )
         last = replica.log.at(min(damaged) - 1)
         replica = Replica(replace(record, commit_seq=last.seq, last=last), store, 0, Losses(""))
     if replica.quarantined:
         raise UnreadableError(replica.quarantined.removeprefix(SUSPENDED))
-    name, now = queue_name(replica.machine.queue), Now(0, 0)
+    return replica
+
+
+def _messages_of(
+    replica: Replica, store: CheckedStore, related: list[tuple[ReplicaRecord, Store]]
+) -> Iterator[tuple[ShardKey, str, Found, str]]:
+    name, now, logged = queue_name(replica.machine.queue), Now(0, 0), cache(lambda: _logged_sends(related))
     place: Place | None = Place()
     while place is not None:
-        page = salvage(replica, store, Salvage(record.shard, Cut(), place), now)
-        yield from ((record.shard, name, found, target) for found, target in page.found)
+        page = salvage(replica, store, Salvage(replica.shard, Cut(), place), now)
+        for found, target in page.found:
+            if is_lost(found.message.content) and (content := logged().get(found.message.message_id)):
+                yield replica.shard, name, replace(found, message=replace(found.message, content=content)), target
+            else:
+                yield replica.shard, name, found, target
         place = page.place
+
+
+def _logged_sends(copies: list[tuple[ReplicaRecord, Store]]) -> dict[tuple[int, int, int], Content]:
+    """Since each copy's checkpoint, by message id. After a damaged entry, no replay can tell their keys."""
+    sent: dict[tuple[int, int, int], Content] = {}
+    for record, store in copies:
+        after_seq = record.checkpoint.seq
+        with suppress(*STORE_ERRORS):
+            while items := store.read_log(record.shard, after_seq, record.last.seq, APPEND_BYTES_MAX):
+                for item in items:
+                    sent.update(() if item.data in NOT_INTACT else sent_in(decode_entry(item.data)))
+                after_seq = items[-1].seq
+    return sent
 
 
 class _Patched:

@@ -78,13 +78,6 @@ def test_seeds_that_once_failed(seed: int, profile: str) -> None:
     assert (report.verdict, report.violations) == ("valid", [])
 
 
-@pytest.mark.long
-@pytest.mark.xfail(reason="suspended replicas cannot say whether their unapplied entries have a wanted message")
-def test_two_suspended_replicas_can_copy_from_one_with_a_damaged_message() -> None:
-    """The third replica stays damaged, so it is no source for their snapshots: docs/data-at-rest.md#lost-messages."""
-    assert run_seed(220505, "swarm").verdict == "valid"
-
-
 @pytest.mark.slow
 def test_a_seed_gives_the_same_trace_under_any_string_hash() -> None:
     """Compares every frame between processes and every operation of a client."""

@@ -108,14 +108,14 @@ class Mending:
             for entry in (decode_entry(item.data) for item in items if item.data not in NOT_INTACT):
                 if entry.now_ms > newest_ms:
                     return
-                for named, content in _sent_in(entry):
+                for named, content in sent_in(entry):
                     if (one := wanted.pop(named, None)) and counted_bytes(content) == one.size_bytes:
                         self.rows[Kind.CONTENT.value, one.key] = encode(content)
             after_seq = items[-1].seq
             yield
 
 
-def _sent_in(entry: Entry) -> Iterator[tuple[tuple[int, int, int], Content]]:
+def sent_in(entry: Entry) -> Iterator[tuple[tuple[int, int, int], Content]]:
     for operation in entry.operations:
         for index, content in enumerate(operation.command.messages if isinstance(operation.command, Send) else ()):
             yield (entry.sessions[operation.session].id, operation.counter, index), content

@@ -520,3 +520,32 @@ def test_both_histories_of_a_shard_are_salvaged(capsys: pytest.CaptureFixture[st
             world.ask(Tick(), within_ms=9_000)
     assert cli.main(["recover", "--salvage", *(str(world.nodes["a"].store._path) for world in worlds)]) == 0
     assert capsys.readouterr().out.count("\n") == 20
+
+
+@pytest.mark.parametrize("wait_ms", [0, 2 * STUCK_AFTER_MS])
+def test_replicas_that_wait_for_each_other_are_salvaged_whole(wait_ms: int, capsys: pytest.CaptureFixture[str]) -> None:
+    """Two need an entry that the third has dropped. The third needs a message that they have only after that entry."""
+    world, seqs = Backlog(10), []
+    for body in "xyz":
+        world.ask(Send([Content(body)]), within_ms=5_000)
+        world.run(500)
+        seqs.append(world.replica("a").log.last.seq)
+    world.keys = [one.key for one in world.replica("c").machine.browse()]
+    world.nodes["c"].core.room.checkpoint_soon(SHARD)
+    world.run(500)
+    world.nodes["c"].core.expire_log(SHARD, 1 << 60)
+    world.run(500)
+    world.flip("c", 11)
+    for node in "ab":
+        world.files(node)._fold()
+        flip_entry(world.files(node), SHARD, seqs[0])
+    world.restart("abc")
+    world.run(wait_ms)
+    assert [world.replica(node).suspended for node in "abc"] == [True, True, False]
+    assert world.counts("lost") == [{}] * 3
+    status = cli.main(["recover", "--salvage", *(str(node.store._path) for node in world.nodes.values())])
+    assert [json.loads(line)["body"] for line in capsys.readouterr().out.splitlines()] == [*world.bodies, *"xyz"]
+    assert status == 0
+    flip_row(world.files("c"), SHARD, Kind.MESSAGE)
+    assert cli.main(["recover", "--salvage", *(str(node.store._path) for node in world.nodes.values())]) == 3
+    assert [json.loads(line)["body"] for line in capsys.readouterr().out.splitlines()] == world.bodies
