@@ -34,14 +34,16 @@ from shadow_nodes.storage.log_store import LogStore
 from shadow_nodes.storage.opening import open_locked
 from shadowq.now import Now
 from shadowq.protocol.browsing import Found
-from shadowq.protocol.commands import Content, OutboxMessage, ShardKey, decode_entry, encode
+from shadowq.protocol.commands import Accept, Content, OutboxMessage, Received, ShardKey, decode_entry, encode
 from shadowq.protocol.damage import is_lost, lost_content
 from shadowq.protocol.errors import CorruptError, DamagedError, UnreadableError
 from shadowq.protocol.limits import APPEND_BYTES_MAX
 from shadowq.protocol.salvage import Cut, Place, Salvage
+from shadowq.protocol.tasks import Phase
 
 STORE_ERRORS = (CorruptError, UnreadableError, OSError)
 Report = Callable[[str], None]
+_Copy = tuple[ReplicaRecord, Store]
 
 
 def open_copy(path_dir: Path, resources: ExitStack, report: Report) -> Store:
@@ -64,7 +66,7 @@ def open_copy(path_dir: Path, resources: ExitStack, report: Report) -> Store:
 
 def messages_in(stores: list[Store], report: Report) -> Iterator[tuple[ShardKey, str, Found, str]]:
     """(shard, its queue, message, the queue that it was on its way to). A lost message has a stand-in."""
-    copies: dict[ShardKey, list[tuple[ReplicaRecord, Store]]] = {}
+    copies: dict[ShardKey, list[_Copy]] = {}
     for store in stores:
         for record in store.read_records():
             copies.setdefault(record.shard, []).append((record, store))
@@ -74,23 +76,13 @@ def messages_in(stores: list[Store], report: Report) -> Iterator[tuple[ShardKey,
             record, store = left.pop(0)
             related = [one for one in found if _share_history((record, store), one)]
             try:
-                patched = CheckedStore(_Patched(store, [one for _, one in related]))
-                replica = _replayed(record, patched)
-                read_seq = replica.log.last.seq
-                later = [one[0].last.seq for one in related if one in left and one[0].checkpoint.seq > read_seq]
-                if (end_seq := max(later, default=read_seq)) < record.last.seq:
-                    left_out = f"log entries {end_seq + 1} to {record.last.seq} are left out"
-                    report(f"shard {shard}: {left_out}: entry {read_seq + 1} is damaged")
-                if later:  # such a copy does not need the damaged entry. This one remains in case that is unreadable
-                    left.append((record, store))
-                    continue
-                yield from _messages_of(replica, patched, related)
+                yield from _messages_of(record, store, related, report)
                 left = [one for one in left if one not in related]
             except STORE_ERRORS as error:
                 report(f"a copy of shard {shard} cannot be read: {error}")
 
 
-def _share_history(*copies: tuple[ReplicaRecord, Store]) -> bool:
+def _share_history(*copies: _Copy) -> bool:
     """Whether the log that has committed more holds what the other has, as far as it can tell."""
     ordered = sorted(copies, key=lambda one: one[0].commit_seq)
     with suppress(*STORE_ERRORS):
@@ -99,43 +91,66 @@ def _share_history(*copies: tuple[ReplicaRecord, Store]) -> bool:
     return False
 
 
-def _replayed(record: ReplicaRecord, store: CheckedStore) -> Replica:
-    """Its log ends before the first damaged entry."""
-    replica = Replica(replace(record, commit_seq=record.last.seq), store, 0, Losses(""))
-    if damaged := [seq for kind, seq in store.noted(record.shard) if kind == ENTRY]:
-        last = replica.log.at(min(damaged) - 1)
-        replica = Replica(replace(record, commit_seq=last.seq, last=last), store, 0, Losses(""))
-    if replica.quarantined:
-        raise UnreadableError(replica.quarantined.removeprefix(SUSPENDED))
-    return replica
-
-
 def _messages_of(
-    replica: Replica, store: CheckedStore, related: list[tuple[ReplicaRecord, Store]]
+    record: ReplicaRecord, store: Store, related: list[_Copy], report: Report
 ) -> Iterator[tuple[ShardKey, str, Found, str]]:
-    name, now, logged = queue_name(replica.machine.queue), Now(0, 0), cache(lambda: _logged_sends(related))
+    """Those of the furthest replay, and then all that came with the rest of this copy's log."""
+    shard, stores = record.shard, [one for _, one in related]
+    newest: Store = _Patched(store, stores)
+    replica, checked = _replayed(record, newest, record.last.seq)
+    for other, its_store in related:
+        if replica.log.last.seq < min(other.checkpoint.seq, record.last.seq):
+            with suppress(*STORE_ERRORS):  # its uncommitted entries may have been replaced
+                replica, checked = _replayed(other, _Patched(its_store, stores), other.commit_seq)
+    name, replayed_seq = queue_name(replica.machine.queue), replica.log.last.seq
+    logged = cache(lambda: _logged_contents(related))
     place: Place | None = Place()
     while place is not None:
-        page = salvage(replica, store, Salvage(replica.shard, Cut(), place), now)
+        page = salvage(replica, checked, Salvage(shard, Cut(), place), Now(0, 0))
         for found, target in page.found:
-            if is_lost(found.message.content) and (content := logged().get(found.message.message_id)):
-                yield replica.shard, name, replace(found, message=replace(found.message, content=content)), target
-            else:
-                yield replica.shard, name, found, target
+            message = found.message
+            if is_lost(message.content):
+                message = replace(message, content=logged().get(message.message_id, message.content))
+            yield shard, name, replace(found, message=message), target
         place = page.place
+    if replayed_seq < record.last.seq:
+        report(
+            f"shard {shard}: log entries {replayed_seq + 1} to {record.last.seq} cannot be replayed. Damaged ones"
+            " are left out. The others' messages are exported, even if they were refused or deleted"
+        )
+        yield from ((shard, name, Found(one, Phase.READY, 0), "") for one in _logged(record, newest, replayed_seq))
 
 
-def _logged_sends(copies: list[tuple[ReplicaRecord, Store]]) -> dict[tuple[int, int, int], Content]:
-    """Since each copy's checkpoint, by message id. After a damaged entry, no replay can tell their keys."""
-    sent: dict[tuple[int, int, int], Content] = {}
+def _replayed(record: ReplicaRecord, store: Store, up_to_seq: int) -> tuple[Replica, CheckedStore]:
+    """Its log ends earlier if an entry is damaged."""
+    last = LogIndex(record.log_start, record.last, store.log_epochs(record.shard)).at(up_to_seq)
+    checked = CheckedStore(store)
+    replica = Replica(replace(record, commit_seq=last.seq, last=last), checked, 0, Losses(""))
+    if damaged := [seq for kind, seq in checked.noted(record.shard) if kind == ENTRY]:
+        return _replayed(record, store, min(damaged) - 1)
+    if replica.quarantined:
+        raise UnreadableError(replica.quarantined.removeprefix(SUSPENDED))
+    return replica, checked
+
+
+def _logged_contents(copies: list[_Copy]) -> dict[tuple[int, int, int], Content]:
+    """Since each copy's checkpoint, by message id."""
+    contents: dict[tuple[int, int, int], Content] = {}
     for record, store in copies:
-        after_seq = record.checkpoint.seq
         with suppress(*STORE_ERRORS):
-            while items := store.read_log(record.shard, after_seq, record.last.seq, APPEND_BYTES_MAX):
-                for item in items:
-                    sent.update(() if item.data in NOT_INTACT else sent_in(decode_entry(item.data)))
-                after_seq = items[-1].seq
-    return sent
+            contents.update((one.message_id, one.content) for one in _logged(record, store, record.checkpoint.seq))
+    return contents
+
+
+def _logged(record: ReplicaRecord, store: Store, after_seq: int) -> Iterator[Received]:
+    """The messages that intact entries bring. Only a replay could tell their keys."""
+    while items := store.read_log(record.shard, after_seq, record.last.seq, APPEND_BYTES_MAX):
+        after_seq = items[-1].seq
+        for entry in (decode_entry(item.data) for item in items if item.data not in NOT_INTACT):
+            yield from (Received(0, 0, named, content, entry.unix_ms, 0, 0) for named, content in sent_in(entry))
+            for command in (operation.command for operation in entry.operations):
+                for one in command.messages if isinstance(command, Accept) else ():
+                    yield Received(0, 0, one.message_id, one.content, one.sent_ms, one.receives, 0, one.source)
 
 
 class _Patched:

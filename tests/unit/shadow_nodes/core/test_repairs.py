@@ -522,9 +522,8 @@ def test_both_histories_of_a_shard_are_salvaged(capsys: pytest.CaptureFixture[st
     assert capsys.readouterr().out.count("\n") == 20
 
 
-@pytest.mark.parametrize("wait_ms", [0, 2 * STUCK_AFTER_MS])
-def test_replicas_that_wait_for_each_other_are_salvaged_whole(wait_ms: int, capsys: pytest.CaptureFixture[str]) -> None:
-    """Two need an entry that the third has dropped. The third needs a message that they have only after that entry."""
+def sent_and_dropped_by_c() -> tuple[Backlog, int]:
+    """Only node c has a checkpoint with x, y and z, and it has dropped their entries. Returns the seq of x, too."""
     world, seqs = Backlog(10), []
     for body in "xyz":
         world.ask(Send([Content(body)]), within_ms=5_000)
@@ -535,17 +534,46 @@ def test_replicas_that_wait_for_each_other_are_salvaged_whole(wait_ms: int, caps
     world.run(500)
     world.nodes["c"].core.expire_log(SHARD, 1 << 60)
     world.run(500)
-    world.flip("c", 11)
+    return world, seqs[0]
+
+
+def damage_on_a_and_b(world: Backlog, seq: int) -> None:
     for node in "ab":
         world.files(node)._fold()
-        flip_entry(world.files(node), SHARD, seqs[0])
+        flip_entry(world.files(node), SHARD, seq)
+
+
+def salvaged(world: Backlog, capsys: pytest.CaptureFixture[str]) -> tuple[int, list[str]]:
+    status = cli.main(["recover", "--salvage", *(str(node.store._path) for node in world.nodes.values())])
+    return status, [json.loads(line)["body"] for line in capsys.readouterr().out.splitlines()]
+
+
+@pytest.mark.parametrize("wait_ms", [0, 2 * STUCK_AFTER_MS])
+def test_replicas_that_wait_for_each_other_are_salvaged_whole(wait_ms: int, capsys: pytest.CaptureFixture[str]) -> None:
+    """Two need an entry that the third has dropped. The third needs a message that they have only after that entry."""
+    world, seq = sent_and_dropped_by_c()
+    world.flip("c", 11)
+    damage_on_a_and_b(world, seq)
     world.restart("abc")
     world.run(wait_ms)
     assert [world.replica(node).suspended for node in "abc"] == [True, True, False]
     assert world.counts("lost") == [{}] * 3
-    status = cli.main(["recover", "--salvage", *(str(node.store._path) for node in world.nodes.values())])
-    assert [json.loads(line)["body"] for line in capsys.readouterr().out.splitlines()] == [*world.bodies, *"xyz"]
-    assert status == 0
+    assert salvaged(world, capsys) == (0, [*world.bodies, *"xyz"])
     flip_row(world.files("c"), SHARD, Kind.MESSAGE)
-    assert cli.main(["recover", "--salvage", *(str(node.store._path) for node in world.nodes.values())]) == 3
-    assert [json.loads(line)["body"] for line in capsys.readouterr().out.splitlines()] == world.bodies
+    assert salvaged(world, capsys) == (3, [*world.bodies, *"yz"])
+
+
+def test_a_replaced_tail_hides_no_acknowledged_send_from_a_salvage(capsys: pytest.CaptureFixture[str]) -> None:
+    world, seq = sent_and_dropped_by_c()
+    for node in "ab":
+        world.crash(node)
+    for _ in range(10):
+        world.submit(Send([Content("never acknowledged")]))
+        world.run(10)
+    for name in "m1", "c":
+        world.crash(name)
+    for name in "a", "b", "m1":
+        world.start(name)
+    world.ask(Send([Content("acknowledged")]), within_ms=15_000)
+    damage_on_a_and_b(world, seq)
+    assert salvaged(world, capsys) == (3, [*world.bodies, *"xyz", "acknowledged"])
