@@ -20,8 +20,8 @@ from shadowq.text.quoting import excerpt
 
 _QUEUE_ACTIONS = (ACTIONS | BATCHES.keys()) - {"CreateQueue", "ListQueues"}
 """No queue's policy is asked about the other two."""
-_IAM_ID = re.compile(r"(AIDA|AROA)[A-Z0-9]{17}")
-"""What AWS has as the aws:userid of a user or role."""
+_IAM_ID = re.compile(r"(AIDA|AROA)([A-Z0-9]{17}|[A-Z0-9]*[*?])")
+"""What AWS has as the aws:userid of a user or role, or a pattern for it."""
 
 
 def ineffective_denies(policy: str, queue_arn: str) -> Iterator[str]:

@@ -90,6 +90,7 @@ def test_enforced(change: dict[str, Any], denied: str) -> None:
         when("ArnLike", "PrincipalArn", f"{IAM}:role/shop/*"),
         when("ArnEquals", "PrincipalArn", f"arn:aws-cn:iam::{ACCOUNT}:user/sender"),
         when("StringLike", "userid", "AROADBQP57FF2AEXAMPLE:*"),
+        when("StringLike", "userid", "AROA*"),
         when("StringEquals", "PrincipalArn", f"{SESSIONS}/early"),
         when("ArnEquals", "PrincipalArn", f"arn:aws:iam::{OTHER}:role/billing"),
     ],
