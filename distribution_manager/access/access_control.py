@@ -116,11 +116,11 @@ class AccessControl:
             return Decision.NOTHING if action in REPAIRS else Decision.DENY
         access = AccessRequest(principal.arn, principal.account, action, self.queue_arn(queue.name), principal.session)
         try:
-            return policy.decide(access, lambda: self._context(principal, queue, conditions))
+            return policy.decide(access, lambda: self.context(principal, queue.tags, conditions))
         except ValueTooLongError as error:
             raise self._denied(principal, action, queue.name, f"because {error}") from None
 
-    def _context(self, principal: Principal, queue: QueueMetadata, conditions: Mapping[str, str]) -> Context:
+    def context(self, principal: Principal, tags: Mapping[str, str], conditions: Mapping[str, str]) -> Context:
         """All condition keys of the request, in lower case."""
         now_s = self.now_s()
         return {
@@ -134,7 +134,7 @@ class AccessControl:
             "aws:resourceaccount": self.account,
             **_identity_keys(principal),
             "aws:viaawsservice": "false",
-            **{f"aws:resourcetag/{key.lower()}": value for key, value in queue.tags.items()},
+            **{f"aws:resourcetag/{key.lower()}": value for key, value in tags.items()},
         }
 
     def _denied(self, principal: Principal, action: str, queue_name: str, reason: str) -> AccessDeniedError:

@@ -136,7 +136,9 @@ class Move:
         """Why its Policy must not be copied. Empty if it may be. Raises PolicyError."""
         if not (policy := self._policy_for_shadowq()):
             return ""
-        denied = ", ".join(policies.denied_actions(policy, self.old.attributes["QueueArn"], self.new_url))
+        policy, there = (self.translated(policy), self.new) if self.new else (policy, self.old)
+        tags = {**self.old.tags, **there.tags}
+        denied = ", ".join(policies.denied_actions(policy, there.attributes["QueueArn"], tags, self.new_url))
         return denied and (
             f"a Deny in its Policy may lock every client out of the new queue ({denied}): "
             "add --without Policy, and set an adapted one by hand"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
+from collections.abc import Mapping
 from typing import Final
 
+from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.policy import AccessRequest, Decision, read_policy
+from distribution_manager.access.principals import Principal
 
 NEEDED_ACTIONS: Final = (
     "SendMessage",
@@ -19,6 +21,9 @@ NEEDED_ACTIONS: Final = (
     "SetQueueAttributes",
 )
 """To use a queue, to migrate it, and to correct its policy."""
+_UNNAMED: Final = "unnamed"
+_ANYWHERE: Final = "240.0.0.1"
+"""A reserved address: only a range for all clients includes it."""
 _SERVICE_KEY: Final = re.compile(
     r'"(Service|aws:(Source(Arn|Account|Owner|Org\w+)|PrincipalService\w+|PrincipalIsAWSService))"\s*:', re.IGNORECASE
 )
@@ -29,19 +34,19 @@ def names_service(policy: str) -> bool:
     return _SERVICE_KEY.search(policy) is not None
 
 
-def denied_actions(policy: str, queue_arn: str, endpoint_url: str) -> list[str]:
-    """Those that ShadowQ would deny to a client that the policy does not name. Raises PolicyError.
+def denied_actions(policy: str, queue_arn: str, tags: Mapping[str, str], endpoint_url: str) -> list[str]:
+    """Those that ShadowQ may deny to a key that the policy does not name. Raises PolicyError.
 
     An exception for a principal or a network does not count: nothing says that a client of the new endpoint meets it.
+    That endpoint may have the queue's region and account, or others.
     """
-    now = datetime.now(UTC)
-    context = {
-        "aws:currenttime": now.isoformat(),
-        "aws:epochtime": str(int(now.timestamp())),
-        "aws:principalisawsservice": "false",
-        "aws:securetransport": str(endpoint_url.startswith("https:")).lower(),
-        "aws:viaawsservice": "false",
-    }
-    read = read_policy(policy)
-    requests = (AccessRequest("", "", action, queue_arn) for action in NEEDED_ACTIONS)
-    return [request.action for request in requests if read.decide(request, lambda: context) is Decision.DENY]
+    read, is_secure = read_policy(policy), endpoint_url.startswith("https:")
+    conditions = {"aws:securetransport": str(is_secure).lower(), "aws:sourceip": _ANYWHERE, "aws:useragent": _UNNAMED}
+
+    def denies(action: str, region: str, account: str) -> bool:
+        client = Principal(_UNNAMED, _UNNAMED, _UNNAMED, account)
+        context = AccessControl(region, account).context(client, tags, conditions)
+        return read.decide(AccessRequest(client.arn, account, action, queue_arn), lambda: context) is Decision.DENY
+
+    places = queue_arn.split(":")[3:5], [_UNNAMED, _UNNAMED]
+    return [action for action in NEEDED_ACTIONS if any(denies(action, *place) for place in places)]

@@ -79,6 +79,28 @@ def test_a_policy_that_locks_is_not_copied(condition: object, action: str, url: 
 
 
 @pytest.mark.parametrize(
+    ("change", "locks"),
+    [
+        ({"Principal": {"AWS": "arn:aws:iam::111111111111:root"}}, True),
+        ({"Principal": {"AWS": "arn:aws:iam::111111111111:user/intern"}}, False),
+        ({"Condition": {"StringEquals": {"aws:ResourceTag/env": "prod"}}}, True),
+        ({"Condition": {"StringEquals": {"aws:ResourceTag/env": "test"}}}, False),
+        ({"Condition": {"StringEquals": {"aws:PrincipalType": "User"}}}, True),
+        ({"Condition": {"ArnLike": {"aws:PrincipalArn": "arn:aws:iam::*:*"}}}, True),
+        ({"Condition": {"IpAddress": {"aws:SourceIp": "0.0.0.0/0"}}}, True),
+        ({"Condition": {"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}}, False),
+        ({"Condition": {"ForAnyValue:StringNotEquals": {"aws:PrincipalAccount": "111111111111"}}}, True),
+        ({"Condition": {"StringNotEquals": {"aws:RequestedRegion": "r"}}}, True),
+    ],
+)
+def test_a_lockout_is_judged_by_all_that_a_request_has(change: dict[str, Any], locks: bool) -> None:
+    statement = {"Effect": "Deny", "Principal": "*", "Action": "sqs:*", "Resource": "*"} | change
+    queue = {"QueueArn": "arn:aws:sqs:r:111111111111:q", "Policy": json.dumps({"Statement": statement})}
+    (move,) = make_plan(Side({"q": queue}, tags={"env": "prod"}), Side(), ["q"], ())
+    assert bool(move.lockout()) == locks
+
+
+@pytest.mark.parametrize(
     ("action", "new", "refused"),
     [
         ("sqs:SendMessageBatch", Side(), True),
