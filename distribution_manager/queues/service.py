@@ -139,7 +139,8 @@ class QueueService(MessageCalls):
                 raise QueueUnavailableError(queue_transactions.FORMER_RECORD.format(name)) from None
             raise
         if created.record is None:
-            await self._record_unchanged(invocation)
+            if invocation[1] != FIRST_ATTEMPT:  # so programs that declare their queues cost no write
+                await self._record_unchanged(invocation)
         elif owner == self._core.env.me:
             self._core.ownership.granted(wanted.home, created.record.token)
         if others or schedules_of(wanted_attributes):  # a shard gets its owner and its log at its first use
@@ -152,8 +153,7 @@ class QueueService(MessageCalls):
         return bool(call) and await self._etcd.run(lambda: idempotent_changes.is_done(call))
 
     async def _record_unchanged(self, invocation: Invocation) -> None:
-        """A first attempt has left no other behind. So programs that declare their queues cost no write."""
-        if (call := self._recorded(invocation)) and invocation[1] != FIRST_ATTEMPT:
+        if call := self._recorded(invocation):
             await self._etcd.run(lambda: idempotent_changes.record(call))
 
     def check_may_tag(self, name: str, queue: QueueMetadata | None, keys: Iterable[str], asker: Asker | None) -> None:

@@ -132,6 +132,8 @@ def send_message_batch(
         for sent, (entry_id, (content, md5, attributes, system_attributes)) in zip(outcomes, valid, strict=True):
             if not isinstance(sent, SentMessage):
                 why = refusal_error(sent) if isinstance(sent, RefusalReason) else sqs_error(sent)
+                if sent is RefusalReason.RETRIED:  # only the SDK's retry of the whole call is deduplicated
+                    raise why
                 failed.append(failed_entry(entry_id, why))
                 continue
             call.used.sent_bytes += content_bytes(content)

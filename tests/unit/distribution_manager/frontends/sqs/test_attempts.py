@@ -114,6 +114,18 @@ def test_a_send_is_stored_once_under_the_id_of_every_200(server: ShadowQ) -> Non
     assert len(dict(acknowledged)) == len(acknowledged) > 30
 
 
+def test_a_superseded_batch_fails_as_a_whole(server: ShadowQ) -> None:
+    """SDKs do not retry the failed entries of a 200. An application would, as a new call."""
+    entries = [{"Id": one, "MessageBody": "x"} for one in "abcdefghij"]
+    Call(server, "SetQueueAttributes", Attributes={"MaxMessagesPerShard": "10"}).ok()
+    Call(server, "SendMessageBatch", Entries=entries).ok()
+    call = Call(server, "SendMessageBatch", Entries=entries[:2])
+    call.attempt(SECOND)
+    Call(server, "PurgeQueue").ok()
+    assert call.attempt(FIRST)[0] == 503
+    assert len(call.ok({"amz-sdk-request": "attempt=3"})["Successful"]) == len(server.messages("q")) == 2
+
+
 def expiring(name: str, seconds: int) -> dict[str, object]:
     deadline = {"shadowq.expires-at": {"DataType": "Number", "StringValue": str(int(time.time()) + 600 + seconds)}}
     return {"Id": name, "MessageBody": name, "DelaySeconds": 600, "MessageAttributes": deadline}
@@ -245,6 +257,14 @@ def test_a_late_attempt_undoes_nothing_across_an_upgrade(server: ShadowQ) -> Non
     assert {call.attempt(marks)[0] for call in (release, *calls) for marks in (FIRST, {})} <= {400, 503}
     assert state_of(server) == before
     release.ok({"amz-sdk-request": "attempt=3"})  # as if the second had failed after its fence
+
+
+def test_a_copy_of_a_first_attempt_that_changed_nothing_removes_no_later_tag(server: ShadowQ) -> None:
+    call = Call(server, "UntagQueue", TagKeys=["a"])
+    call.ok()
+    Call(server, "TagQueue", Tags={"a": "1"}).ok()
+    call.ok()
+    assert Call(server, "ListQueueTags").ok() == {"Tags": {"a": "1"}}
 
 
 def test_a_late_purge_spares_a_new_queue(server: ShadowQ) -> None:
