@@ -151,7 +151,8 @@ class Move:
         old = self.old.attributes
         if differing := self._differing():
             yield f"it exists at the new endpoint, and keeps its other {', '.join(differing)}"
-        if left := [name for name in sorted(old) if name not in _KNOWN or name in self.without]:
+        copied = _KNOWN.difference(self.without) | {TAGS[key] for key in self.old.tags if key in TAGS}
+        if left := sorted(old.keys() - copied):
             yield f"not copied: {', '.join(left)}"
         yield from self._policy_notes()
         if "KmsMasterKeyId" in old:
@@ -173,6 +174,12 @@ class Move:
                 arn = (self.new or self.old).attributes["QueueArn"]  # only a queue tells its endpoint's account
                 for reason in ineffective_denies(self.translated(policy) if self.new else policy, arn):
                     yield f"ShadowQ with --require-auth refuses its Policy: add --without Policy. {reason}"
+                account = self.old.attributes["QueueArn"].split(":")[4]
+                if policies.denies_keys_of(policy, account) and not (self.new and arn.split(":")[4] == account):
+                    yield (
+                        f"a Deny in its Policy names account {account}, and binds no key of another account: "
+                        f"start the managers with --account-id {account}, or adapt the policy"
+                    )
         except PolicyError as error:
             yield f"ShadowQ does not accept its Policy ({error}): add --without Policy"
 
@@ -189,7 +196,7 @@ class Move:
         if "Functions" in new:
             yield "tasks stay if their function is not among the new queue's Functions"
         if COPY_TO in new:
-            yield f"the new queue's subscribers ({COPY_TO}) get copies of moved messages"
+            yield f"the new queue's subscribers ({COPY_TO}) get copies of moved messages, even if they had one"
         if self._counts_receives:
             yield "a --move that leaves a message behind spends one of its receives (maxReceiveCount)"
         if is_fifo(self.name):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from typing import Final
@@ -32,6 +33,14 @@ _SERVICE_KEY: Final = re.compile(
 def names_service(policy: str) -> bool:
     """As a principal, or by a condition key that only the calls of AWS's services have."""
     return _SERVICE_KEY.search(policy) is not None
+
+
+def denies_keys_of(policy: str, account: str) -> bool:
+    """Whether a Deny names the account, or users of it. ``policy``: a text that ``read_policy`` accepts."""
+    statements = json.loads(policy)["Statement"]
+    denies = [one for one in (statements if isinstance(statements, list) else [statements]) if one["Effect"] == "Deny"]
+    named = re.escape(account)
+    return re.search(rf'"{named}"|:iam::{named}:(?!role/)', json.dumps(denies)) is not None
 
 
 def denied_actions(policy: str, queue_arn: str, tags: Mapping[str, str], endpoint_url: str) -> list[str]:

@@ -101,6 +101,26 @@ def test_a_lockout_is_judged_by_all_that_a_request_has(change: dict[str, Any], l
 
 
 @pytest.mark.parametrize(
+    ("effect", "new", "warns"),
+    [
+        ("Deny", Side(), True),
+        ("Deny", Side({"q": {"QueueArn": "arn:aws:sqs:r:2:q"}}), True),
+        ("Deny", Side({"q": {}}), False),
+        ("Allow", Side(), False),
+    ],
+)
+def test_the_plan_names_a_deny_for_a_user_of_the_old_account(effect: str, new: Side, warns: bool) -> None:
+    move = move_of(policy(effect, {"ArnEquals": {"aws:PrincipalArn": "arn:aws:iam::1:user/intern"}}), new)
+    assert ("--account-id 1" in notes(move)) == warns
+
+
+@pytest.mark.parametrize("tags", [{}, {"shadowq:copy-to": "other"}])
+def test_an_attribute_that_a_tag_sets_is_copied(tags: dict[str, str]) -> None:
+    (move,) = make_plan(Side({"q": {"CopyTo": "other"}}, tags=tags), Side(), ["q"], ())
+    assert ("not copied: CopyTo" in notes(move)) == (not tags)
+
+
+@pytest.mark.parametrize(
     ("action", "new", "refused"),
     [
         ("sqs:SendMessageBatch", Side(), True),
