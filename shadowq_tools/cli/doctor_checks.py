@@ -308,7 +308,7 @@ def _certificates(look: Look) -> Iterator[Finding]:
                 remedy = "Replace the file: the process reloads it without dropping connections."
                 yield Finding("certificate", name, f"{file} {verb} at {utc_text(int(end_s) * 1000)}", remedy)
         if process["files_refused"]:
-            problem = "a changed secret, certificate or keys file is not valid, and the previous one is still in use"
+            problem = "a changed secret, certificate, keys or roles file is not valid, and the previous one is in use"
             yield Finding("file", name, problem, "Its log says which file, and why. Correct that file.")
 
 

@@ -21,8 +21,10 @@ def run_policy(options: argparse.Namespace) -> int:
     """Prints first, so that the policy is not lost with the answer to its removal."""
     admin = admin_client(options)
     policy = admin.policy(options.queue)
-    print_result(options, {"queue": options.queue, "policy": policy}, policy or f"{options.queue} has no policy")
+    print_result(options, {"queue": options.queue, "policy": policy}, policy or "")
     if options.remove:
         admin.remove_policy(options.queue)
         notify(f"{options.queue} has no policy now: grants alone decide who may use it")
+    elif not policy:
+        notify(f"{options.queue} has no policy")
     return 0
