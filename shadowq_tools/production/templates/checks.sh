@@ -76,6 +76,12 @@ keys() {
 # includes LINES OTHER_LINES
 includes() { ! grep -qvxFf <(echo "$1") <<<"$2"; }
 
+# The host before this one may have got its key file just now. Until its node has reloaded that, the answer is no.
+former_keys_can_go() {
+  local reload_s=5
+  admin encryption &>/dev/null || { sleep $reload_s && admin encryption &>/dev/null; }
+}
+
 # check_rotation SECRET: allows one step at a time. The installed file may have the last copy of a key.
 check_rotation() {
   local old new
@@ -85,7 +91,7 @@ check_rotation() {
       "To rotate it, keep the old line until the new one is in use"
   [ "$1" = node-key ] || includes "$old" "${new%%$'\n'*}" ||
     fail "the running hosts do not know the first line of $1: deploy it as the last line first"
-  [ "$1" = secret ] || includes "$new" "$old" || admin encryption &>/dev/null ||
+  [ "$1" = secret ] || includes "$new" "$old" || former_keys_can_go ||
     fail "data may still need a key that $1 has lost: put it back from $ETC/$1 until shadowq encryption succeeds"
 }
 

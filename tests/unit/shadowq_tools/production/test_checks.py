@@ -45,7 +45,8 @@ def test_a_rotation_skips_no_step(
 ) -> None:
     write(tmp_path / "installed" / name, old)
     write(tmp_path / "etc" / name, new)
-    assert expected in refusal(tmp_path, f"admin() {{ {str(is_rewritten).lower()}; }}; check_rotation {name}")
+    after_reload = f"answer=false; admin() {{ $answer; }}; sleep() {{ answer={str(is_rewritten).lower()}; }}"
+    assert expected in refusal(tmp_path, f"{after_reload}; check_rotation {name}")
 
 
 @pytest.mark.parametrize("place", ["etc", "installed"])
