@@ -51,7 +51,7 @@ SLOWNESS = {"ShadowQProcessorBusy", "ShadowQMessagesWait"}
 """What a busy machine may raise at any time."""
 WITHOUT_SERIES = {"shadowq_issuer_up", "shadowq_queue_outbox_stalled_seconds"}
 """This cluster has no OIDC issuer, and nothing in an outbox."""
-WHILE_SATURATED = {"shadowq_saturation_seconds", "shadowq_saturation_queue_ratio"}
+WHILE_IN_TROUBLE = {"shadowq_link_impaired", "shadowq_saturation_seconds", "shadowq_saturation_queue_ratio"}
 WITHIN_S = 120.0
 MACROS = {"$__rate_interval": "10s", "$queue": ".*"}
 """What Grafana puts into queries."""
@@ -176,7 +176,7 @@ def queries() -> Iterator[tuple[str, str]]:
 def metrics_of_rules() -> set[str]:
     """This cluster has no certificates, and no bridge."""
     names = re.findall(r"\b(?:shadowq|process)_(?!bridge_)\w+", (FOLDER / "alerts.yml").read_text("utf-8"))
-    return set(names) - WHILE_SATURATED - {"shadowq_certificate_expiration_timestamp_seconds"}
+    return set(names) - WHILE_IN_TROUBLE - {"shadowq_certificate_expiration_timestamp_seconds"}
 
 
 def wait_for_all_panels(monitoring: Monitoring) -> None:
@@ -200,7 +200,7 @@ def test_a_lost_region_raises_the_right_alerts_until_it_is_back(
         check_conventions(cluster)
         wait_for(lambda: any(map(receiver.trace, monitoring.exemplars())), WITHIN_S, "an exemplar leads to its trace")
         assert {name for name in metrics_of_rules() if not monitoring.query(name)} == WITHOUT_SERIES
-        assert {metric.name for metric in metrics_of("manager")} >= WITHOUT_SERIES | WHILE_SATURATED
+        assert {metric.name for metric in metrics_of("manager")} >= WITHOUT_SERIES | WHILE_IN_TROUBLE
         assert monitoring.alerts() <= SLOWNESS, "nothing is wrong"
         cluster.kill(f"manager-{LOST}", f"node-{LOST}")
         wait_for(lambda: monitoring.alerts("pager") >= LOSS, WITHIN_S, f"{LOSS}")
