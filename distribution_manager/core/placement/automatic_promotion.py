@@ -364,7 +364,7 @@ class Promoter:
         if signal is Signal.CPU:
             return less_busy
         in_preferred_region = bool(preferences_of(metadata).primary_region) and here.preferred
-        return less_busy or (nearer(here, option) and not in_preferred_region)
+        return less_busy or (_nearer_under_load(here, option) and not in_preferred_region)
 
     # --- saturated managers ----------------------------------------------------------------------------------------
 
@@ -422,6 +422,12 @@ class Promoter:
 def nearer(here: Placement, option: Placement) -> bool:
     """Whether the score with the other primary is better by the margin."""
     return option.score_ms <= here.score_ms - max(SCORE_MARGIN_MS, SCORE_MARGIN_SHARE * here.score_ms)
+
+
+def _nearer_under_load(here: Placement, option: Placement) -> bool:
+    """Calls that a shadow answers are still forwarded. But the clients must not draw the primary back afterwards."""
+    forwards_less = nearer(*(msgspec.structs.replace(one, saved_ms=0.0) for one in (here, option)))
+    return nearer(here, option) or (forwards_less and not nearer(option, here))
 
 
 def _slower(here: Placement, option: Placement) -> bool:

@@ -50,6 +50,12 @@ def test_a_load_over_the_threshold_moves_primary_and_owner_to_the_clients() -> N
     assert "threshold 50" in world.moves[0].why
 
 
+def test_a_load_over_the_threshold_moves_a_queue_even_if_a_shadow_answers_its_clients_as_quickly() -> None:
+    world = PromotionWorld(one_way_ms=8)
+    world.drive("b", 20_000, steady(100))
+    assert [(was, now, cause) for _, was, now, cause in world.promotions] == [("a", "b", "load")]
+
+
 def test_a_short_spike_causes_no_promotion() -> None:
     world = PromotionWorld(msgspec.structs.replace(QUICK, timing=msgspec.structs.replace(QUICK.timing, after_ms=8_000)))
     world.drive("b", 20_000, lambda ms: 150 if 5_000 <= ms < 7_000 else 20)
