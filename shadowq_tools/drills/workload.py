@@ -280,12 +280,13 @@ class _Receiver(_Worker):
 
     def work(self, queue: str) -> bool:
         begin_s = time.monotonic()
+        has_backlog = self.draining and any(self.found.values())  # a long poll of an empty queue would hold it up
         try:
             answer = self.client.receive_message(
                 QueueUrl=self.url(queue),
                 MaxNumberOfMessages=RECEIVE_MESSAGES_MAX,
                 VisibilityTimeout=self.config.visibility_s,
-                WaitTimeSeconds=self.config.wait_s,
+                WaitTimeSeconds=0 if has_backlog else self.config.wait_s,
                 MessageSystemAttributeNames=["All"],
             )
         except (ClientError, BotoCoreError) as error:
