@@ -178,8 +178,9 @@ def test_a_mistake_does_not_match_everything(sqs: Any, messages: Messages, admin
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("count", [30_000, 1_000_000])
 async def test_a_third_of_the_dead_letters_is_redriven_through_a_failover_and_a_pause(
-    cluster: LocalCluster, sqs: Any, count: int
+    cluster: LocalCluster, sqs: Any, count: int, request: pytest.FixtureRequest
 ) -> None:
+    request.addfinalizer(lambda: faults.start_everything(cluster))
     dead = Queue(sqs)
     queue = Queue(sqs, RedrivePolicy=dead.takes_dead_letters())
     starts, consumed = iter(range(0, count, 10)), list[int]()
@@ -195,12 +196,19 @@ async def test_a_third_of_the_dead_letters_is_redriven_through_a_failover_and_a_
                 consumed.extend(int(one["Body"].split()[0]) for one in got)
                 await client.delete_batch(queue.url, [one["ReceiptHandle"] for one in got])
 
+    def redriven(survivor: Any) -> int:
+        """The consumers may be far behind."""
+        found = survivor.get_queue_attributes(QueueUrl=dead.url, AttributeNames=["ApproximateNumberOfMessages"])
+        return count - int(found["Attributes"]["ApproximateNumberOfMessages"])
+
     def fail_over_and_pause() -> None:
         line = command(cluster, "messages redrive", dead.name, "--body", "kind-0")
-        with subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as redrive:
-            wait_for(lambda: len(consumed) > count // 30, within_s=900)
-            cluster.kill(faults.owner_of(cluster, dead.name), faults.primary_of(cluster, dead.name))
-            wait_for(lambda: len(consumed) > count // 8, within_s=900)
+        victims = faults.owner_of(cluster, dead.name), faults.primary_of(cluster, dead.name)
+        survivor = make_client(boto3.session.Session(), cluster.endpoints[CLIENT_REGION])
+        with closing(survivor), subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as redrive:
+            wait_for(lambda: redriven(survivor) > count // 30, within_s=900)
+            cluster.kill(*victims)
+            wait_for(lambda: redriven(survivor) > count // 8, within_s=900)
             redrive.send_signal(signal.SIGINT)
             subprocess.run([*line, *re.findall(r"(--resume) (\S+)", redrive.communicate()[1])[0]], check=True)
 
@@ -215,7 +223,6 @@ async def test_a_third_of_the_dead_letters_is_redriven_through_a_failover_and_a_
     exported = await asyncio.to_thread(subprocess.check_output, command(cluster, "messages export", dead.name))
     left = [(int(one["body"].split()[0]), one["receives"]) for one in map(json.loads, exported.splitlines())]
     assert sorted(left) == [(n, 0) for n in range(count) if n % 3]
-    faults.start_everything(cluster)
 
 
 def test_the_largest_message_may_be_beyond_ascii(sqs: Any, admin: AdminClient) -> None:
