@@ -144,7 +144,7 @@ test-chart: $(READY) chart-programs ## lint, install and upgrade the Helm chart 
 
 ## Other tests
 
-test-long: $(READY) postgresql brokers ## the tests marked "slow" or "long"
+test-long: $(READY) postgresql brokers ## the tests marked "slow" or "long"; over two hours
 	@$(INSTALL) prometheus prometheus-alertmanager faketime haproxy nginx keepalived ip curl minio
 	@$(INSTALL) aws-sdk-cpp aws-sdk-go aws-sdk-ruby async-aws buildah mmdebstrap podman runc
 	PATH="$(CURDIR)/.minio/bin:$$PATH" $(BIN)/pytest -n 3 --dist loadgroup -m "(slow or long) and not chart" -rsfE --durations=12 $(ARGS)
