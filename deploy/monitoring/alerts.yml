@@ -206,7 +206,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} failed to reload an invalid secret, certificate or keys file'
+          summary: '{{ $labels.instance }} failed to reload an invalid secret, certificate, keys or roles file'
           runbook: docs/alerts.md#shadowqfilesrefused
       - alert: ShadowQIssuerDown
         expr: shadowq_issuer_up == 0

@@ -299,7 +299,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: m1}
             exp_annotations:
-              summary: 'm1 failed to reload an invalid secret, certificate or keys file'
+              summary: 'm1 failed to reload an invalid secret, certificate, keys or roles file'
               runbook: docs/alerts.md#shadowqfilesrefused
       - {alertname: ShadowQFilesRefused, eval_time: 25m}
       - alertname: ShadowQIssuerDown
