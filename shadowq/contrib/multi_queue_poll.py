@@ -187,8 +187,8 @@ class Inbox:
         """How many messages to ask for now. The more are coming, the larger a receive must be to be worth its call."""
         if subscription.cancelled or len(subscription.asked) >= subscription.width:
             return 0
-        if not subscription.asked and not subscription.waiting:  # whatever other queues bring, or they could starve it
-            return min(max(subscription.room() - subscription.delivering, 0), BATCH_MESSAGES_MAX)
+        if not subscription.asked and not subscription.waiting:
+            return self._first_count(subscription)
         if subscription.width == 1:
             return 0
         free, ahead, worthwhile = subscription.room(), subscription.ahead, min(subscription.coming, BATCH_MESSAGES_MAX)
@@ -200,6 +200,18 @@ class Inbox:
             if free + ahead < worthwhile:
                 return 0
         return min(free + ahead, BATCH_MESSAGES_MAX)
+
+    def _first_count(self, subscription: Subscription) -> int:
+        """Other queues may have asked for all the room, and could starve this one. So each adds a batch to it."""
+        room = subscription.room()
+        count = min(room - subscription.delivering, BATCH_MESSAGES_MAX)
+        if count <= 0:
+            return 0
+        sharing = [one for one in self._subscriptions if one.room == subscription.room]
+        room += BATCH_MESSAGES_MAX * len(sharing) + max(one.ahead for one in sharing)
+        return (
+            count if count + sum(sum(one.asked) + len(one.waiting) + one.delivering for one in sharing) <= room else 0
+        )
 
     def _ask(self, subscription: Subscription, count: int) -> None:
         subscription.asked.append(count)

@@ -9,6 +9,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from celery import Celery
@@ -16,6 +17,7 @@ from kombu import Connection, Exchange, Queue
 
 from shadowq.client.backoff import Backoff
 from shadowq.contrib.kombu import events
+from shadowq.contrib.multi_queue_poll import Inbox, Subscription
 from shadowq.contrib.sqs_client import SqsClient, UnavailableError
 from tests.contrib.conftest import WAIT_S, is_empty, queues_at
 from tests.contrib.test_kombu import declared, drained
@@ -122,6 +124,25 @@ def test_queues_share_a_prefetch(url: str, one: Connection, calls: Calls) -> Non
     consume(one, "abc", 60, prefetch_count=60)
     one.close()
     assert sum(request["MaxNumberOfMessages"] for request in calls.made["ReceiveMessage"]) <= 60 + 3 * 10
+
+
+def test_a_queue_that_overtakes_another_does_not_fill_their_prefetch_again() -> None:
+    got, inbox = [], Inbox(Mock(), Mock())
+
+    def room():
+        return 60 - len(got)
+
+    slow, quick = (Subscription(name, room, Mock(), got.append, width=8, threads=8) for name in "ab")
+    inbox._subscriptions += slow, quick
+    inbox.look_again()
+    while quick.asked:
+        quick.waiting.extend(range(quick.asked.pop()))
+        while inbox.deliver_one(0):
+            pass
+    assert (sum(slow.asked), len(got)) == (60, 2 * 10)
+    got.clear()
+    inbox.look_again()
+    assert quick.asked == [10]
 
 
 def test_an_empty_queue_is_back_to_one_long_poll(url: str, one: Connection, calls: Calls) -> None:
