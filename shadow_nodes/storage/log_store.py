@@ -57,10 +57,10 @@ from shadow_nodes.storage.transitions import after_write, check_erase
 from shadow_nodes.storage.write_buffer import Projection, Unfolded
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import CorruptError, DamagedError, IncompleteError, NoRoomError, UnreadableError
-from shadowq.protocol.limits import MIB
+from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.node_messages import LOG_START, NO_TOKEN, Position, Token
 
-UNFOLDED_BYTES_MAX = 2 * MIB
+UNFOLDED_BYTES_MAX = 768 * KIB
 """Changes of rows that wait in memory. More are folded before the next write, which waits for that."""
 UNFOLDED_SHARDS_MAX = 2_000
 """The same for shards that have changed: a fold writes the record of each."""
