@@ -38,6 +38,14 @@ GROW_GAIN, SHRINK_GAIN = 0.5, 0.25
 """Of the error, per round trip. With more, the rate overshoots, and a router drops packets."""
 LARGE_BYTES = 64 * KIB
 """Such operations grow a window no faster than they shrink it. One too many is a long queue."""
+HUGE_BYTES = 256 * KIB
+HUGE_PER_HOP_MIN = 3
+QUIET_DELAY_MS = 40
+QUIET_CUT, QUIET_CUT_MS = 0.7, 10_000
+"""A window of huge operations keeps this share for so long, if a quiet one takes twice its least latency, and that
+delay more."""
+QUIET_DRIFT_MS = 0.1
+"""With each operation, that least latency may rise by so much."""
 FAR_TOO_LARGE = 0.4
 """If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
@@ -78,7 +86,8 @@ class CongestionWindow:
         self._last_ms = 0
         """The latest latency of an operation of the usual size."""
         self._probe_ms = self._probe_end_ms = self._refilled_ms = self._cut_ms = -inf
-        self._probe_limit = 0.0
+        self._probe_limit = self._held_size = self._held_until_ms = 0.0
+        self._quiet_ms = inf
         self._late_since: tuple[int, float] | None = None
         """Since when it is far too large, and its size then."""
         self._bytes = self._byte_ms = 0
@@ -112,13 +121,13 @@ class CongestionWindow:
     def _resize(self, cost: int, latency_ms: int, now_ms: int, is_limiting: bool) -> None:
         """The slack lets small windows catch up with large ones. It also has a large message's transfer on each hop."""
         target_ms = self.base_ms + max(DELAY_MS, DELAY_SHARE * (self.base_ms - self.to_owner_ms))
-        target_ms += ROUNDS_PER_OPERATION * self.round_ms
+        if self._usual_cost < HUGE_BYTES:  # rounds that huge operations make long are a queue like any other
+            target_ms += ROUNDS_PER_OPERATION * self.round_ms
         self._latency_ms += min(1, cost / self.size) * (min(latency_ms, 2 * target_ms) - self._latency_ms)
         self._usual_cost += min(1, 2 * cost / self.size) * (cost - self._usual_cost)
         if 2 * cost >= self._usual_cost:
             self._last_ms = latency_ms
-        hops = 2 if self.to_owner_ms else 1
-        slack = sqrt(SLACK_BYTES * self.size) + hops * max(0, max(cost, self._usual_cost) - self._base_cost)
+        slack = sqrt(SLACK_BYTES * self.size) + self._hops * max(0, max(cost, self._usual_cost) - self._base_cost)
         if self.to_owner_ms:
             slack += max(0, self._usual_cost - ANSWER_WAIT_BYTES)
         self._full_ms = target_ms + self._latency_ms * slack / self.size
@@ -141,7 +150,22 @@ class CongestionWindow:
                 self.ramped_ms = now_ms
             else:
                 gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
-            self.size = min(SIZE_BYTES_MAX, self.size + gain * cost)
+            size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
+            self.size = min(size_max, self.size + gain * cost)
+
+    def quiet_acknowledged(self, sent_ms: int, now_ms: int) -> None:
+        """A small operation has passed the full window. Among huge ones, it meets peaks that the mean delay hides."""
+        latency_ms = now_ms - sent_ms
+        least_ms = self._quiet_ms = min(latency_ms, self.base_ms, self._quiet_ms + QUIET_DRIFT_MS)
+        size_min = HUGE_PER_HOP_MIN * self._hops * self._usual_cost
+        is_late = latency_ms - least_ms > max(QUIET_DELAY_MS, least_ms)
+        if is_late and self._usual_cost >= HUGE_BYTES and self.size > size_min and sent_ms >= self._cut_ms:
+            self.size, self._cut_ms = max(size_min, QUIET_CUT * self.size), now_ms
+            self._held_size, self._held_until_ms = self.size, now_ms + QUIET_CUT_MS
+
+    @property
+    def _hops(self) -> int:
+        return 2 if self.to_owner_ms else 1
 
     def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS
@@ -188,5 +212,6 @@ class CongestionWindow:
         """A replica has fallen silent, so the quorum may be farther away. That delay is no queue."""
         self.base_ms, self._is_probed, self._ramps_up = inf, False, True
         self._base_cost, self._probed, self._ramp_gain = 0, [], RAMP_GAIN
-        self._probe_end_ms = self._refilled_ms = -inf
+        self._probe_end_ms = self._refilled_ms = self._held_until_ms = -inf
+        self._quiet_ms = inf
         self.size = max(self.size, self._size_before)

@@ -196,6 +196,8 @@ class FlowControl:
             path.queue.remove(request.waiter)
             self._dequeued(request)
             return
+        if acknowledged and request.of_reserve:
+            path.window.quiet_acknowledged(request.sent_ms, self._env.now.monotonic_ms)
         self._uncount(path, request)
         if acknowledged:
             path.used_ms = now_ms = self._env.now.monotonic_ms

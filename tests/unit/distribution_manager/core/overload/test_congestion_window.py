@@ -1,0 +1,34 @@
+"""What a late quiet operation does to a window. tests/simulation/test_overload.py has whole paths."""
+
+import pytest
+
+from distribution_manager.core.overload.congestion_window import QUIET_CUT_MS, CongestionWindow
+from shadowq.protocol.limits import KIB, MIB
+
+
+def full_window(cost):
+    window = CongestionWindow(lambda: 0, 6 * MIB)
+    window.acknowledged(cost, 0, 40, is_limiting=False)
+    for _ in range(20):
+        window.acknowledged(cost, 0, 51, is_limiting=False)
+    window.flight = int(window.size)
+    return window
+
+
+@pytest.mark.parametrize(("cost", "latency_ms", "share"), [(MIB, 90, 0.7), (MIB, 80, 1), (100 * KIB, 90, 1)])
+def test_only_huge_operations_give_way_and_once_in_a_round_trip(cost, latency_ms, share):
+    window = full_window(cost)
+    before = window.size
+    for sent_ms in (100, 101):
+        window.quiet_acknowledged(sent_ms, sent_ms + latency_ms)
+    assert window.size == share * before
+
+
+def test_three_operations_stay_in_flight_and_the_cut_ends():
+    window = full_window(MIB)
+    for sent_ms in range(100, 1_000, 100):
+        window.quiet_acknowledged(sent_ms, sent_ms + 90)
+    window.acknowledged(MIB, 1_000, 1_040, is_limiting=True)
+    assert window.size == pytest.approx(3 * MIB, rel=0.01)
+    window.acknowledged(MIB, QUIET_CUT_MS + 1_000, QUIET_CUT_MS + 1_040, is_limiting=True)
+    assert window.size > 3.03 * MIB
