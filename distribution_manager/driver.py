@@ -58,6 +58,8 @@ RETURN_MS_MAX = 2
 """Clients that get an answer usually call again at once, and each entry costs the nodes a write and a sync. So a turn
 pauses until RETURN_SHARE of the recent calls have come. The pause ends RETURN_MS_MAX after the answers, or after half
 the time that the last answered call took, if that is less."""
+CROWD_CALLS_MIN = 32
+CROWD_REMEMBERED_MS = 1_000
 ITERATIONS_PER_ROUND = 4
 """Of the event loop, at least, while quiet calls compete with a backlog. Such a call needs several on its way in, and
 should not wait for the backlog's calls in each of them."""
@@ -138,6 +140,9 @@ class ManagerDriver:
         self.on_fatal: Callable[[], None] = lambda: None
         """Called when a turn, the heartbeats or the watch of etcd fail. The process must end then: it would look alive,
         but could not work."""
+        self.on_crowded: Callable[[bool], None] = lambda is_crowded: None
+        """Called with each heartbeat, and as soon as it becomes true: whether many calls have lately been waiting."""
+        self._crowded_until_ms = 0
         self.on_event: Callable[[Event], None] = lambda event: log_event(event, self.key_prefix)
         """Called for what people should know."""
         self.on_inspected: Callable[[str, Inspected], None] = lambda node, answer: None
@@ -173,9 +178,16 @@ class ManagerDriver:
             self.core.env.cpu, self.core.env.cpu_running = cpu.share(), running.share()
             self.core.directory.age_ms = self._etcd_silent_ms()
             self.core.tick()
+            self._report_crowd()
             if self._has_next_round:  # apart from this task: a bug in a front end must not end the manager
                 self._loop.call_soon(self.core.cpu_scheduler.shed, self.now().monotonic_ms)
             await asyncio.sleep(HEARTBEAT_INTERVAL_MS / 1000)
+
+    def _report_crowd(self) -> None:
+        now_ms = self.core.env.now.monotonic_ms
+        if self.core.shedding.waiting_calls.count >= CROWD_CALLS_MIN:
+            self._crowded_until_ms = now_ms + CROWD_REMEMBERED_MS
+        self.on_crowded(now_ms < self._crowded_until_ms)
 
     def _etcd_silent_ms(self) -> int:
         answered_s = self.coordination.counters.last_success_s
@@ -363,6 +375,8 @@ class ManagerDriver:
         self.enter()
         now_ms = due_ms = self.core.env.now.monotonic_ms
         began_s = self._loop.time()
+        if now_ms >= self._crowded_until_ms:
+            self._report_crowd()
         try:
             due_ms = scheduler.next_round(now_ms)
         finally:

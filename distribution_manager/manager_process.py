@@ -62,7 +62,7 @@ from distribution_manager.frontends.calls.callers import Gate
 from distribution_manager.frontends.grpc.load_reports import LoadMeter
 from distribution_manager.frontends.grpc.server import GrpcServer
 from distribution_manager.frontends.http.application import ConnectionBounds
-from distribution_manager.frontends.http.listener import Listener
+from distribution_manager.frontends.http.listener import BACKLOG, Listener
 from distribution_manager.frontends.http.server import HttpServer
 from distribution_manager.frontends.sqs.authenticator import SignatureAuthenticator
 from distribution_manager.frontends.sqs.config import SqsConfig
@@ -81,7 +81,7 @@ from shadowq.admin.status import EtcdState
 from shadowq.net.certificates import Certificates, client_tls, server_tls
 from shadowq.net.cluster_secret import ClusterSecret
 from shadowq.net.health import HealthListener
-from shadowq.net.link_listener import BACKLOG, BoundedRunner
+from shadowq.net.link_listener import BoundedRunner
 from shadowq.net.name_resolution import Resolver
 from shadowq.net.optional_tls import ALLOW
 from shadowq.net.peer_http import PeerHttp
@@ -372,8 +372,10 @@ class Manager:
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
         preallocate_descriptors(bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
+        self._client_listener.on_accepted = self.driver.core.cpu_scheduler.count_connection
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)
+            self.clients.set_socket_options(self._client_listener.sockets)
             if not config.share_port:
                 self._client_listener.start(BACKLOG)
         gate = Gate(
@@ -582,7 +584,9 @@ async def run_manager(config: ManagerConfig) -> bool:
     # before the start, which may take long: without a handler, SIGHUP ends the process
     loop.add_signal_handler(signal.SIGHUP, manager.files.reload)
     await manager.start()
-    GcPauses(shards=lambda: len(manager.driver.core.directory.shards)).start()
+    gc_pauses = GcPauses(shards=lambda: len(manager.driver.core.directory.shards))
+    gc_pauses.start()
+    manager.driver.on_crowded = gc_pauses.postpone
     stopping, failed = asyncio.Event(), asyncio.Event()
 
     def fail() -> None:

@@ -44,6 +44,7 @@ class Server:
         loop = asyncio.get_running_loop()
         with _listening("listen", listen):
             self._listener = await loop.create_server(self._clients, listen.host, listen.port, start_serving=False)
+            self._clients.set_socket_options(self._listener.sockets)
             await self.clusters.start()
             await self._listener.start_serving()
         if self._settings.grpc_listen is not None:

@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from shadow_nodes.capacity.memory_limits import resident_bytes
 from shadowq.protocol.limits import MIB
 from shadowq.protocol.node_messages import Load
+from shadowq.runtime.resident_memory import resident_bytes
 
 LOAD_INTERVAL_SECONDS = 1.0
 DISK_LOW_BYTES = 256 * MIB

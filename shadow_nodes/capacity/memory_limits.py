@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from shadowq.protocol.limits import KIB, MIB
+from shadowq.runtime.resident_memory import resident_bytes
 
-_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _UNLIMITED_BYTES = 1 << 62
 """Version 1 of cgroups has a number above this in the place of "max"."""
 
@@ -62,14 +62,6 @@ class MemoryLimits:
             limits = [limit for limit in limits if limit.total_bytes < machine.total_bytes]
             limits.append(machine)
         return sorted(limits, key=lambda limit: limit.total_bytes)
-
-
-def resident_bytes(proc: Path = Path("/proc")) -> int:
-    """The memory that this process takes; 0 if the system does not report it."""
-    try:
-        return int((proc / "self/statm").read_bytes().split()[1]) * _PAGE_BYTES
-    except OSError:
-        return 0
 
 
 def _read_machine(proc: Path) -> MemoryLimit | None:

@@ -13,6 +13,9 @@ from __future__ import annotations
 import gc
 from collections.abc import Callable
 
+from shadowq.protocol.limits import MIB
+from shadowq.runtime.resident_memory import resident_bytes
+
 YOUNG_OBJECTS_MAX = 10_000
 """The youngest generation is collected after this many new objects: about a millisecond's work."""
 YOUNGER_COLLECTIONS_MAX = 2
@@ -23,6 +26,8 @@ SHARD_OBJECTS_MAX = 100
 """An idle replica has about 50."""
 COLLECTIONS_PER_COUNT = 128
 """Frozen objects are counted at most once in so many full collections, because counting walks them too."""
+POSTPONED_OBJECTS_MAX = 500_000
+POSTPONED_RESIDENT_BYTES_MAX = 512 * MIB
 
 
 class GcPauses:
@@ -55,6 +60,11 @@ class GcPauses:
         gc.set_threshold(*self._threshold)
         gc.callbacks.remove(self._on_collection)
         gc.unfreeze()
+
+    def postpone(self, is_overloaded: bool) -> None:
+        """To be called regularly. A collection would walk thousands of waiting calls, which end by themselves."""
+        postpones = is_overloaded and 0 < resident_bytes() < POSTPONED_RESIDENT_BYTES_MAX
+        gc.set_threshold(POSTPONED_OBJECTS_MAX if postpones else YOUNG_OBJECTS_MAX)
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] < 2:

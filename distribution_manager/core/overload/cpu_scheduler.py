@@ -25,13 +25,17 @@ ENTRY_COST = 2 * KIB
 SLOW_CALL_COST = 4 * CALL_COST
 """For a call that needs an asyncio task."""
 ROUND_COST = 128 * CALL_COST
-REFUSAL_CREDIT = 0.25
+REFUSAL_CREDIT = 0.2
 CREDIT_ROUNDS_MAX = 4
 """Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to the next round.
 With more, rounds would grow without end, and clients would open ever more connections."""
+CONNECTION_COST = 2 * CALL_COST
+"""To accept one, and to let its first call wait."""
+STORM_CONNECTIONS = 128
+"""More new ones in a round cannot be kept up with. Each further one lets calls begin, or strangers could stop all."""
 SHED_PER_ROUND_MAX = 32
 SHORT_ROUND_MS = 4
-SHARE_MIN, SHARE_MAX = 0.6, 2.0
+SHARE_MIN, SHARE_MAX = 0.35, 2.0
 """With less, reading and refusing calls take most of a slow processor's time."""
 SHARE_GAIN = 0.03
 LATENESS, LATENESS_MAX = 1.5, 3
@@ -39,6 +43,8 @@ LATENESS, LATENESS_MAX = 1.5, 3
 RESERVE_SHARE = 1 / 16
 """Of ROUND_COST, in each round, for quiet calls."""
 BACKLOG_AFTER_MS = 100
+DEEP_BACKLOG_CALLS = 512
+"""With so many, rounds are short before the first quiet call comes: bunches of them would take long to dissolve."""
 QUIET_REMEMBERED_MS = 10_000
 ROUND_MS_MAX = 100
 """A longer round is a stall."""
@@ -62,7 +68,7 @@ class CpuScheduler:
         self.left: float = ROUND_COST
         self._share, self._reserve = SHARE_MIN, 0.0
         self._quiet_until_ms = 0
-        self._refused_cost = 0
+        self._refused_cost = self._accepted = 0
         self._sheds_more = False
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
@@ -114,13 +120,13 @@ class CpuScheduler:
     def next_round(self, now_ms: int) -> int:
         """Returns when the next one is due, if calls still wait."""
         took_ms = 0 if self._busy_ms is None else min(now_ms - self._busy_ms, ROUND_MS_MAX)
-        is_short = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
+        has_quiet_calls = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
+        is_short = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS
         self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_short) - self._shedding.round_ms)
-        budget = float(ROUND_COST)
-        if is_short:
-            spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
-            self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
-            budget = self._share * ROUND_COST + min(0, self.left)
+        budget = self._short_budget(took_ms) if is_short else ROUND_COST
+        if self._accepted:
+            storm_cost = (self._accepted - STORM_CONNECTIONS) * CALL_COST / 2
+            budget, self._accepted = min(budget, max(budget / (1 + self._accepted), storm_cost)), 0
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self.left, self._refused_cost = budget + credit, 0
         self._reserve = RESERVE_SHARE * ROUND_COST
@@ -132,6 +138,11 @@ class CpuScheduler:
             self._release(waiter).on_turn(None)
         self._busy_ms = now_ms if self.queue.flows else None
         return now_ms + SHORT_ROUND_MS * is_short
+
+    def _short_budget(self, took_ms: int) -> float:
+        spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
+        self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
+        return self._share * ROUND_COST + min(0, self.left)
 
     def shed(self, now_ms: int) -> None:
         shed = self.queue.shed(now_ms, SHED_PER_ROUND_MAX)
@@ -150,6 +161,11 @@ class CpuScheduler:
     def _refuse(self, waiter: Waiter[Ticket], bottleneck: Bottleneck) -> None:
         self.count_refusals(bottleneck, 1, waiter.cost)
         waiter.item.on_turn(bottleneck)
+
+    def count_connection(self) -> None:
+        """Nobody knows whose it is until its call is read. So that goes first, and the next round is smaller."""
+        self._accepted += 1
+        self.queue.count_setup(CONNECTION_COST)
 
     def count_refusals(self, bottleneck: Bottleneck, calls: int, cost: int) -> None:
         self._refused_cost += cost

@@ -64,9 +64,10 @@ class FairQueue(Generic[T]):
 
     def __init__(self, room: WaitingCalls) -> None:
         self.flows: dict[FlowId, Flow[T]] = {}
-        self.cost = 0
+        self.cost = self.calls = 0
         self.since_ms = 0
         self._room = room
+        self._setup_cost = 0
         self._turns: list[tuple[float, int, Flow[T]]] = []
         """A heap, by the virtual time at which each flow's first call ends. Empty flows are skipped."""
         self._virtual_time = 0.0
@@ -94,6 +95,7 @@ class FairQueue(Generic[T]):
         flow.cost += waiter.cost
         flow.calls += waiter.calls
         self.cost += waiter.cost
+        self.calls += waiter.calls
         self._room.count += waiter.calls
 
     def pop(self, now_ms: int) -> Waiter[T]:
@@ -119,6 +121,7 @@ class FairQueue(Generic[T]):
         flow.cost -= waiter.cost
         flow.calls -= waiter.calls
         self.cost -= waiter.cost
+        self.calls -= waiter.calls
         self._room.count -= waiter.calls
         if flow.waiters:
             return
@@ -126,6 +129,7 @@ class FairQueue(Generic[T]):
         self._count_flow(flow.id, -1)
         if not self.flows:
             self._turns.clear()
+            self._setup_cost = 0
             self._samples.clear()
             self._virtual_time = self._weight = self._served = self._served_per_weight = self._rate = 0.0
 
@@ -175,12 +179,21 @@ class FairQueue(Generic[T]):
     def is_too_long(self, flow_id: FlowId, cost: int, now_ms: int, margin: float = 1) -> bool:
         """Whether a further call would wait too long. In a burst, its share will grow as other flows end."""
         wait_ms = margin * ADMISSION_WAIT_MS
-        if not self._rate or (now_ms - self.since_ms < ADMISSION_WAIT_MS and self.cost <= wait_ms * self._rate):
+        if not self._rate or self._absorbs_burst(wait_ms, now_ms):
             return False
         (key, _, priority), flow = flow_id, self.flows.get(flow_id)
         flows_of_key = self._keys.get(key, (0, 0))[0] + (flow is None)
         cost += 0 if flow is None else flow.cost
         return cost * flows_of_key / WEIGHTS[priority] > wait_ms * self._rate_per_weight
+
+    def count_setup(self, cost: int) -> None:
+        """Work that ends when a burst has arrived. Its time then serves the queue."""
+        if self.flows:
+            self._setup_cost += cost
+
+    def _absorbs_burst(self, wait_ms: float, now_ms: int) -> bool:
+        age_ms = now_ms - self.since_ms
+        return age_ms < ADMISSION_WAIT_MS and self.cost <= wait_ms * (self._rate + self._setup_cost / max(age_ms, 1))
 
     def shed(self, now_ms: int, count_max: float = inf) -> list[Waiter[T]]:
         """Removes the calls that were let in by a wrong estimate. A queue that stands still is not overloaded."""

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import socket
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -48,8 +47,6 @@ client could lose the answer: closing a socket with unread data resets the conne
 READY_PATH = "/readyz"
 """For clients that know no other port of the server. With a query, it is the path of a queue of that name."""
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_TCP_USER_TIMEOUT = getattr(socket, "TCP_USER_TIMEOUT", None)
-"""Linux only: how long sent data may stay unacknowledged, or the window closed, before the connection ends."""
 
 _log = logging.getLogger(__name__)
 
@@ -156,15 +153,11 @@ class HttpConnection(asyncio.Protocol):
             transport.abort()
             return
         self.transport = transport
-        bounds = self._server.bounds
         peer = transport.get_extra_info("peername")
         self._remote = peer[0] if isinstance(peer, tuple) else ""
         self._secure = transport.get_extra_info("sslcontext") is not None
-        connection = transport.get_extra_info("socket")
-        if connection is not None and _TCP_USER_TIMEOUT is not None:
-            connection.setsockopt(socket.IPPROTO_TCP, _TCP_USER_TIMEOUT, int(bounds.unread_seconds * 1000))
         transport.set_write_buffer_limits(UNCOUNTED_BYTES_MAX)
-        self._due_in(bounds.first_head_seconds)
+        self._due_in(self._server.bounds.first_head_seconds)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._server.forget(self)

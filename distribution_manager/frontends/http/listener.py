@@ -19,6 +19,8 @@ from shadowq.protocol.addresses import Address
 
 log = logging.getLogger(__name__)
 
+BACKLOG = 4096
+"""Linux's default limit. A client that finds it full waits a second to connect again."""
 ACCEPTS_PER_ROUND_MAX = 256
 PAUSE_AFTER_ERROR_S = 0.1
 
@@ -38,11 +40,12 @@ class Listener:
         free: Callable[[], float] = lambda: math.inf,
     ) -> None:
         self.sockets: list[socket.socket] = []
+        self.on_accepted: Callable[[], None] = lambda: None
         self._loop = asyncio.get_running_loop()
         self._accept = accept
         self._tls = tls
         self._handshake_s = None if tls is None else handshake_s
-        self._opening: set[asyncio.Task[None]] = set()
+        self._opening: dict[socket.socket, asyncio.Task[None]] = {}
         self._free = free
         self._handshakes: OrderedDict[socket.socket, None] = OrderedDict()
         self._failing = False
@@ -86,9 +89,8 @@ class Listener:
                 self._loop.call_later(PAUSE_AFTER_ERROR_S, self._watch, listening)
                 return
             self._failing = False
-            task = self._loop.create_task(self._open(connection))
-            self._opening.add(task)
-            task.add_done_callback(self._opening.discard)
+            self._opening[connection] = self._loop.create_task(self._open(connection))
+            self.on_accepted()
             if self._tls is not None:
                 self._handshakes[connection] = None
                 if len(self._handshakes) > self._free():
@@ -102,9 +104,13 @@ class Listener:
             oldest.shutdown(socket.SHUT_RDWR)
 
     async def _open(self, connection: socket.socket) -> None:
-        connection.setblocking(False)
-        with contextlib.suppress(OSError):  # the client has gone, or its handshake has failed
+        try:
+            connection.setblocking(False)
             await self._loop.connect_accepted_socket(
                 self._accept, connection, ssl=self._tls, ssl_handshake_timeout=self._handshake_s
             )
-        self._handshakes.pop(connection, None)
+        except OSError:  # the client has gone, or its handshake has failed
+            pass
+        finally:
+            del self._opening[connection]
+            self._handshakes.pop(connection, None)

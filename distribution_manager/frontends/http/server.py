@@ -7,8 +7,9 @@ code then runs many times, from the processor's caches. And the loop has one cal
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass
 from email.utils import formatdate
 
@@ -59,6 +60,11 @@ class HttpServer:
 
     def __call__(self) -> HttpConnection:
         return HttpConnection(self)
+
+    def set_socket_options(self, listening: Iterable[socket.socket]) -> None:
+        """Connections inherit them. Only Linux limits how long data may stay unacknowledged, or the window closed."""
+        for one in listening if hasattr(socket, "TCP_USER_TIMEOUT") else ():
+            one.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(self.bounds.unread_seconds * 1000))
 
     def free_connections(self) -> int:
         return self.bounds.connections_max - len(self.connections)

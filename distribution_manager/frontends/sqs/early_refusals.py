@@ -1,7 +1,7 @@
 """Refuses the JSON calls of a flow that is being refused anyway, without decoding them.
 
 Model: a saturated manager may refuse more calls than it serves, so their cost decides its throughput. The refusals
-of one round of the event loop are answered back to back, and counted together.
+of GATHERED_S are answered back to back, and counted together.
 Invariant: only an authenticated call is refused here. A retry that may have been executed goes on to its lookup, unless
 this manager's CPU is what is scarce.
 """
@@ -20,6 +20,7 @@ from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import RequestRecord
 from shadowq.protocol.saturation import Bottleneck
 
+GATHERED_S = 0.02
 _Refused = list[tuple[HttpRequest, RequestRecord, Respond]]
 
 
@@ -33,7 +34,7 @@ class EarlyRefusals:
         self._unanswered: dict[tuple[FlowId, str, bool], _Refused] = {}
 
     def takes(self, flow: FlowId, request: HttpRequest, record: RequestRecord, respond: Respond) -> bool:
-        """Whether the request is refused. If so, it is answered in the next round."""
+        """Whether the request is refused. If so, it is answered within GATHERED_S."""
         shedding, headers = self._core.shedding, request.headers
         if (bottleneck := shedding.refuses_early(flow)) is None:
             return False
@@ -44,7 +45,7 @@ class EarlyRefusals:
         refused = self._unanswered.get(alike)
         if refused is None:
             refused = self._unanswered[alike] = []
-            asyncio.get_running_loop().call_soon(self._answer, *alike, bottleneck)
+            asyncio.get_running_loop().call_later(GATHERED_S, self._answer, *alike, bottleneck)
         refused.append((request, record, respond))
         return True
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from shadowq.runtime.gc_pauses import YOUNG_OBJECTS_MAX, GcPauses
+from shadowq.runtime.gc_pauses import POSTPONED_RESIDENT_BYTES_MAX, YOUNG_OBJECTS_MAX, GcPauses
 
 
 class Ring:
@@ -80,3 +80,18 @@ def test_no_collection_of_a_growing_process_meets_many_objects() -> None:
             assert len(gc.get_objects()) < 20 * YOUNG_OBJECTS_MAX
     finally:
         gc_pauses.stop()
+
+
+@pytest.mark.parametrize(
+    ("is_overloaded", "resident_bytes", "is_freed"),
+    [(True, 1, False), (False, 1, True), (True, POSTPONED_RESIDENT_BYTES_MAX, True), (True, 0, True)],
+)
+def test_overload_postpones_collections_while_memory_is_known_to_allow_it(
+    gc_pauses, monkeypatch, is_overloaded, resident_bytes, is_freed
+):
+    monkeypatch.setattr("shadowq.runtime.gc_pauses.resident_bytes", lambda: resident_bytes)
+    gc_pauses.postpone(is_overloaded)
+    gone = weakref.ref(Ring())
+    for _ in range(3 * YOUNG_OBJECTS_MAX):
+        Ring()
+    assert (gone() is None) == is_freed

@@ -150,6 +150,7 @@ async def start() -> AsyncIterator[Start]:
     async def make(application: Any, bounds: ConnectionBounds | None = None, **options: Any) -> Started:
         server = HttpServer(application, bounds or ConnectionBounds())
         listener = await asyncio.get_running_loop().create_server(server, "127.0.0.1", 0, **options)
+        server.set_socket_options(listener.sockets)
         servers.append(Started(server, listener))
         return servers[-1]
 
