@@ -227,6 +227,8 @@ class ShardOwner:
             state.deposed = True
             state.replication.close()
             requests = state.drain()
+        else:
+            state.step = Step.LOST  # or a late answer of etcd would make it take the lock from a later takeover
         self._env.report(ShardLost(self.shard, state.record))
         for request in requests:
             if not request.finished:

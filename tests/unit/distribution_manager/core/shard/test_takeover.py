@@ -191,3 +191,15 @@ def test_a_late_takeover_leaves_an_owner_alone_that_has_taken_the_lock_anew() ->
     takeover = Takeover(env, SHARD, *outdated, granted=False)
     world.run(1_000)
     assert (takeover.step, world.record) == (Step.LOST, before)
+
+
+def test_a_takeover_that_was_given_up_ignores_a_late_answer_of_etcd(monkeypatch) -> None:
+    world, asked = World(managers=2), []
+    world.ask(SEND)
+    world.run(50)
+    core = world.managers["m2"].core
+    monkeypatch.setattr(core.env, "transact", lambda _, done: asked.append(done))
+    core.ownership.take(SHARD)
+    core.ownership.owners[SHARD].lose()
+    asked.pop()(None)
+    assert not asked
