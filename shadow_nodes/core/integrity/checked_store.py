@@ -9,12 +9,14 @@ makes another.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from itertools import chain, islice
 from typing import Any
 
 from shadow_nodes.core.machine.checkpoints.rows import MESSAGE_KINDS
 from shadow_nodes.core.store_interface import NOT_INTACT, LogEntry, ReplicaRecord, Row, RowKey, Store
 from shadowq.protocol.commands import ShardKey
 from shadowq.protocol.errors import DamagedError
+from shadowq.protocol.limits import MIB
 
 ENTRY = -1
 """In the place of a row's kind. The key is the entry's seq."""
@@ -22,6 +24,8 @@ INDEX: RowKey = (-2, 0)
 """Stands for all damage to a shard's index."""
 NOTED_PER_SHARD_MAX = 4_096
 """Beyond that, the oldest notes go. Their records are noted again when they are next read."""
+SEARCHED_BYTES_MAX = 64 * MIB
+"""A snapshot that meets damage looks so far for more. Otherwise each damaged row would cost another attempt."""
 
 
 class DamagedRecordError(DamagedError):
@@ -105,14 +109,17 @@ class CheckedStore:
 
     def snapshot(self, shard: ShardKey, chunk_bytes: int) -> tuple[ReplicaRecord, Iterator[list[Row]]]:
         record, chunks = self.store.snapshot(shard, chunk_bytes)
-        return record, self._checked(shard, chunks)
+        return record, self._checked(shard, chunks, SEARCHED_BYTES_MAX // max(1, chunk_bytes))
 
-    def _checked(self, shard: ShardKey, chunks: Iterable[list[Row]]) -> Iterator[list[Row]]:
+    def _checked(self, shard: ShardKey, chunks: Iterator[list[Row]], searched_max: int = 0) -> Iterator[list[Row]]:
+        """``searched_max``: chunks after a damaged one."""
         try:
             for rows in chunks:
-                for kind, key, value in rows:
-                    if value in NOT_INTACT:
-                        raise self.note(shard, kind, key)
+                for _, _, found in rows:
+                    if found in NOT_INTACT:
+                        searched = chain(rows, chain.from_iterable(islice(chunks, searched_max)))
+                        errors = [self.note(shard, kind, key) for kind, key, value in searched if value in NOT_INTACT]
+                        raise errors[0]
                 yield rows
         except (DamagedRecordError, DamagedIndexError):
             raise
