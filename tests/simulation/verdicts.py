@@ -39,7 +39,7 @@ class Verdicts:
         self._unavailable_us: dict[tuple[Process, str], int] = {}
         self._served_us: dict[tuple[Process, str], int] = {}
         """By shard: since when it is "unavailable", and when it first committed all the same."""
-        self._causes: dict[tuple[Process, str], str] = {}
+        self._causes: dict[tuple[Process, str], object] = {}
         self._commits_us: dict[tuple[Process, str], list[int]] = {}
         """The latest run of commits while it is "unavailable", so that changing causes hide no wrong verdict."""
 
@@ -92,8 +92,9 @@ class Verdicts:
             self._commits_us.pop(key, None)
             self._served_us.pop(key, None)
             return
-        if self._causes.get(key) != verdict.reason:  # an earlier commit says nothing of the next outage
-            self._causes[key] = verdict.reason
+        cause = verdict.reason, self._leading_epochs(shard)
+        if self._causes.get(key) != cause:  # an earlier commit says nothing of the next outage
+            self._causes[key] = cause
             self._served_us.pop(key, None)
         self._unavailable_us.setdefault(key, now_us)
         commits_us = self._commits_us.get(key, [0])
@@ -101,6 +102,10 @@ class Verdicts:
             self._served_us.pop(key, None)
             self._commits_us.pop(key, None)
             self._world.watch.violation("verdict", f"{shard} commits, but {me.manager} says: {verdict.reason}")
+
+    def _leading_epochs(self, shard: str) -> list[int]:
+        leaders = (manager.core.ownership.leader(shard) for manager in self._world.manager_list if manager.alive)
+        return [leader.record.epoch for leader in leaders if leader]
 
     def unsettled(self) -> str:
         """Once all faults have ended, "unknown" is no answer."""

@@ -533,6 +533,9 @@ class WatchedLeader(leader_module.Leader):
             world = Watch.current.world
             waited = {node.name: node.waited[self.shard] for node in world.node_list if self.shard in node.waited}
             world.network.hold_ups += unwitnessed_pauses(takeover.fenced, waited)
+            if world.network.slow:  # a clock is read only as exactly as its link's round trip allows
+                blur_ms = min((most - least for least, most in takeover.time._witnesses()), default=0)
+                world.network.hold_ups.append((world.loop.now_us - blur_ms * 1_000, world.loop.now_us))
         super().open(takeover, *others)
 
     def receive(self, node: str, message: Any) -> None:
