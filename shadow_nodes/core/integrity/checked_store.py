@@ -111,15 +111,18 @@ class CheckedStore:
         record, chunks = self.store.snapshot(shard, chunk_bytes)
         return record, self._checked(shard, chunks, SEARCHED_BYTES_MAX // max(1, chunk_bytes))
 
+    def _note_all(self, shard: ShardKey, rows: Iterable[Row]) -> None:
+        for kind, key, _ in islice((row for row in rows if row[2] in NOT_INTACT), NOTED_PER_SHARD_MAX // 2):
+            self.note(shard, kind, key)
+
     def _checked(self, shard: ShardKey, chunks: Iterator[list[Row]], searched_max: int = 0) -> Iterator[list[Row]]:
         """``searched_max``: chunks after a damaged one."""
         try:
             for rows in chunks:
-                for _, _, found in rows:
-                    if found in NOT_INTACT:
-                        searched = chain(rows, chain.from_iterable(islice(chunks, searched_max)))
-                        errors = [self.note(shard, kind, key) for kind, key, value in searched if value in NOT_INTACT]
-                        raise errors[0]
+                for kind, key, value in rows:
+                    if value in NOT_INTACT:
+                        self._note_all(shard, chain(rows, chain.from_iterable(islice(chunks, searched_max))))
+                        raise self.note(shard, kind, key)
                 yield rows
         except (DamagedRecordError, DamagedIndexError):
             raise
