@@ -525,6 +525,10 @@ class WatchedMembership(Membership):
         return transaction
 
 
+def _longest_latency_us(world: World) -> int:
+    return max(max(row.values()) for row in world.plan.latency_us.values())
+
+
 class WatchedLeader(leader_module.Leader):
     """It skips flushes and alarms for speed. Other traffic would hide one that is missing."""
 
@@ -535,7 +539,8 @@ class WatchedLeader(leader_module.Leader):
             world.network.hold_ups += unwitnessed_pauses(takeover.fenced, waited)
             if world.network.slow:  # a clock is read only as exactly as its link's round trip allows
                 blur_ms = min((most - least for least, most in takeover.time._witnesses()), default=0)
-                world.network.hold_ups.append((world.loop.now_us - blur_ms * 1_000, world.loop.now_us))
+                trip_us = 2 * max(world.network.slow.values()) * _longest_latency_us(world)
+                world.network.hold_ups.append((world.loop.now_us - min(blur_ms * 1_000, trip_us), world.loop.now_us))
         super().open(takeover, *others)
 
     def receive(self, node: str, message: Any) -> None:
