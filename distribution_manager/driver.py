@@ -61,7 +61,7 @@ the time that the last answered call took, if that is less."""
 CROWD_CALLS_MIN = 32
 CROWD_REMEMBERED_MS = 1_000
 ITERATIONS_PER_ROUND = 4
-"""Of the event loop, at least, while quiet calls compete with a backlog. Such a call needs several on its way in, and
+"""Of the event loop, at least, while the scheduler paces its rounds. A quiet call needs several on its way in, and
 should not wait for the backlog's calls in each of them."""
 
 log = logging.getLogger(__name__)

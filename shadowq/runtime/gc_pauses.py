@@ -61,9 +61,9 @@ class GcPauses:
         gc.callbacks.remove(self._on_collection)
         gc.unfreeze()
 
-    def postpone(self, is_overloaded: bool) -> None:
+    def postpone(self, is_crowded: bool) -> None:
         """To be called regularly. A collection would walk thousands of waiting calls, which end by themselves."""
-        postpones = is_overloaded and 0 < resident_bytes() < POSTPONED_RESIDENT_BYTES_MAX
+        postpones = is_crowded and 0 < resident_bytes() < POSTPONED_RESIDENT_BYTES_MAX
         gc.set_threshold(POSTPONED_OBJECTS_MAX if postpones else YOUNG_OBJECTS_MAX)
 
     def _on_collection(self, phase: str, info: dict[str, int]) -> None:

@@ -41,11 +41,12 @@ LARGE_BYTES = 64 * KIB
 HUGE_BYTES = 256 * KIB
 HUGE_PER_HOP_MIN = 3
 QUIET_DELAY_MS = 40
-QUIET_CUT, QUIET_CUT_MS = 0.7, 10_000
-"""A window of huge operations keeps this share for so long, if a quiet one takes twice its least latency, and that
-delay more."""
+"""A quiet operation is late if it exceeds its least latency by this, and by that latency."""
+LATE_AGAIN_MS = 1_000
+QUIET_CUT, QUIET_CUT_MS = 0.6, 10_000
+"""If a later round trip has a late one too, it is no stall. A window of huge operations then keeps this share."""
 QUIET_DRIFT_MS = 0.1
-"""With each operation, that least latency may rise by so much."""
+"""With each quiet operation, the least latency may rise by so much."""
 FAR_TOO_LARGE = 0.4
 """If this share of a window stays queued, it is cut off at once."""
 PROBE_INTERVAL_MS = 2_000
@@ -85,9 +86,9 @@ class CongestionWindow:
         """Over about the last window."""
         self._last_ms = 0
         """The latest latency of an operation of the usual size."""
-        self._probe_ms = self._probe_end_ms = self._refilled_ms = self._cut_ms = -inf
-        self._probe_limit = self._held_size = self._held_until_ms = 0.0
-        self._quiet_ms = inf
+        self._probe_ms = self._probe_end_ms = self._refilled_ms = self._cut_ms = self._held_until_ms = -inf
+        self._probe_limit = self._held_size = 0.0
+        self._quiet_ms, self._quiet_late_ms = inf, -inf
         self._late_since: tuple[int, float] | None = None
         """Since when it is far too large, and its size then."""
         self._bytes = self._byte_ms = 0
@@ -143,25 +144,31 @@ class CongestionWindow:
         if gain < 0:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
-            if self._ramps_up and latency_ms < target_ms and self.size < SIZE_BYTES_MAX:
+            size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
+            if self._ramps_up and latency_ms < target_ms and self.size < size_max:
                 self._ramp_gain = min(RAMP_GAIN, self._ramp_gain * (1 + RAMP_SPEEDUP * cost / self.size))
                 gain = max(gain, self._ramp_gain)
-            if gain >= RAMP_GAIN / 2:
+            if gain >= RAMP_GAIN / 2 and self.size < size_max:
                 self.ramped_ms = now_ms
             else:
                 gain *= GROW_GAIN if cost < LARGE_BYTES else SHRINK_GAIN
-            size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
             self.size = min(size_max, self.size + gain * cost)
 
     def quiet_acknowledged(self, sent_ms: int, now_ms: int) -> None:
         """A small operation has passed the full window. Among huge ones, it meets peaks that the mean delay hides."""
         latency_ms = now_ms - sent_ms
         least_ms = self._quiet_ms = min(latency_ms, self.base_ms, self._quiet_ms + QUIET_DRIFT_MS)
-        size_min = HUGE_PER_HOP_MIN * self._hops * self._usual_cost
-        is_late = latency_ms - least_ms > max(QUIET_DELAY_MS, least_ms)
-        if is_late and self._usual_cost >= HUGE_BYTES and self.size > size_min and sent_ms >= self._cut_ms:
-            self.size, self._cut_ms = max(size_min, QUIET_CUT * self.size), now_ms
-            self._held_size, self._held_until_ms = self.size, now_ms + QUIET_CUT_MS
+        if latency_ms - least_ms <= max(QUIET_DELAY_MS, least_ms) or self._usual_cost < HUGE_BYTES:
+            return
+        if 0 <= sent_ms - self._quiet_late_ms < LATE_AGAIN_MS and now_ms >= self._held_until_ms + LATE_AGAIN_MS:
+            self._held_size = max(HUGE_PER_HOP_MIN * self._hops * self._usual_cost, QUIET_CUT * self.size)
+            self.size, self._cut_ms, self._held_until_ms = (
+                min(self.size, self._held_size),
+                now_ms,
+                now_ms + QUIET_CUT_MS,
+            )
+        if sent_ms >= self._quiet_late_ms:
+            self._quiet_late_ms = now_ms
 
     @property
     def _hops(self) -> int:

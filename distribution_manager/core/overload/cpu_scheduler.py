@@ -2,9 +2,9 @@
 
 Model: each *round* begins calls for ROUND_COST at most. The others wait in a fair queue. So heartbeats and
 acknowledgements never wait for long. A *quiet* call, whose flow has nothing waiting, overtakes a lasting backlog. While
-there are such calls, rounds are short and evenly paced: calls that begin in a bunch are answered in a bunch, and their
-clients return in one. That costs some throughput.
-Invariant: only authenticated calls get here, so nobody spends another key's share.
+there are such calls, or the backlog is deep, rounds are short and evenly paced: calls that begin in a bunch are
+answered in a bunch, and their clients return in one. That costs some throughput.
+Invariant: only authenticated calls wait here, so nobody spends another key's share. New connections delay all alike.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ With more, rounds would grow without end, and clients would open ever more conne
 CONNECTION_COST = 2 * CALL_COST
 """To accept one, and to let its first call wait."""
 STORM_CONNECTIONS = 128
-"""More new ones in a round cannot be kept up with. Each further one lets calls begin, or strangers could stop all."""
+"""With more new connections in a round, its budget rises again. Otherwise strangers could stop all calls."""
 SHED_PER_ROUND_MAX = 32
 SHORT_ROUND_MS = 4
 SHARE_MIN, SHARE_MAX = 0.35, 2.0
@@ -124,9 +124,9 @@ class CpuScheduler:
         is_short = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS
         self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_short) - self._shedding.round_ms)
         budget = self._short_budget(took_ms) if is_short else ROUND_COST
+        pause_ms = (1 if self._accepted else SHORT_ROUND_MS) * is_short  # a round that is cut must not idle
         if self._accepted:
-            storm_cost = (self._accepted - STORM_CONNECTIONS) * CALL_COST / 2
-            budget, self._accepted = min(budget, max(budget / (1 + self._accepted), storm_cost)), 0
+            budget = self._yield_to_connections(budget)
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self.left, self._refused_cost = budget + credit, 0
         self._reserve = RESERVE_SHARE * ROUND_COST
@@ -137,12 +137,16 @@ class CpuScheduler:
             self.left -= waiter.cost
             self._release(waiter).on_turn(None)
         self._busy_ms = now_ms if self.queue.flows else None
-        return now_ms + SHORT_ROUND_MS * is_short
+        return now_ms + pause_ms
 
     def _short_budget(self, took_ms: int) -> float:
         spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
         self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
         return self._share * ROUND_COST + min(0, self.left)
+
+    def _yield_to_connections(self, budget: float) -> float:
+        accepted, self._accepted = self._accepted, 0
+        return min(budget, max(budget / (1 + accepted), (accepted - STORM_CONNECTIONS) * CALL_COST / 2))
 
     def shed(self, now_ms: int) -> None:
         shed = self.queue.shed(now_ms, SHED_PER_ROUND_MAX)

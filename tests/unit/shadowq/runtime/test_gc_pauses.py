@@ -83,14 +83,14 @@ def test_no_collection_of_a_growing_process_meets_many_objects() -> None:
 
 
 @pytest.mark.parametrize(
-    ("is_overloaded", "resident_bytes", "is_freed"),
+    ("is_crowded", "resident_bytes", "is_freed"),
     [(True, 1, False), (False, 1, True), (True, POSTPONED_RESIDENT_BYTES_MAX, True), (True, 0, True)],
 )
 def test_overload_postpones_collections_while_memory_is_known_to_allow_it(
-    gc_pauses, monkeypatch, is_overloaded, resident_bytes, is_freed
+    gc_pauses, monkeypatch, is_crowded, resident_bytes, is_freed
 ):
     monkeypatch.setattr("shadowq.runtime.gc_pauses.resident_bytes", lambda: resident_bytes)
-    gc_pauses.postpone(is_overloaded)
+    gc_pauses.postpone(is_crowded)
     gone = weakref.ref(Ring())
     for _ in range(3 * YOUNG_OBJECTS_MAX):
         Ring()

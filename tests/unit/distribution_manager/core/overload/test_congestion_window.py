@@ -15,17 +15,22 @@ def full_window(cost):
     return window
 
 
-@pytest.mark.parametrize(("cost", "latency_ms", "share"), [(MIB, 90, 0.7), (MIB, 80, 1), (100 * KIB, 90, 1)])
-def test_only_huge_operations_give_way_and_once_in_a_round_trip(cost, latency_ms, share):
+@pytest.mark.parametrize(
+    ("cost", "latency_ms", "apart_ms", "share"),
+    [(MIB, 90, 50, 0.6), (MIB, 80, 50, 1), (100 * KIB, 90, 50, 1), (MIB, 90, 1, 1), (MIB, 90, 2_000, 1)],
+    ids=["cut once", "not late", "not huge", "one stall", "rare stalls"],
+)
+def test_huge_operations_give_way_to_quiet_ones_that_are_often_late(cost, latency_ms, apart_ms, share):
     window = full_window(cost)
     before = window.size
-    for sent_ms in (100, 101):
+    for sent_ms in range(100, 100 + 20 * apart_ms, apart_ms):
         window.quiet_acknowledged(sent_ms, sent_ms + latency_ms)
     assert window.size == share * before
 
 
 def test_three_operations_stay_in_flight_and_the_cut_ends():
     window = full_window(MIB)
+    window.size = 4 * MIB
     for sent_ms in range(100, 1_000, 100):
         window.quiet_acknowledged(sent_ms, sent_ms + 90)
     window.acknowledged(MIB, 1_000, 1_040, is_limiting=True)

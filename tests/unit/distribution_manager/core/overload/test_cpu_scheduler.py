@@ -53,3 +53,13 @@ def test_the_time_for_a_bursts_connections_counts_as_capacity(drains_s, is_refus
         manager.round(now_ms, 20, 20, 2 * CONNECTION_COST)
         now_ms += 20 + 2 * (manager.turns.count(None) - served)
     assert any(manager.turns) == is_refused
+
+
+def test_a_burst_drains_while_each_call_has_a_new_connection():
+    manager = Manager()
+    now_ms, due_ms = 0, manager.round(0, 1_000)
+    while manager.scheduler.queue.flows and now_ms < 1_000:
+        arrived = 6 * max(1, due_ms - now_ms)
+        now_ms = max(now_ms + 1, due_ms)
+        due_ms = manager.round(now_ms, arrived, arrived)
+    assert not manager.scheduler.queue.flows

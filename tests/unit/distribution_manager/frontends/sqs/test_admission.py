@@ -208,3 +208,9 @@ async def test_a_batch_with_too_many_entries_is_not_charged_for_them(sqs):
     refused = sqs.call("SendMessageBatch", {"Entries": entries})
     assert sqs.manager.core.cpu_scheduler.begins_now(CALL_COST)
     assert await statuses(refused) == [400]
+
+
+async def test_a_crowd_of_waiting_calls_is_reported_before_the_next_heartbeat(sqs):
+    sqs.manager.on_crowded = Mock()
+    await statuses(*(sqs.send() for _ in range(3 * ROUND)))
+    sqs.manager.on_crowded.assert_called_with(True)
