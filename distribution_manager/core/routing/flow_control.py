@@ -34,6 +34,7 @@ STUCK_LATENCIES = 4
 STUCK_BYTES_MAX = 64 * KIB
 """A shard with more of those gets nothing until one has ended."""
 SILENT_MS = HEARTBEAT_INTERVAL_MS + 50
+NAME_KEPT_MS = 5_000
 PATH_KEPT_MS = 600_000
 OVERLOADED = Refused(Refusal.WAITING_FULL)
 
@@ -53,6 +54,16 @@ class Path:
         """When the last acknowledgement came, and when its operation was sent."""
         self.has_alarm = False
         self.bottleneck = shedding.cpu
+        self._named_until_ms = 0
+
+    def name(self, found: Bottleneck, now_ms: int) -> None:
+        """Links or nodes that are equally busy would take turns, and so restart alerts and counts.
+
+        The first guesses of a backlog are often wrong, and are kept for less.
+        """
+        if found == self.bottleneck or found.resource != self.bottleneck.resource or now_ms >= self._named_until_ms:
+            self.bottleneck = found
+            self._named_until_ms = now_ms + min(NAME_KEPT_MS, now_ms - self.queue.since_ms)
 
 
 class PacedRequest(Request, kw_only=True):
@@ -270,7 +281,7 @@ class FlowControl:
             if (link := env.links.managers.get(path.owner)) is not None:
                 path.window.to_owner_ms = link.round_trip.least_ms
             if path.queue.flows:
-                path.bottleneck = bottleneck_of(env, path.owner, path.nodes)
+                path.name(bottleneck_of(env, path.owner, path.nodes), now_ms)
                 for request in [self._dequeued(waiter.item) for waiter in path.queue.shed(now_ms)]:
                     self.refuse(request, path.bottleneck)
             elif not path.window.flight and now_ms - path.used_ms > PATH_KEPT_MS:
