@@ -190,5 +190,9 @@ class Call:
             gate.request_log.add(record)
         if gate.observe is not None:
             gate.observe(record.operation, record.counted_code, [record.seconds], self._opened)
-        if gate.meter is not None and principal is not INTERNAL and record.counted_code != OVERLOADED:
+        if gate.meter is None or principal is INTERNAL:
+            return
+        if record.counted_code == OVERLOADED:
+            gate.meter.count_refused(self._opened, 1)
+        else:
             gate.meter.count(self._opened, principal, self.used, record.seconds)

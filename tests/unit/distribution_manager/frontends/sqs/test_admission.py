@@ -11,6 +11,7 @@ import pytest
 
 from distribution_manager.access.access_control import AccessControl
 from distribution_manager.access.bearer_tokens import UnauthenticatedError
+from distribution_manager.access.principals import Principal
 from distribution_manager.core.cluster.manager_messages import Verdict
 from distribution_manager.core.overload import waiting_limits
 from distribution_manager.core.overload.congestion_window import SIZE_BYTES_INITIAL
@@ -18,7 +19,9 @@ from distribution_manager.core.overload.cpu_scheduler import CALL_COST, ROUND_CO
 from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS
 from distribution_manager.driver import ManagerDriver
+from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.sqs import json_codec
+from distribution_manager.queues.errors import OverloadedError
 from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import CONFIG, Endpoint, statuses
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
 
@@ -214,3 +217,11 @@ async def test_a_crowd_of_waiting_calls_is_reported_before_the_next_heartbeat(sq
     sqs.manager.on_crowded = Mock()
     await statuses(*(sqs.send() for _ in range(3 * ROUND)))
     sqs.manager.on_crowded.assert_called_with(True)
+
+
+async def test_top_sees_the_refusals_of_other_front_ends_too(sqs):
+    sqs.meter.watcher = Mock()
+    caller = Caller(Gate(sqs.queues, Principal(CONFIG.account), meter=sqs.meter), "127.0.0.1", "")
+    caller.refuse("SendMessage", OverloadedError(sqs.manager.core.shedding.cpu))
+    assert sqs.meter.watcher.call_args.args[1].failed == 1
+    assert not sqs.meter.table, "refusals are not billed"
