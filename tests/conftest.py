@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import signal
 from collections.abc import Generator, Iterator
 
 import pytest
@@ -13,6 +14,12 @@ from tests.postgres_server import ABSENT, PostgresServer, programs
 
 SERIAL_DIRECTORIES = ("tests/drills/", "tests/conformance/clients/", "tests/deployment/")
 """Each drill puts load on a cluster. The tests of clients and of deployments share installations."""
+
+
+def pytest_configure() -> None:
+    """A shell's background jobs ignore SIGINT, and so would the commands that tests interrupt."""
+    if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
