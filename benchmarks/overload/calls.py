@@ -26,6 +26,7 @@ class Load:
     """Either ``per_s`` calls arrive each second (open loop), or ``callers`` wait for their answers (closed loop).
 
     ``client``: its name in clients.py. ``site``: the region whose server it calls. ``batch``: messages per call.
+    ``lead_s``: an open loop begins so long before the other loads, at negative moments.
     """
 
     client: str
@@ -36,6 +37,7 @@ class Load:
     callers: int = 0
     body_bytes: int = 512
     batch: int = 1
+    lead_s: float = 0.0
     operation: Literal["send", "receive", "attributes"] = "send"
 
 

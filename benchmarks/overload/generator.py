@@ -47,10 +47,11 @@ def offer(network: Network, loads: Sequence[Load], meanwhile: Callable[[], None]
         try:
             for pipe in pipes:
                 pipe.recv()
-            origin_s = time.monotonic()
+            origin_s = time.monotonic() + max(load.lead_s for load in loads)
             for pipe in pipes:
                 pipe.send(origin_s)
             if meanwhile is not None:
+                time.sleep(max(0, origin_s - time.monotonic()))
                 meanwhile()
             return [pipe.recv() for pipe in pipes]
         except EOFError:
@@ -81,8 +82,9 @@ class Generator:
 
     async def run(self) -> list[Call]:
         load = self._load
+        await asyncio.sleep(-load.lead_s - self._now_s())
         self._tasks.update(asyncio.create_task(self._repeat()) for _ in range(load.callers))
-        for number in range(round(load.per_s * load.seconds)):
+        for number in range(-round(load.per_s * load.lead_s), round(load.per_s * load.seconds)):
             due_s = (number + random.random()) / load.per_s
             if (wait_s := due_s - self._now_s()) > 0:
                 await asyncio.sleep(wait_s)

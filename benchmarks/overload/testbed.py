@@ -24,7 +24,7 @@ HOME = "b"
 QUIET_QUEUE = "quiet"
 QUIET_PER_S = 20
 PROBE_SHARE = 0.4
-"""Of ``Settings.seconds``: how long the normal latency is measured, and each candidate for the peak."""
+"""Of ``Settings.seconds``: how long the normal latency is measured, and the peak."""
 SETTLE_S = 1.0
 """Between two counts of the stored messages."""
 
@@ -90,21 +90,28 @@ class Testbed:
         return Load(self.cluster.client, site, loud, settings.seconds, body_bytes=size)
 
     def peak_per_s(self, load: Load, *callers: int) -> float:
-        """The best goodput of closed loops with these numbers of callers."""
-        probes = (replace(load, callers=count, seconds=self.probe_s) for count in callers)
-        peak = max(goodput_per_s(offer(self.network, [probe])[0], probe.seconds) for probe in probes)
+        """The goodput of a closed loop beside the quiet queue, with the best of these numbers of callers.
+
+        The best one runs again: where the machine's speed varies, a maximum would only find its quickest seconds.
+        """
+
+        def goodput(count: int, seconds: float) -> float:
+            probe = replace(load, callers=count, seconds=seconds)
+            return goodput_per_s(offer(self.network, [probe, _quiet_beside(probe)])[0], seconds)
+
+        peak = goodput(max(callers, key=lambda count: goodput(count, self.probe_s / 2)), self.probe_s)
         if not peak:
             raise RuntimeError("no call was acknowledged while the peak was measured: raise --seconds")
         return peak
 
     def measure(self, load: Load, meanwhile: Callable[[], None] | None = None, *, lasts_s: float = 0.0) -> Measurement:
         """The quiet queue alone, and then beside the load. ``lasts_s``: if the load's effect outlasts its arrivals."""
-        quiet = Load(load.client, load.site, (QUIET_QUEUE,), lasts_s or load.seconds, QUIET_PER_S)
+        quiet = replace(_quiet_beside(load), seconds=lasts_s or load.seconds, lead_s=self.probe_s)
         before = self._counts(load)
-        (alone,) = offer(self.network, [replace(quiet, seconds=self.probe_s)])
-        loud, beside = offer(self.network, [load, quiet], meanwhile)
+        loud, calls = offer(self.network, [load, quiet], meanwhile)
         self.processes.check()
-        measured = Measurement(load, loud, beside, due_between(alone, RAMP_SHARE * self.probe_s))
+        alone = [call for call in due_between(calls, (RAMP_SHARE - 1) * self.probe_s) if call.ended_s < 0]
+        measured = Measurement(load, loud, [call for call in calls if call.ended_s >= 0], alone)
         if before and (after := self._counts(load)):
             acknowledged = len(with_outcome(loud, "ok")) * load.batch if load.operation == "send" else 0
             measured.unacknowledged_stored = after.stored - before.stored - acknowledged
@@ -134,6 +141,10 @@ class Testbed:
             time.sleep(SETTLE_S)
             wait_until(self.processes, count)
         return seen[-1]
+
+
+def _quiet_beside(load: Load) -> Load:
+    return Load(load.client, load.site, (QUIET_QUEUE,), load.seconds, QUIET_PER_S)
 
 
 def call_each_queue(load: Load, operation: str, **fields: object) -> list[Json]:
