@@ -4,6 +4,7 @@ Model: callbacks from links, etcd and clients call the core. A *turn* begins wit
 the core. Everything that arrives in one turn shares log entries, frames and read-index rounds. A turn lasts one round
 of the loop, or longer while clients' calls keep coming or are expected: a busy manager makes few, large entries.
 A manager's only client never waits if it makes one call at a time. Answers are given out after each round.
+Behind a backlog, rounds are long. A quiet call is then sent on at once, and answered at once.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from distribution_manager.core.environment import Work
 from distribution_manager.core.events import Event
 from distribution_manager.core.limits import ENTRY_FULL_OPERATIONS
 from distribution_manager.core.manager import CoreConfig, ManagerCore
-from distribution_manager.core.overload.cpu_scheduler import Ticket
+from distribution_manager.core.overload.cpu_scheduler import SLOW_TURN_MS, Ticket
 from distribution_manager.core.overload.fair_queue import FlowId
 from distribution_manager.core.routing.request import Request
 from distribution_manager.core.sharding.queue_poll import QueuePoll
@@ -61,8 +62,10 @@ the time that the last answered call took, if that is less."""
 CROWD_CALLS_MIN = 32
 CROWD_REMEMBERED_MS = 1_000
 ITERATIONS_PER_ROUND = 4
-"""Of the event loop, at least, while the scheduler paces its rounds. A quiet call needs several on its way in, and
-should not wait for the backlog's calls in each of them."""
+"""Of the event loop, at least, while the scheduler paces its rounds. A new connection needs several, and should not
+wait for the backlog's calls in each of them."""
+QUIET_ANSWERS_MAX = 4
+"""While rounds are paced, a frame's answers are given out at once if they are so few. Those are mostly quiet calls."""
 
 log = logging.getLogger(__name__)
 
@@ -124,7 +127,7 @@ class ManagerDriver:
         self._expected_until_ms = 0
         """Until then, a turn with fewer calls pauses: see RETURN_SHARE."""
         self._pause: asyncio.TimerHandle | None = None
-        self._turn_until_ms = 0
+        self._turn_began_ms = 0
         self._last_steps: deque[Callable[[], None]] = deque()
         self._answers: list[tuple[Later[Answer], Answer, Request]] = []
         """They are given out while the core does not run: whoever gets one may call the core."""
@@ -239,7 +242,7 @@ class ManagerDriver:
         """To be called before each call of the core: sets its time, and schedules the flush that ends the turn."""
         now = self.now()
         if not self._in_turn:
-            self._in_turn, self._turn_until_ms = True, now.monotonic_ms + TURN_MS_MAX
+            self._in_turn, self._turn_began_ms = True, now.monotonic_ms
             self._loop.call_soon(self._end_round, 1)
         self.core.turn(now)
 
@@ -268,7 +271,7 @@ class ManagerDriver:
         """Ends the turn, unless its calls can expect more to join them."""
         now, calls = self.now(), self._calls
         is_wide = len(self._last_steps) >= TURN_STEPS_MAX or self._has_next_round
-        if is_wide or not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms >= self._turn_until_ms:
+        if is_wide or not 0 < calls < TURN_CALLS_MAX or now.monotonic_ms - self._turn_began_ms >= TURN_MS_MAX:
             self._flush(now)
         elif calls > calls_before or self._answers:
             self._loop.call_soon(self._end_round, calls)
@@ -285,8 +288,12 @@ class ManagerDriver:
         self._pause, self._expected_calls = None, 0
         self._loop.call_soon(self._end_round, self._calls)
 
-    def _give_answers(self) -> None:
-        answers, self._answers, calls = self._answers, [], self._calls
+    def _hurry_answers(self, first: int) -> None:
+        if self.core.cpu_scheduler.is_paced and 0 < len(self._answers) - first <= QUIET_ANSWERS_MAX:
+            self._give_answers(first)
+
+    def _give_answers(self, first: int = 0) -> None:
+        answers, self._answers, calls = self._answers[first:], self._answers[:first], self._calls
         steps = self._after_answers = []
         for later, answer, request in answers:
             calls += 1 + len(request.origin.bundled)
@@ -299,11 +306,14 @@ class ManagerDriver:
             now_ms = self.now().monotonic_ms
             self._expected_until_ms = now_ms + min(RETURN_MS_MAX, (now_ms - answers[-1][2].arrived_ms) // 2)
 
-    def _flush(self, now: Now) -> None:
+    def _flush(self, now: Now, *, ends_turn: bool = True) -> None:
         try:
             self.core.turn(now)
             self._run_last_steps()
-            self._in_turn, self._calls = False, 0
+            if ends_turn:
+                self._in_turn, self._calls = False, 0
+            if now.monotonic_ms - self._turn_began_ms >= SLOW_TURN_MS:
+                self.core.cpu_scheduler.count_slow_turn(now.monotonic_ms)
             if not self._has_next_round:
                 self.core.cpu_scheduler.next_round(now.monotonic_ms)
             self.core.flush()
@@ -368,7 +378,9 @@ class ManagerDriver:
             self._has_next_round = True
             self.enter()
             self._loop.call_soon(self._next_round, context=Context())
-        self.core.cpu_scheduler.enqueue(ticket, flow, cost, self.core.env.now.monotonic_ms, is_new)
+        if self.core.cpu_scheduler.enqueue(ticket, flow, cost, self.core.env.now.monotonic_ms, is_new):
+            self.enter()
+            self._flush(self.now(), ends_turn=False)
 
     def _next_round(self) -> None:
         scheduler = self.core.cpu_scheduler
@@ -390,7 +402,14 @@ class ManagerDriver:
         if left > 1:
             self._loop.call_soon(self._after_iterations, left - 1, due_s)
         else:
-            self._loop.call_at(due_s, self._next_round)
+            self._loop.call_at(due_s, self._paced_round)
+
+    def _paced_round(self) -> None:
+        """Answers take about as long as a round. Sockets are read between the two."""
+        if len(self._answers) > QUIET_ANSWERS_MAX:
+            self._loop.call_soon(self._loop.call_soon, self._next_round)
+        else:
+            self._next_round()
 
     def submit(self, shard: ShardKey, command: Command | None, key: str = "") -> Later[Answer]:
         """Carries out a client's command. None asks for the counts. ``key``: an access key id."""
@@ -467,7 +486,9 @@ class ManagerDriver:
 
     def _node_messages(self, node: str, messages: list[ToManager]) -> None:
         self.enter()
+        earlier = len(self._answers)
         self.core.node_messages(node, messages)
+        self._hurry_answers(earlier)
         if {Inspected, Welcome}.isdisjoint(map(type, messages)):
             return
         for message in messages:
@@ -486,7 +507,9 @@ class ManagerDriver:
 
     def _manager_messages(self, manager: str, messages: list[ManagerMessage]) -> None:
         self.enter()
+        earlier = len(self._answers)
         self.core.manager_messages(manager, messages)
+        self._hurry_answers(earlier)
 
     def _manager_asks(self, connection: int, messages: list[ManagerMessage]) -> None:
         self.enter()

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from distribution_manager.queues.errors import OverloadedError
-from distribution_manager.queues.retry_headers import invocation_of, next_attempts
+from distribution_manager.queues.retry_headers import ID_HEADERS, invocation_of, next_attempts
 from shadowq.protocol.commands import FIRST_ATTEMPT
 
 CALLS_MAX = 50_000
@@ -27,14 +27,14 @@ class _Attempts(Struct, gc=False):
 
 class RefusedAttempts:
     def __init__(self) -> None:
-        self._calls: OrderedDict[bytes, _Attempts] = OrderedDict()
+        self._calls: OrderedDict[int, _Attempts] = OrderedDict()
+        """By the hash of the access key id and the invocation id."""
 
     def is_new(self, headers: Mapping[str, str], access_key_id: str) -> bool:
-        return self._is_new(*invocation_of(headers, access_key_id, ""))
+        _, attempt = invocation_of(headers, access_key_id, "")
+        return attempt == FIRST_ATTEMPT or self._follows_refusal(hash((access_key_id, _id_of(headers))), attempt)
 
-    def _is_new(self, call: bytes, attempt: int) -> bool:
-        if attempt == FIRST_ATTEMPT:
-            return True
+    def _follows_refusal(self, call: int, attempt: int) -> bool:
         known = self._calls.get(call)
         if known is None or known.begun or known.last_refused is None:
             return False
@@ -42,28 +42,34 @@ class RefusedAttempts:
 
     def begin_retry(self, headers: Mapping[str, str], access_key_id: str) -> None:
         """From now on it may have been executed, unless it is withdrawn."""
-        self._track(invocation_of(headers, access_key_id, "")[0]).begun += 1
+        self._track(hash((access_key_id, _id_of(headers)))).begun += 1
 
     def withdraw_retry(self, headers: Mapping[str, str], access_key_id: str) -> None:
         """It has begun, but is refused after all."""
-        known = self._calls.get(invocation_of(headers, access_key_id, "")[0])
+        known = self._calls.get(hash((access_key_id, _id_of(headers))))
         if known is not None and known.begun:
             known.begun -= 1
 
     def refuse(self, error: OverloadedError, headers: Mapping[str, str], access_key_id: str) -> OverloadedError:
         """Returns the error for this call. The calls of a bundle share the given one."""
-        return OverloadedError(error.bottleneck, self.refuse_if_new(headers, access_key_id, error.is_certain))
+        _, attempt = invocation_of(headers, access_key_id, "")
+        is_certain = self.refuse_if_new(access_key_id, _id_of(headers), attempt, error.is_certain)
+        return OverloadedError(error.bottleneck, is_certain)
 
-    def refuse_if_new(self, headers: Mapping[str, str], access_key_id: str, is_known_new: bool = False) -> bool:
+    def refuse_if_new(self, access_key_id: str, invocation_id: str, attempt: int, is_known_new: bool = False) -> bool:
         """Whether no earlier attempt can have been executed. If so, the caller must refuse this one."""
-        call, attempt = invocation_of(headers, access_key_id, "")
-        is_new = is_known_new or self._is_new(call, attempt)
-        if call and is_new and attempt >= FIRST_ATTEMPT:
+        call = hash((access_key_id, invocation_id))
+        is_new = is_known_new or attempt == FIRST_ATTEMPT or self._follows_refusal(call, attempt)
+        if invocation_id and is_new and attempt >= FIRST_ATTEMPT:
             self._track(call).last_refused = attempt
         return is_new
 
-    def _track(self, call: bytes) -> _Attempts:
+    def _track(self, call: int) -> _Attempts:
         known = self._calls.setdefault(call, _Attempts())
         if len(self._calls) > CALLS_MAX:
             self._calls.popitem(last=False)
         return known
+
+
+def _id_of(headers: Mapping[str, str]) -> str:
+    return next(filter(None, map(headers.get, ID_HEADERS)), "")

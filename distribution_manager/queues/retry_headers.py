@@ -15,6 +15,10 @@ from shadowq.protocol.commands import FINGERPRINT_BYTES, FIRST_ATTEMPT, NO_FINGE
 Invocation = tuple[bytes, int]
 """(``calls``, ``attempt``) of a command: see ``commands.Attempted``."""
 NO_INVOCATION: Invocation = (b"", FIRST_ATTEMPT)
+ID_HEADERS = ("amz-sdk-invocation-id", "aws-sdk-invocation-id", "shadowq-invocation-id")
+"""The first of them that a request has counts."""
+ATTEMPT_HEADERS = ("amz-sdk-request", "aws-sdk-retry", "shadowq-retry", "user-agent")
+"""All others that this module reads."""
 
 _REPEATS_MAX = 999
 """Of one attempt of an SDK, by a proxy. Further ones share a number."""

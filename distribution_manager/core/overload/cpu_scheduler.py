@@ -29,14 +29,12 @@ REFUSAL_CREDIT = 0.2
 CREDIT_ROUNDS_MAX = 4
 """Refusals take time, too, and a manager might do nothing else. So each adds this share of its cost to the next round.
 With more, rounds would grow without end, and clients would open ever more connections."""
-CONNECTION_COST = 2 * CALL_COST
+CONNECTION_COST = 14 * KIB
 """To accept one, and to let its first call wait."""
-STORM_CONNECTIONS = 128
-"""With more new connections in a round, its budget rises again. Otherwise strangers could stop all calls."""
-SHED_PER_ROUND_MAX = 32
+SHED_PER_ROUND_MAX = 16
 SHORT_ROUND_MS = 4
-SHARE_MIN, SHARE_MAX = 0.35, 2.0
-"""With less, reading and refusing calls take most of a slow processor's time."""
+SHARE_MIN, SHARE_MAX = 0.5, 2.0
+"""Each round makes log entries, and one of those takes as much CPU time as several calls."""
 SHARE_GAIN = 0.03
 LATENESS, LATENESS_MAX = 1.5, 3
 """A short round's share of ROUND_COST adapts until rounds take so many times as long as planned, on average."""
@@ -46,6 +44,9 @@ BACKLOG_AFTER_MS = 100
 DEEP_BACKLOG_CALLS = 512
 """With so many, rounds are short before the first quiet call comes: bunches of them would take long to dissolve."""
 QUIET_REMEMBERED_MS = 10_000
+SLOW_TURN_MS, SLOW_REMEMBERED_MS = 16, 250
+SLOW_TURN_LEFT = 0.75
+"""Of ROUND_COST. If a slow turn has left more, the calls were not the reason."""
 ROUND_MS_MAX = 100
 """A longer round is a stall."""
 SMOOTHING = 0.1
@@ -60,16 +61,19 @@ class Ticket(msgspec.Struct, eq=False):
 
 
 class CpuScheduler:
-    """``left``: of this round's cost. While the round ``is_open``, a call may subtract its cost and begin."""
+    """``left``: of this round's cost. While the round ``is_open``, a call may subtract its cost and begin.
+
+    ``is_paced``: whether the last round was a short one.
+    """
 
     def __init__(self, shedding: LoadShedding) -> None:
         self.queue = FairQueue[Ticket](shedding.waiting_calls)
         self._shedding = shedding
         self.left: float = ROUND_COST
         self._share, self._reserve = SHARE_MIN, 0.0
-        self._quiet_until_ms = 0
-        self._refused_cost = self._accepted = 0
-        self._sheds_more = False
+        self._quiet_until_ms = self._slow_until_ms = 0
+        self._refused_cost = 0
+        self.is_paced = self._sheds_more = self._connections_wait = False
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
 
@@ -83,27 +87,35 @@ class CpuScheduler:
         self.left -= cost
         return True
 
-    def enqueue(self, ticket: Ticket, flow: FlowId, cost: int, now_ms: int, is_new: Callable[[], bool]) -> None:
-        """``is_new``: no earlier attempt can have been executed. Others get their lookup, if the CPU allows."""
+    def enqueue(self, ticket: Ticket, flow: FlowId, cost: int, now_ms: int, is_new: Callable[[], bool]) -> bool:
+        """Returns whether the call has overtaken the backlog.
+
+        ``is_new``: no earlier attempt can have been executed. Others get their lookup, if the CPU allows.
+        """
         shedding, waiter = self._shedding, Waiter(ticket, flow, cost, now_ms)
         if (bottleneck := shedding.refuses_early(flow)) is not None and (bottleneck is shedding.cpu or is_new()):
             self._refuse(waiter, bottleneck)
         elif self._overtakes(flow, cost, now_ms):
             ticket.on_turn(None)
+            return True
         elif shedding.must_refuse(self.queue, waiter):
             if flow in self.queue.flows:
-                shedding.refuse_early(flow, shedding.cpu)
+                shedding.refuse_early(flow, shedding.cpu, now_ms - self.queue.flows[flow].oldest_ms)
             self._refuse(waiter, shedding.cpu)
         elif not shedding.waiting_bytes.admit(flow[:2], ticket.size_bytes):
             self._refuse(waiter, shedding.cpu if self.queue.flows else shedding.memory)
         else:
             ticket.waiter = waiter
             self.queue.push(waiter)
+        return False
 
     def _overtakes(self, flow: FlowId, cost: int, now_ms: int) -> bool:
-        if flow in self.queue.flows or not self._has_backlog(now_ms):
+        if flow in self.queue.flows or not self.queue.flows:
             return False
-        self._quiet_until_ms = now_ms + QUIET_REMEMBERED_MS
+        if self._has_backlog(now_ms):
+            self._quiet_until_ms = now_ms + QUIET_REMEMBERED_MS
+        elif not self.is_paced:
+            return False
         if cost > self._reserve:
             return False
         self._reserve -= cost
@@ -111,6 +123,11 @@ class CpuScheduler:
 
     def _has_backlog(self, now_ms: int) -> bool:
         return bool(self.queue.flows) and now_ms - self.queue.since_ms >= BACKLOG_AFTER_MS
+
+    def count_slow_turn(self, now_ms: int) -> None:
+        """A slow processor is saturated before its rounds are full. Short ones make calls wait, and show quiet ones."""
+        if self.left < SLOW_TURN_LEFT * ROUND_COST and not self._has_backlog(now_ms):
+            self._slow_until_ms, self._share = now_ms + SLOW_REMEMBERED_MS, SHARE_MIN
 
     def withdraw(self, ticket: Ticket) -> None:
         if ticket.waiter is not None:
@@ -121,14 +138,14 @@ class CpuScheduler:
         """Returns when the next one is due, if calls still wait."""
         took_ms = 0 if self._busy_ms is None else min(now_ms - self._busy_ms, ROUND_MS_MAX)
         has_quiet_calls = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
-        is_short = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS
+        is_short = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS or now_ms < self._slow_until_ms
         self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_short) - self._shedding.round_ms)
         budget = self._short_budget(took_ms) if is_short else ROUND_COST
-        pause_ms = (1 if self._accepted else SHORT_ROUND_MS) * is_short  # a round that is cut must not idle
-        if self._accepted:
-            budget = self._yield_to_connections(budget)
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self.left, self._refused_cost = budget + credit, 0
+        if self._connections_wait and (not self.queue.flows or self.queue.may_be_burst(now_ms)):
+            self.left = min(self.left, 1)
+        self._connections_wait = False
         self._reserve = RESERVE_SHARE * ROUND_COST
         if self._sheds_more:
             self.shed(now_ms)
@@ -136,17 +153,14 @@ class CpuScheduler:
             waiter = self.queue.pop(now_ms)
             self.left -= waiter.cost
             self._release(waiter).on_turn(None)
+        self.is_paced = is_short
         self._busy_ms = now_ms if self.queue.flows else None
-        return now_ms + pause_ms
+        return now_ms + SHORT_ROUND_MS * is_short
 
     def _short_budget(self, took_ms: int) -> float:
-        spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX)
+        spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX) if took_ms else 0
         self._share = min(SHARE_MAX, max(SHARE_MIN, self._share * (1 + SHARE_GAIN * spare)))
         return self._share * ROUND_COST + min(0, self.left)
-
-    def _yield_to_connections(self, budget: float) -> float:
-        accepted, self._accepted = self._accepted, 0
-        return min(budget, max(budget / (1 + accepted), (accepted - STORM_CONNECTIONS) * CALL_COST / 2))
 
     def shed(self, now_ms: int) -> None:
         shed = self.queue.shed(now_ms, SHED_PER_ROUND_MAX)
@@ -154,7 +168,9 @@ class CpuScheduler:
         for waiter in shed:
             self._release(waiter)
         for waiter in shed:
-            self._refuse(waiter, self._shedding.cpu)
+            self.left -= CALL_COST
+            self._shedding.count_refusal(self._shedding.cpu)
+            waiter.item.on_turn(self._shedding.cpu)
 
     def _release(self, waiter: Waiter[Ticket]) -> Ticket:
         ticket = waiter.item
@@ -163,14 +179,18 @@ class CpuScheduler:
         return ticket
 
     def _refuse(self, waiter: Waiter[Ticket], bottleneck: Bottleneck) -> None:
-        self.count_refusals(bottleneck, 1, waiter.cost)
+        self._refused_cost += waiter.cost
+        self._shedding.count_refusal(bottleneck)
         waiter.item.on_turn(bottleneck)
 
-    def count_connection(self) -> None:
-        """Nobody knows whose it is until its call is read. So that goes first, and the next round is smaller."""
-        self._accepted += 1
-        self.queue.count_setup(CONNECTION_COST)
+    def count_connections(self, accepted: int, more_wait: bool) -> None:
+        """Nobody knows whose they are until their calls are read. So those of a burst go before the next round.
 
-    def count_refusals(self, bottleneck: Bottleneck, calls: int, cost: int) -> None:
+        Not for longer: among clients that connect for each call, no other work would be done.
+        """
+        self._connections_wait = more_wait
+        self.queue.count_setup(accepted * CONNECTION_COST)
+
+    def count_refused(self, cost: int) -> None:
+        """Of calls that a front end has refused by itself."""
         self._refused_cost += cost
-        self._shedding.count_refusal(bottleneck, calls)

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import ADMISSION_WAIT_MS
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.waiting_limits import WaitingBytes, WaitingCalls
 from shadowq.protocol.saturation import (
@@ -26,6 +27,8 @@ from shadowq.protocol.saturation import (
 
 REFUSED_EARLY_MS = 50
 """For so long after a fair queue has refused a flow, front ends refuse its calls before they decode them."""
+REFUSED_EARLY_SHARE = 0.1
+"""Of the flow's wait, if that is more: its backlog keeps the resource busy meanwhile."""
 SATURATED_AFTER_MS = 1_000
 """A resource is reported when calls have waited for it this long, and until none has for as long."""
 
@@ -45,6 +48,8 @@ class LoadShedding:
         self.waiting_bytes = WaitingBytes()
         self.waiting_calls = WaitingCalls()
         self.refused_early: dict[FlowId, tuple[int, Bottleneck]] = {}
+        self.refuses_until_ms = 0
+        """The latest of those times."""
         self.round_ms = 0.0
         """How late the event loop is while calls wait for it; otherwise 0."""
         self.cpu = Bottleneck(MANAGER_CPU, env.me.manager)
@@ -57,8 +62,11 @@ class LoadShedding:
             return False
         return queue.is_too_long(waiter.flow, waiter.cost, waiter.since_ms) or not queue.has_room(waiter.flow)
 
-    def refuse_early(self, flow: FlowId, bottleneck: Bottleneck) -> None:
-        self.refused_early[flow] = self._env.now.monotonic_ms + REFUSED_EARLY_MS, bottleneck
+    def refuse_early(self, flow: FlowId, bottleneck: Bottleneck, waited_ms: int = 0) -> None:
+        """``waited_ms``: by the flow's oldest call."""
+        lasts_ms = max(REFUSED_EARLY_MS, int(REFUSED_EARLY_SHARE * min(waited_ms, ADMISSION_WAIT_MS)))
+        until_ms = self._env.now.monotonic_ms + lasts_ms
+        self.refused_early[flow], self.refuses_until_ms = (until_ms, bottleneck), max(until_ms, self.refuses_until_ms)
 
     def refuses_early(self, flow: FlowId) -> Bottleneck | None:
         early = self.refused_early.get(flow)

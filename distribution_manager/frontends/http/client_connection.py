@@ -22,7 +22,7 @@ from typing import NamedTuple, Protocol, cast
 from distribution_manager.frontends.http.application import Application, Cancellable, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import SMALL_BYTES_MAX, ByteBudget
 from distribution_manager.frontends.http.head_shapes import HeadShape
-from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse, Problem
+from distribution_manager.frontends.http.messages import Headers, HttpRequest, HttpResponse, Problem
 from distribution_manager.frontends.http.request_parser import HEAD_BYTES_MAX, BadRequestError, RequestReader
 from shadowq.net.hang_ups import has_hung_up
 
@@ -47,6 +47,10 @@ client could lose the answer: closing a socket with unread data resets the conne
 READY_PATH = "/readyz"
 """For clients that know no other port of the server. With a query, it is the path of a queue of that name."""
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_SCREENED = HttpRequest("POST", "/", Headers())
+
+Screen = Callable[["HttpConnection", HeadShape, bytes], bool]
+"""Sees data before it is parsed. It may take data that the shape skims, and later calls ``answer_screened``."""
 
 _log = logging.getLogger(__name__)
 
@@ -85,10 +89,12 @@ class Server(Protocol):
     ending: bool
     turns_away: bool
     shape: HeadShape | None
+    screen: Screen
 
     def admit(self, connection: HttpConnection) -> bool: ...
     def forget(self, connection: HttpConnection) -> None: ...
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None: ...
+    def after_read(self) -> None: ...
     def may_parse(self, connection: HttpConnection, size: int) -> bool: ...
     def readiness(self, request: HttpRequest) -> HttpResponse: ...
     def lines(self, version: str, *, stays: bool) -> str: ...
@@ -99,6 +105,7 @@ class HttpConnection(asyncio.Protocol):
 
     def __init__(self, server: Server) -> None:
         self.transport: asyncio.Transport | None = None
+        self.caller: str | None = None
         self._server = server
         self._loop = server.loop
         self._reader = RequestReader(server.application.body_bytes_max, server.shape)
@@ -130,7 +137,7 @@ class HttpConnection(asyncio.Protocol):
         self._deadline_s = 0.0
         self._clock: asyncio.TimerHandle | None = None
         self._rings_at_s = math.inf
-        self._remote = ""
+        self.remote = ""
         self._secure = False
 
     @property
@@ -154,7 +161,7 @@ class HttpConnection(asyncio.Protocol):
             return
         self.transport = transport
         peer = transport.get_extra_info("peername")
-        self._remote = peer[0] if isinstance(peer, tuple) else ""
+        self.remote = peer[0] if isinstance(peer, tuple) else ""
         self._secure = transport.get_extra_info("sslcontext") is not None
         transport.set_write_buffer_limits(UNCOUNTED_BYTES_MAX)
         self._due_in(self._server.bounds.first_head_seconds)
@@ -179,11 +186,16 @@ class HttpConnection(asyncio.Protocol):
             return
         if self._secure and len(data) > PIECE_BYTES_MAX:
             self._most_at_a_time = max(self._most_at_a_time, len(data))
+        shape, is_idle = self._reader.shape_for(data), self._running is None and not self._exchanges
         if self._unread:  # reading is paused, but TLS may still deliver data
             self._unread = memoryview(bytes(self._unread) + data)
-        elif (request := self._reader.whole(data)) is not None:
+        elif shape is not None and is_idle and not self._writing_paused and self._server.screen(self, shape, data):
+            self._running = _SCREENED
+            return
+        elif shape is not None and (request := shape.read(data)) is not None:
             self._add(request)
             if request is self._running:
+                self._server.after_read()
                 return
         elif len(data) > PIECE_BYTES_MAX:
             self._unread = memoryview(data)
@@ -199,6 +211,7 @@ class HttpConnection(asyncio.Protocol):
             or len(data) > PIECE_BYTES_MAX
         ):
             self._report()
+        self._server.after_read()
 
     def pause_writing(self) -> None:
         self._writing_paused = True
@@ -278,11 +291,11 @@ class HttpConnection(asyncio.Protocol):
             self._exchanges.append(_Exchange(request, self._problem_response(request, request.problem)))
 
     def _introduce(self, request: HttpRequest) -> None:
-        request.connection, request.remote = self, self._remote
+        request.connection, request.remote = self, self.remote
         request.secure = self._secure or self._server.behind_tls_proxy
 
     def _problem_response(self, request: HttpRequest | None, problem: Problem) -> HttpResponse:
-        return self._server.application.problem_response(request, problem, self._remote)
+        return self._server.application.problem_response(request, problem, self.remote)
 
     def _look_at(self, request: HttpRequest) -> None:
         """The head of a request has arrived, its body has not. Refuses it now if it would be refused anyway."""
@@ -415,6 +428,9 @@ class HttpConnection(asyncio.Protocol):
             _log.exception("a request could not begin")
             self.cut_off()
 
+    def answer_screened(self, response: HttpResponse) -> None:
+        self._respond(_SCREENED, response)
+
     def _respond(self, request: HttpRequest, outcome: HttpResponse | BaseException) -> None:
         """The application may be answering many clients: no error here may reach it."""
         if request is not self._running:
@@ -438,7 +454,7 @@ class HttpConnection(asyncio.Protocol):
         stays = request is not None and request.keep_alive and not last and not self._server.ending
         method, version = ("", "") if request is None else (request.method, request.version)
         self._last_status = response.status
-        if self._most_at_a_time and response.status >= REFUSALS_FROM:
+        if self._most_at_a_time and response.status >= REFUSALS_FROM and self.caller is None:
             stays = False  # a stranger's connection would keep the buffers for TLS
         elif self._server.turns_away and response.status == HTTPStatus.SERVICE_UNAVAILABLE:
             stays = False

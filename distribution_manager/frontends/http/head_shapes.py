@@ -31,15 +31,27 @@ class HeadShape:
     def __init__(self, spellings: tuple[bytes, ...]) -> None:
         names = [spelling.decode("latin-1") for spelling in spellings]
         fields = "".join(f"{re.escape(name)}: ({_VALUES.get(name.lower(), _ANY_VALUE)})\r\n" for name in names)
-        self._match = re.compile(rf"POST (/[\w./-]*+) HTTP/1\.1\r\n{fields}\r\n", re.ASCII).match
-        self._names = [name.lower() for name in names]
+        head = rf"POST (/[\w./-]*+) HTTP/1\.1\r\n{fields}\r\n"
+        self._match = re.compile(head, re.ASCII).match
+        self._match_bytes = re.compile(f"{head}()".encode("latin-1")).match
+        self.names = [name.lower() for name in names]
+        (self._length,) = self.groups("content-length")
+
+    def groups(self, *names: str) -> tuple[int, ...]:
+        """Where ``skim`` has the values of these fields. Those that this shape lacks are empty."""
+        return tuple(2 + [*self.names, name].index(name) for name in names)
+
+    def skim(self, data: bytes) -> re.Match[bytes] | None:
+        """As ``read``, but it copies nothing. The body begins at the end of the match."""
+        found = self._match_bytes(data, 0, SHAPE_HEAD_BYTES_MAX)
+        return found if found is not None and len(data) - found.end() == int(found[self._length]) else None
 
     def read(self, data: bytes) -> HttpRequest | None:
         """None unless the data is exactly one request of this shape."""
         found = self._match(data[:SHAPE_HEAD_BYTES_MAX].decode("latin-1"))
         if found is None:
             return None
-        headers = Headers(zip(self._names, found.groups()[1:]))  # noqa: B905 - as many of each, and ``strict`` is slow
+        headers = Headers(zip(self.names, found.groups()[1:]))  # noqa: B905 - as many of each, and ``strict`` is slow
         body = data[found.end() :]
         return HttpRequest("POST", found[1], headers, body) if len(body) == int(headers["content-length"]) else None
 

@@ -1,4 +1,4 @@
-"""Accepts clients' connections, all that wait at once.
+"""Accepts clients' connections, several at a time.
 
 uvloop's own server accepts one in each round of the event loop. A busy manager's round can take 100 ms, and that is
 when clients open many: after a failover, or because their other connections are all waiting for answers.
@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import math
+import os
 import socket
 import ssl
 from collections import OrderedDict
@@ -21,8 +22,15 @@ log = logging.getLogger(__name__)
 
 BACKLOG = 4096
 """Linux's default limit. A client that finds it full waits a second to connect again."""
-ACCEPTS_PER_ROUND_MAX = 256
+ACCEPTS_PER_ROUND_MAX = 16
+"""Further ones wait in the backlog. With more, a storm of them would delay the calls on open connections."""
 PAUSE_AFTER_ERROR_S = 0.1
+
+
+class _Listening(socket.socket):
+    """``accept`` reads these two for each connection, and the base class takes longer to make enums than to accept."""
+
+    family, type = socket.SocketType.family, socket.SocketType.type  # type: ignore[assignment]
 
 
 class Listener:
@@ -40,7 +48,7 @@ class Listener:
         free: Callable[[], float] = lambda: math.inf,
     ) -> None:
         self.sockets: list[socket.socket] = []
-        self.on_accepted: Callable[[], None] = lambda: None
+        self.on_accepted: Callable[[int, bool], None] = lambda accepted, more_wait: None
         self._loop = asyncio.get_running_loop()
         self._accept = accept
         self._tls = tls
@@ -55,7 +63,7 @@ class Listener:
         bound = await self._loop.create_server(
             self._accept, address.host, address.port, reuse_port=shared, start_serving=False
         )
-        self.sockets = [one.dup() for one in bound.sockets]
+        self.sockets = [_Listening(fileno=os.dup(one.fileno())) for one in bound.sockets]
         bound.close()
 
     def start(self, backlog: int) -> None:
@@ -76,26 +84,31 @@ class Listener:
             self._loop.add_reader(listening.fileno(), self._accept_all, listening)
 
     def _accept_all(self, listening: socket.socket) -> None:
-        for _ in range(ACCEPTS_PER_ROUND_MAX):
-            try:
-                connection, _address = listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
-                return
-            except OSError as error:  # mostly for want of file descriptors. The socket stays readable
-                if not self._failing:
-                    log.warning("cannot accept clients: %s", error)
-                self._failing = True
-                self._loop.remove_reader(listening.fileno())
-                self._loop.call_later(PAUSE_AFTER_ERROR_S, self._watch, listening)
-                return
-            self._failing = False
-            self._opening[connection] = self._loop.create_task(self._open(connection))
-            self.on_accepted()
-            if self._tls is not None:
-                self._handshakes[connection] = None
-                if len(self._handshakes) > self._free():
-                    self._end_oldest_handshake()
-                    return  # its descriptor is only freed in a later round
+        before = len(self._opening)
+        more_wait = all(self._accept_one(listening) for _ in range(ACCEPTS_PER_ROUND_MAX))
+        self.on_accepted(len(self._opening) - before, more_wait)
+
+    def _accept_one(self, listening: socket.socket) -> bool:
+        """Returns whether to go on."""
+        try:
+            connection, _address = listening.accept()
+        except (BlockingIOError, ConnectionAbortedError):
+            return False
+        except OSError as error:  # mostly for want of file descriptors. The socket stays readable
+            if not self._failing:
+                log.warning("cannot accept clients: %s", error)
+            self._failing = True
+            self._loop.remove_reader(listening.fileno())
+            self._loop.call_later(PAUSE_AFTER_ERROR_S, self._watch, listening)
+            return False
+        self._failing = False
+        self._opening[connection] = self._loop.create_task(self._open(connection))
+        if self._tls is not None:
+            self._handshakes[connection] = None
+            if len(self._handshakes) > self._free():
+                self._end_oldest_handshake()
+                return False  # its descriptor is only freed in a later round
+        return True
 
     def _end_oldest_handshake(self) -> None:
         """It fails as if the client had hung up, and its transport closes the socket."""

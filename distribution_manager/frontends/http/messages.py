@@ -74,6 +74,9 @@ class Problem(NamedTuple):
 
 
 class Connection(Protocol):
+    caller: str | None
+    """Whom the application has last authenticated on it. None: a stranger's connection."""
+
     @property
     def closed(self) -> bool: ...
     def has_hung_up(self) -> bool: ...

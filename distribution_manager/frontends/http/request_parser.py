@@ -65,11 +65,10 @@ class RequestReader:
         """That of the last head; at first, another connection's."""
         self._between_requests = True
 
-    def whole(self, data: bytes) -> HttpRequest | None:
-        """The usual case: the data is one request, like the last one. None: nothing was read, ``feed`` the data."""
-        if self.shape is None or not self._between_requests or self.barren_bytes or len(data) > self._body_bytes_max:
-            return None
-        return self.shape.read(data)
+    def shape_for(self, data: bytes) -> HeadShape | None:
+        """Usually the data is one request, like the last one. If its shape does not read it, ``feed`` the data."""
+        is_free = self._between_requests and not self.barren_bytes
+        return self.shape if is_free and len(data) <= self._body_bytes_max else None
 
     def feed(self, data: bytes | memoryview) -> None:
         """``data``: at most HEAD_BYTES_MAX, or ``body_left``. Nothing is read after a connection's last request.

@@ -15,7 +15,7 @@ from email.utils import formatdate
 
 from distribution_manager.frontends.http.application import Application, ConnectionBounds
 from distribution_manager.frontends.http.byte_budget import ByteBudget
-from distribution_manager.frontends.http.client_connection import HttpConnection
+from distribution_manager.frontends.http.client_connection import HttpConnection, Screen
 from distribution_manager.frontends.http.head_shapes import HeadShape
 from distribution_manager.frontends.http.messages import HttpRequest, HttpResponse
 from shadowq.client.failover import PROBE_PADDING_HEADER, probe_padding
@@ -31,6 +31,7 @@ class HttpServer:
     """A protocol factory, for ``loop.create_server``. Needs a running loop.
 
     ``not_ready``: why clients should use another server, or "". It is the answer to READY_PATH.
+    ``is_backlogged``: whether the loop's rounds are full of work that a request may overtake.
     """
 
     application: Application
@@ -38,6 +39,8 @@ class HttpServer:
     _: KW_ONLY
     behind_tls_proxy: bool = False
     not_ready: Callable[[], str] = lambda: ""
+    screen: Screen = lambda connection, shape, data: False
+    is_backlogged: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -52,6 +55,7 @@ class HttpServer:
         self.turns_away = False
         """Whether an answer with status 503 ends its connection."""
         self._waiting: list[tuple[HttpConnection, HttpRequest]] = []
+        self._begins_soon = False
         self._parsed_bytes = 0
         self._held_back: dict[HttpConnection, None] = {}
         self._empty = asyncio.Event()
@@ -83,9 +87,18 @@ class HttpServer:
 
     def begin_soon(self, connection: HttpConnection, request: HttpRequest) -> None:
         """The request begins in the loop's next round. So a client that pipelines requests delays no other."""
-        if not self._waiting:
-            self.loop.call_soon(self._begin_all)
+        if not self._begins_soon:
+            self._begins_soon = True
+            self.loop.call_soon(self._next_round)
         self._waiting.append((connection, request))
+
+    def after_read(self) -> None:
+        if self.is_backlogged():
+            self._begin_all()
+
+    def _next_round(self) -> None:
+        self._begins_soon = False
+        self._begin_all()
 
     def _begin_all(self) -> None:
         waiting, self._waiting = self._waiting, []

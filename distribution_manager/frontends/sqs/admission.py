@@ -21,16 +21,24 @@ PRIORITIES = {
 PEEKED_BYTES_MAX = 512
 """SDKs write the queue's URL near the beginning or the end of a request."""
 _find_name = re.compile(rb'"QueueUrl": ?"(?:[^"]*/)?([\w.-]{1,%d})"' % QUEUE_NAME_CHARACTERS_MAX).search
-_TARGET_PRIORITIES = {target: PRIORITIES[one.action] for target, one in TARGETS.items() if one.action in PRIORITIES}
+TARGET_PRIORITIES = {target: PRIORITIES[one.action] for target, one in TARGETS.items() if one.action in PRIORITIES}
 
 
 def peeked_flow(request: HttpRequest, access_key_id: str) -> FlowId | None:
     """As ``flow_of``, for a JSON request that is not decoded. None: it has to be."""
-    priority, body = _TARGET_PRIORITIES.get(request.headers.get("x-amz-target", "")), request.body
-    if priority is None or body[:1] != b"{":
+    priority = TARGET_PRIORITIES.get(request.headers.get("x-amz-target", ""))
+    if priority is None or (name := peeked_name(request.body, 0)) is None:
         return None
-    found = _find_name(body, 0, PEEKED_BYTES_MAX) or _find_name(body, len(body) - PEEKED_BYTES_MAX)
-    return None if found is None else (access_key_id, found[1].decode(), priority)
+    return access_key_id, name.decode(), priority
+
+
+def peeked_name(data: bytes, start: int) -> bytes | None:
+    """Of the queue, in the JSON body that begins at ``start``."""
+    if data[start : start + 1] != b"{":
+        return None
+    found = _find_name(data, start, start + PEEKED_BYTES_MAX)
+    found = found or _find_name(data, max(start, len(data) - PEEKED_BYTES_MAX))
+    return None if found is None else found[1]
 
 
 def cost_of(call: Call) -> int:

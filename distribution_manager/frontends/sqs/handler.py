@@ -94,7 +94,9 @@ class SqsEndpoint:
         self._inflater = Inflater(config.body_bytes_max)
         self._requests = itertools.count(1)
         self._responses = Responses(queues.driver, observe, request_log, traced, meter)
-        self._early_refusals = EarlyRefusals(queues, self._responses)
+        self.screen = EarlyRefusals(
+            queues, self._responses, lambda: request_id_of(self._request_prefix, next(self._requests))
+        ).takes
         self._bundles = Bundles(queues.driver, self._request_prefix, self.run_alone, self._responses.answer_bundle)
 
     def handle(self, request: HttpRequest) -> Later[HttpResponse]:
@@ -115,9 +117,9 @@ class SqsEndpoint:
                 return respond_after(self._assume_role(self._sts, request, record), request, respond)
             principal, conditions = self._authenticate(request)
             record.key = principal.access_key_id
+            if request.connection is not None:
+                request.connection.caller = record.key
             flow = None if query or is_open else peeked_flow(request, record.key)
-            if flow is not None and self._early_refusals.takes(flow, request, record, respond):
-                return None
             body = self._inflater.body_of(request)
             waits_undecoded = flow is not None and flow[2] != RECEIVES  # a receive's cost is in its parameters
             operation, asked = self._decode(request, body, record, query=query, name_only=waits_undecoded)

@@ -12,7 +12,7 @@ import pytest
 from distribution_manager.coordination.memory_coordination import MemoryCoordination
 from distribution_manager.core.cluster.manager_messages import NO_ORIGIN, Origin, Verdict
 from distribution_manager.core.manager import CoreConfig
-from distribution_manager.driver import RETURN_MS_MAX, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
+from distribution_manager.driver import QUIET_ANSWERS_MAX, RETURN_MS_MAX, TURN_CALLS_MAX, TURN_MS_MAX, ManagerDriver
 from distribution_manager.links.settings import LinkSettings
 from distribution_manager.links.web_sockets import WebSocketLinks
 from shadowq.net.name_resolution import Resolver
@@ -45,6 +45,20 @@ async def test_all_inputs_of_one_turn_share_a_flush_and_its_frames(
         ("n1", [Ping, Ping]),
         ("n2", [Ping, Ping]),
     ]
+
+
+@pytest.mark.parametrize(
+    ("is_paced", "answers", "at_once"), [(True, 1, True), (False, 1, False), (True, QUIET_ANSWERS_MAX + 1, False)]
+)
+async def test_behind_a_backlog_a_few_answers_are_given_as_they_arrive(driver, is_paced, answers, at_once):
+    waiting, request = [], Mock(origin=NO_ORIGIN, arrived_ms=0)
+    driver.core.submit = lambda shard, command, answered, **_: waiting.append(answered)
+    driver.core.node_messages = lambda *_: [answered(request, Verdict.DONE, None, None) for answered in waiting]
+    calls = [driver.submit("q/0", None) for _ in range(answers)]
+    driver.core.cpu_scheduler.is_paced = is_paced
+    driver._node_messages("n1", [])
+    assert {call.waits for call in calls} == {not at_once}
+    await asyncio.gather(*calls)
 
 
 async def test_a_driver_that_fails_reports_it(

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 import uvloop
 
-from distribution_manager.frontends.http.listener import Address, Listener
+from distribution_manager.frontends.http.listener import ACCEPTS_PER_ROUND_MAX, Address, Listener
 from shadowq.net.certificates import client_tls, server_tls
 from tests.unit.shadowq.net.test_certificates import certify
 
@@ -37,11 +37,14 @@ def with_listener(test, tls=None, handshake_s=30.0, connections_max=1000):
 def test_waiting_connections_do_not_each_need_a_round_of_the_loop():
     async def test(listener, connect, transports):
         listener.start(128)
-        for _ in range(100):
+        rounds = []
+        listener.on_accepted = lambda *told: rounds.append(told)
+        for _ in range(2 * ACCEPTS_PER_ROUND_MAX + 1):
             connect()
-        for _ in range(5):
+        for _ in range(7):
             await asyncio.sleep(0)
-        assert len(transports) == 100
+        assert len(transports) == 2 * ACCEPTS_PER_ROUND_MAX + 1
+        assert rounds == 2 * [(ACCEPTS_PER_ROUND_MAX, True)] + [(1, False)]
         assert transports[0].get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
     with_listener(test)

@@ -182,7 +182,7 @@ def test_a_host_is_no_longer_than_in_dns() -> None:
     reader = RequestReader(BODY_BYTES_MAX)
     reader.feed(request(HOST_CHARACTERS_MAX))
     assert len(reader.complete) == 1
-    assert reader.whole(request(HOST_CHARACTERS_MAX + 1)) is None
+    assert reader.shape.read(request(HOST_CHARACTERS_MAX + 1)) is None
     assert refused(request(HOST_CHARACTERS_MAX + 1)) == 400
 
 

@@ -47,7 +47,7 @@ class Endpoint:
         """(error code, number of requests)"""
         grants = {"a": [Grant(("*",), ("*",))], "b": [Grant(("*",), ("*",))], "stranger": []}
         self._principals = {key: Principal(key, key, key, CONFIG.account, some) for key, some in grants.items()}
-        self._handle = SqsEndpoint(
+        self.application = SqsEndpoint(
             manager.queues,
             CONFIG,
             self,
@@ -55,7 +55,7 @@ class Endpoint:
             observe=lambda _, code, seconds, __: self.observed.append((code, len(seconds))),
             request_log=self.log,
             meter=self.meter,
-        ).handle
+        )
         submit = manager.submit
 
         def note(shard: str, command: Any, key: str = "") -> Later[Any]:
@@ -76,7 +76,7 @@ class Endpoint:
     def call(self, operation: str, body: dict[str, Any], client: str = "client", **headers: str) -> Later[HttpResponse]:
         fields = Headers({"x-amz-target": f"AmazonSQS.{operation}", "key": "a", **headers})
         data = json.dumps({"QueueUrl": "q", **body}).encode()
-        return self._handle(HttpRequest("POST", "/", fields, data, remote=client))
+        return self.application.handle(HttpRequest("POST", "/", fields, data, remote=client))
 
     def send(self, text: str = "x", **body: Any) -> Later[HttpResponse]:
         return self.call("SendMessage", {"MessageBody": text, **body})
