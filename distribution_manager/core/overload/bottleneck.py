@@ -10,6 +10,8 @@ from distribution_manager.core.overload.congestion_window import DELAY_MS
 from shadowq.protocol.saturation import DISK, LINK, MANAGER_CPU, NODE_CPU, Bottleneck
 
 BUSY_SHARE = 0.7
+BUSY_DISK_SHARE, FULL_SHARE = 0.5, 0.85
+"""A disk at its quota is busy only while it stalls. Beside it, a processor has to be nearly full to be named."""
 IDLE_SHARE = 0.3
 """A processor or disk that is less busy is never named."""
 
@@ -27,7 +29,8 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
     cpu, manager = max((env.cpu, me), ((view and view.cpu) or 0.0, owner))
     node_cpu, node = of_quorum({node: link.load.cpu for node, link in linked.items()})
     busiest = Bottleneck(MANAGER_CPU, manager) if cpu >= node_cpu else Bottleneck(NODE_CPU, node)
-    if max(cpu, node_cpu) >= BUSY_SHARE:
+    disk_busy, disk = of_quorum({node: link.load.disk_busy for node, link in linked.items()})
+    if max(cpu, node_cpu) >= (FULL_SHARE if disk_busy >= BUSY_DISK_SHARE else BUSY_SHARE):
         return busiest
     if view is None:
         delays = {node: link.round_trip.queued_ms for node, link in linked.items()}
@@ -39,7 +42,6 @@ def bottleneck_of(env: Environment, owner: str, nodes: Collection[str]) -> Bottl
     if to_owner is not None and to_owner.round_trip.queued_ms >= queued_ms:
         queued_ms, link_name = to_owner.round_trip.queued_ms, f"{me} to {owner}"
     queued_ms -= 2 * min(at_owner, default=0)  # no link explains that one: the owner or its node is slow
-    disk_busy, node = of_quorum({node: link.load.disk_busy for node, link in linked.items()})
     if queued_ms >= DELAY_MS / 2 or max(cpu, node_cpu, disk_busy) < IDLE_SHARE:
         return Bottleneck(LINK, link_name)
-    return Bottleneck(DISK, node) if disk_busy > max(cpu, node_cpu) else busiest
+    return Bottleneck(DISK, disk) if disk_busy >= IDLE_SHARE else busiest

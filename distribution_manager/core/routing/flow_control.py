@@ -34,7 +34,7 @@ STUCK_LATENCIES = 4
 STUCK_BYTES_MAX = 64 * KIB
 """A shard with more of those gets nothing until one has ended."""
 SILENT_MS = HEARTBEAT_INTERVAL_MS + 50
-NAME_KEPT_MS = 5_000
+NAME_KEPT_MS, RESOURCE_KEPT_MS = 5_000, 1_000
 PATH_KEPT_MS = 600_000
 OVERLOADED = Refused(Refusal.WAITING_FULL)
 
@@ -54,16 +54,16 @@ class Path:
         """When the last acknowledgement came, and when its operation was sent."""
         self.has_alarm = False
         self.bottleneck = shedding.cpu
-        self._named_until_ms = 0
+        self._named_ms = 0
 
     def name(self, found: Bottleneck, now_ms: int) -> None:
         """Links or nodes that are equally busy would take turns, and so restart alerts and counts.
 
         The first guesses of a backlog are often wrong, and are kept for less.
         """
-        if found == self.bottleneck or found.resource != self.bottleneck.resource or now_ms >= self._named_until_ms:
-            self.bottleneck = found
-            self._named_until_ms = now_ms + min(NAME_KEPT_MS, now_ms - self.queue.since_ms)
+        kept_ms = NAME_KEPT_MS if found.resource == self.bottleneck.resource else RESOURCE_KEPT_MS
+        if found == self.bottleneck or now_ms - self._named_ms >= min(kept_ms, self._named_ms - self.queue.since_ms):
+            self.bottleneck, self._named_ms = found, now_ms
 
 
 class PacedRequest(Request, kw_only=True):
