@@ -21,7 +21,7 @@ from shadowq.protocol.saturation import TOP_USERS_MAX, Bottleneck, Saturation
 BURST_MS_MAX: Final = 15_000
 """A saturation that lasts longer is an overload, even if no call is refused."""
 ADVICE: Final = {
-    saturation.LINK: "Send fewer or smaller messages, add bandwidth, or promote remote queues to their clients' region.",
+    saturation.LINK: "Send fewer or smaller messages, add bandwidth, or promote distant queues to the clients' region.",
     saturation.MANAGER_CPU: "Use batches, or add a manager in that region and spread the clients.",
     saturation.MANAGER_MEMORY: "Send fewer large requests at a time, or add a manager in that region.",
     saturation.NODE_CPU: "Add a node in that region. If one queue causes the load, also give it more shards.",

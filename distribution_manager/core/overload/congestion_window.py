@@ -13,6 +13,7 @@ from collections.abc import Callable
 from math import inf, sqrt
 from statistics import fmean
 
+from distribution_manager.core.overload.quota_detector import QuotaDetector
 from shadowq.protocol.limits import KIB, MIB
 
 SIZE_BYTES_MIN = 16 * KIB
@@ -56,11 +57,6 @@ PROBE_MS_MIN = 160
 """Near managers hold back for long enough that distant ones can measure."""
 BASE_RISE_MAX = 1.6
 """By one probe, which may have met a stall."""
-QUICK_SHARE, RATE_KEPT_SHARE = 0.15, 0.7
-"""While so many operations meet no delay, and the rate keeps up, the base does not rise. A disk with a quota stalls
-whenever that is used up, also during a probe. A larger window would only make its stalls longer."""
-GENTLE_GAIN = 0.12
-"""After a backlog, such a path's quick operations grow the window by no more, until a ramp gets steeper."""
 
 
 class CongestionWindow:
@@ -78,6 +74,7 @@ class CongestionWindow:
         """When it last grew quickly."""
         self.next_send_ms = 0.0
         self._unix_ms = unix_ms
+        self._quota = QuotaDetector()
         self._is_probed = False
         """Until then, the base is the least latency."""
         self._ramps_up = True
@@ -104,14 +101,13 @@ class CongestionWindow:
         """The mean cost of the operations by which the base was measured."""
         self._unprobed_ms = 0.0
         """The mean latency before the last probe."""
-        self._quick_bytes, self._best_rate, self._base_holds = 0, 0.0, False
-        """See QUICK_SHARE."""
 
     def acknowledged(self, cost: int, sent_ms: int, now_ms: int, is_limiting: bool) -> None:
         latency_ms = now_ms - sent_ms or 1
+        is_first_ramp = self._ramps_up and not self._needed_size
+        if is_limiting and not is_first_ramp and 2 * cost >= self._usual_cost:
+            self._quota.acknowledged(cost, latency_ms, now_ms)
         self._bytes += cost
-        if latency_ms < self.base_ms + DELAY_MS:
-            self._quick_bytes += cost
         self._byte_ms += cost * latency_ms
         if latency_ms < self.base_ms and not self._is_probed:
             self.base_ms = latency_ms
@@ -154,11 +150,10 @@ class CongestionWindow:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
             size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
+            size_max = min(size_max, max(self.size, self._quota.size_max, HUGE_PER_HOP_MIN * self._hops * cost))
             if self._ramps_up and latency_ms < target_ms and self.size < size_max:
                 self._ramp_gain = min(RAMP_GAIN, self._ramp_gain * (1 + RAMP_SPEEDUP * cost / self.size))
                 gain = max(gain, self._ramp_gain)
-            if self._base_holds and self._needed_size:
-                gain = min(gain, max(self._ramp_gain, GENTLE_GAIN))
             if gain >= RAMP_GAIN / 2 and self.size < size_max:
                 self.ramped_ms = now_ms
             else:
@@ -190,9 +185,6 @@ class CongestionWindow:
         mean_ms = self._byte_ms / self._bytes
         if now_ms < max(self._refilled_ms, self.ramped_ms) + 2 * mean_ms:  # distant and growing paths skip probes
             return
-        rate, is_often_quick = self.size / mean_ms, self._quick_bytes >= QUICK_SHARE * self._bytes
-        self._base_holds = is_often_quick and rate >= RATE_KEPT_SHARE * self._best_rate
-        self._best_rate, self._quick_bytes = max(rate, self._best_rate * self._base_holds), 0
         self._bytes, self._byte_ms, self._size_before, self._unprobed_ms = 0, 0, self.size, mean_ms
         if mean_ms < self.base_ms - DELAY_MS:
             self._base_cost = 0
@@ -212,7 +204,7 @@ class CongestionWindow:
         costs, latencies = zip(*self._probed, strict=True)
         cost, probed_ms = fmean(costs, costs), fmean(latencies, costs)
         may_rise = self._unprobed_ms - probed_ms < max(DELAY_MS, PROBE_NOISE_SHARE * probed_ms) or not self._is_probed
-        rise_ms_max = (BASE_RISE_MAX - 1) * self.base_ms + DELAY_MS if may_rise and not self._base_holds else 0
+        rise_ms_max = (BASE_RISE_MAX - 1) * self.base_ms + DELAY_MS if may_rise else 0
         share = 1.0 if probed_ms - self.base_ms <= rise_ms_max else rise_ms_max / (probed_ms - self.base_ms)
         self.base_ms += share * (probed_ms - self.base_ms)
         self._base_cost += int(share * (cost - self._base_cost))
@@ -234,5 +226,5 @@ class CongestionWindow:
         self.base_ms, self._is_probed, self._ramps_up = inf, False, True
         self._base_cost, self._probed, self._ramp_gain = 0, [], RAMP_GAIN
         self._probe_end_ms = self._refilled_ms = self._held_until_ms = -inf
-        self._quiet_ms = inf
+        self._quiet_ms, self._quota = inf, QuotaDetector()
         self.size = max(self.size, self._size_before)

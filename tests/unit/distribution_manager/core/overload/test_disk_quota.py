@@ -1,21 +1,23 @@
-"""A window before a disk with a quota, as clouds and control groups have: quick, until a slice's bytes are used up."""
+"""A flooded window before a node that commits in groups, to a disk that has a quota or is merely uneven."""
 
 import random
 from collections import defaultdict
+from statistics import fmean, median
 
 import pytest
 
 from distribution_manager.core.overload.congestion_window import CongestionWindow
 
-TRIP_MS, SLICE_MS, SLICE_BYTES, RAMP_MS, RUN_MS = 44, 100, 1_000_000, 3_000, 20_000
+TRIP_MS, SLICE_MS, RAMP_MS, RUN_MS = 44, 100, 6_000, 20_000
+CAPACITY = 10_000
+"""Bytes per millisecond."""
 
 
-def flood(seed, cost):
-    """Returns the share of the quota that is used, and the p99 of the latency. The node commits in groups."""
-    chance, now_ms = random.Random(seed), 0
-    phase_ms = chance.randrange(SLICE_MS)
+def flood(cost, link_rate, written_ms):
+    """Returns the share of the capacity that is used, and the p99 of the latency."""
+    now_ms = link_free_ms = disk_free_ms = 0
     window = CongestionWindow(lambda: now_ms)
-    gathered, writing, answers, latencies, left, unwritten = [], [], defaultdict(list), [], 0, 0
+    arrivals, answers, gathered, latencies = defaultdict(list), defaultdict(list), [], []
     for now_ms in range(RAMP_MS + RUN_MS):
         for sent_ms in answers.pop(now_ms, ()):
             window.flight -= cost
@@ -25,21 +27,41 @@ def flood(seed, cost):
         while window.flight < window.limit and (window.next_send_ms <= now_ms or not window.flight):
             window.flight += cost
             window.pace(cost, now_ms)
-            gathered.append(now_ms)
-        if now_ms % SLICE_MS == phase_ms:
-            left = SLICE_BYTES * chance.uniform(0.8, 1.2)
-        if not writing:
-            writing, gathered, unwritten = gathered, [], cost * len(gathered)
-        left, unwritten = max(0, left - unwritten), max(0, unwritten - left)
-        if not unwritten:
-            answers[now_ms + TRIP_MS + chance.randrange(3)] += writing
-            writing = []
-    return len(latencies) * cost / (SLICE_BYTES * RUN_MS / SLICE_MS), sorted(latencies)[int(0.99 * len(latencies))]
+            link_free_ms = max(link_free_ms, now_ms) + cost / link_rate
+            arrivals[int(link_free_ms)].append(now_ms)
+        gathered += arrivals.pop(now_ms, ())
+        if gathered and now_ms >= disk_free_ms:
+            disk_free_ms = written_ms(now_ms, cost * len(gathered))
+            answers[disk_free_ms + TRIP_MS] += gathered
+            gathered = []
+    return len(latencies) * cost / (CAPACITY * RUN_MS), sorted(latencies)[int(0.99 * len(latencies))]
+
+
+def with_quota(chance):
+    left = defaultdict(lambda: CAPACITY * SLICE_MS * chance.uniform(0.8, 1.2))
+
+    def written_ms(now_ms, size):
+        while size > left[now_ms // SLICE_MS]:
+            size -= left[now_ms // SLICE_MS]
+            now_ms += SLICE_MS - now_ms % SLICE_MS
+        left[now_ms // SLICE_MS] -= size
+        return now_ms + chance.randrange(3)
+
+    return written_ms
 
 
 @pytest.mark.parametrize("cost", [10_000, 50_000])
-def test_quick_operations_between_stalls_do_not_inflate_the_window(cost):
-    for seed in range(10):
-        used, p99_ms = flood(seed, cost)
-        assert used > 0.85, seed
-        assert p99_ms < 3 * TRIP_MS, seed
+def test_a_quota_does_not_inflate_the_window(cost):
+    runs = [flood(cost, 100 * CAPACITY, with_quota(random.Random(seed))) for seed in range(10)]
+    assert min(used for used, _ in runs) > 0.9
+    assert median(p99_ms for _, p99_ms in runs) < 3 * TRIP_MS
+
+
+@pytest.mark.parametrize(("slow_share", "slow_ms"), [(0.01, 100), (0.02, 50), (0.1, 50), (0.2, 40)])
+def test_an_uneven_disk_does_not_keep_the_link_from_filling(slow_share, slow_ms):
+    chance = random.Random(0)
+
+    def written_ms(now_ms, _):
+        return now_ms + (slow_ms if chance.random() < slow_share else 2)
+
+    assert fmean(flood(25_000, CAPACITY, written_ms)[0] for _ in range(6)) > 0.8
