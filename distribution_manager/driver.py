@@ -378,9 +378,14 @@ class ManagerDriver:
             self._has_next_round = True
             self.enter()
             self._loop.call_soon(self._next_round, context=Context())
-        if self.core.cpu_scheduler.enqueue(ticket, flow, cost, self.core.env.now.monotonic_ms, is_new):
+        calls = self._calls
+        has_overtaken = self.core.cpu_scheduler.enqueue(ticket, flow, cost, self.core.env.now.monotonic_ms, is_new)
+        if has_overtaken and self._calls > calls:  # one that needs a task has not begun yet
             self.enter()
             self._flush(self.now(), ends_turn=False)
+
+    def count_connections(self, accepted: int, more_wait: bool) -> None:
+        self.core.cpu_scheduler.count_connections(accepted, more_wait, self.now().monotonic_ms)
 
     def _next_round(self) -> None:
         scheduler = self.core.cpu_scheduler

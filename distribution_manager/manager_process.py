@@ -371,14 +371,14 @@ class Manager:
             behind_tls_proxy=config.behind_tls_proxy,
             not_ready=self.health.in_doubt,
             screen=endpoint.screen,
-            is_backlogged=lambda: scheduler.is_paced,
+            is_paced=lambda: scheduler.is_paced,
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
         self.driver.core.shedding.waiting_calls.connections_max = bounds.connections_max
         self.metrics.add_gauge("shadowq_client_connections_max", "Connection limit", lambda: bounds.connections_max)
         preallocate_descriptors(bounds.connections_max)
         self._client_listener = Listener(self.clients, tls, bounds.first_head_seconds, self.clients.free_connections)
-        self._client_listener.on_accepted = scheduler.count_connections
+        self._client_listener.on_accepted = self.driver.count_connections
         with _named(config.listen):
             await self._client_listener.bind(config.listen, shared=config.share_port)
             self.clients.set_socket_options(self._client_listener.sockets)

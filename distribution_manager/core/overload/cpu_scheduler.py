@@ -10,6 +10,7 @@ Invariant: only authenticated calls wait here, so nobody spends another key's sh
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 import msgspec
 
@@ -31,6 +32,8 @@ CREDIT_ROUNDS_MAX = 4
 With more, rounds would grow without end, and clients would open ever more connections."""
 CONNECTION_COST = 14 * KIB
 """To accept one, and to let its first call wait."""
+STORM_SHARE, STORM_MS = 1 / 8, 3_000
+"""Rounds keep this share while connections wait to be accepted. For so long only, or strangers could slow all calls."""
 SHED_PER_ROUND_MAX = 16
 SHORT_ROUND_MS = 4
 SHARE_MIN, SHARE_MAX = 0.5, 2.0
@@ -45,8 +48,6 @@ DEEP_BACKLOG_CALLS = 512
 """With so many, rounds are short before the first quiet call comes: bunches of them would take long to dissolve."""
 QUIET_REMEMBERED_MS = 10_000
 SLOW_TURN_MS, SLOW_REMEMBERED_MS = 16, 250
-SLOW_TURN_LEFT = 0.75
-"""Of ROUND_COST. If a slow turn has left more, the calls were not the reason."""
 ROUND_MS_MAX = 100
 """A longer round is a stall."""
 SMOOTHING = 0.1
@@ -73,7 +74,8 @@ class CpuScheduler:
         self._share, self._reserve = SHARE_MIN, 0.0
         self._quiet_until_ms = self._slow_until_ms = 0
         self._refused_cost = 0
-        self.is_paced = self._sheds_more = self._connections_wait = False
+        self.is_paced = self._sheds_more = self._yields = False
+        self._connected_ms = self._storm_began_ms = self._storm_seen_ms = -inf
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
 
@@ -125,8 +127,11 @@ class CpuScheduler:
         return bool(self.queue.flows) and now_ms - self.queue.since_ms >= BACKLOG_AFTER_MS
 
     def count_slow_turn(self, now_ms: int) -> None:
-        """A slow processor is saturated before its rounds are full. Short ones make calls wait, and show quiet ones."""
-        if self.left < SLOW_TURN_LEFT * ROUND_COST and not self._has_backlog(now_ms):
+        """A slow processor is saturated before its rounds are full, and its clients then open more connections.
+
+        Short rounds make their calls wait, so that quiet ones can overtake.
+        """
+        if now_ms - self._connected_ms < SLOW_REMEMBERED_MS and not self._has_backlog(now_ms):
             self._slow_until_ms, self._share = now_ms + SLOW_REMEMBERED_MS, SHARE_MIN
 
     def withdraw(self, ticket: Ticket) -> None:
@@ -138,14 +143,13 @@ class CpuScheduler:
         """Returns when the next one is due, if calls still wait."""
         took_ms = 0 if self._busy_ms is None else min(now_ms - self._busy_ms, ROUND_MS_MAX)
         has_quiet_calls = now_ms < self._quiet_until_ms and self._has_backlog(now_ms)
-        is_short = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS or now_ms < self._slow_until_ms
-        self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_short) - self._shedding.round_ms)
-        budget = self._short_budget(took_ms) if is_short else ROUND_COST
+        is_paced = has_quiet_calls or self.queue.calls >= DEEP_BACKLOG_CALLS or now_ms < self._slow_until_ms
+        self._shedding.round_ms += SMOOTHING * (max(0, took_ms - SHORT_ROUND_MS * is_paced) - self._shedding.round_ms)
+        budget = self._short_budget(took_ms) if is_paced else ROUND_COST
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self.left, self._refused_cost = budget + credit, 0
-        if self._connections_wait and (not self.queue.flows or self.queue.may_be_burst(now_ms)):
-            self.left = min(self.left, 1)
-        self._connections_wait = False
+        if self._yields:
+            self.left, self._yields = min(self.left, STORM_SHARE * ROUND_COST), False
         self._reserve = RESERVE_SHARE * ROUND_COST
         if self._sheds_more:
             self.shed(now_ms)
@@ -153,9 +157,9 @@ class CpuScheduler:
             waiter = self.queue.pop(now_ms)
             self.left -= waiter.cost
             self._release(waiter).on_turn(None)
-        self.is_paced = is_short
+        self.is_paced = is_paced
         self._busy_ms = now_ms if self.queue.flows else None
-        return now_ms + SHORT_ROUND_MS * is_short
+        return now_ms + SHORT_ROUND_MS * is_paced
 
     def _short_budget(self, took_ms: int) -> float:
         spare = 1 - min(took_ms / (LATENESS * SHORT_ROUND_MS), LATENESS_MAX) if took_ms else 0
@@ -183,14 +187,15 @@ class CpuScheduler:
         self._shedding.count_refusal(bottleneck)
         waiter.item.on_turn(bottleneck)
 
-    def count_connections(self, accepted: int, more_wait: bool) -> None:
-        """Nobody knows whose they are until their calls are read. So those of a burst go before the next round.
-
-        Not for longer: among clients that connect for each call, no other work would be done.
-        """
-        self._connections_wait = more_wait
+    def count_connections(self, accepted: int, more_wait: bool, now_ms: int) -> None:
+        """Nobody knows whose they are until their calls are read. So while those of a burst wait, rounds are small."""
+        if more_wait:
+            if now_ms - self._storm_seen_ms >= STORM_MS:
+                self._storm_began_ms = now_ms
+            self._storm_seen_ms = now_ms
+        self._yields, self._connected_ms = more_wait and now_ms - self._storm_began_ms < STORM_MS, now_ms
         self.queue.count_setup(accepted * CONNECTION_COST)
 
-    def count_refused(self, cost: int) -> None:
+    def credit_refusals(self, cost: int) -> None:
         """Of calls that a front end has refused by itself."""
         self._refused_cost += cost

@@ -160,19 +160,16 @@ class FairQueue(Generic[T]):
         self._sampled_ms, self._served, self._served_per_weight = now_ms, 0.0, 0.0
         *earlier, latest = (served / passed_ms for served, _, passed_ms in samples)
         if self._rate or (len(samples) >= SAMPLES_MIN and latest <= RAMP_UP * max(earlier)):
-            is_burst = self.may_be_burst(now_ms)
+            is_burst = now_ms - self.since_ms < ADMISSION_WAIT_MS
             self._rate, self._rate_per_weight = max(self._mean(SAMPLES_MAX), self._mean(2 if is_burst else SAMPLES_MAX))
 
     def _mean(self, newest: int) -> tuple[float, float]:
         served, per_weight, passed_ms = map(sum, zip(*list(self._samples)[-newest:], strict=True))
         return served / passed_ms, per_weight / passed_ms
 
-    def may_be_burst(self, now_ms: int) -> bool:
-        return now_ms - self.since_ms < ADMISSION_WAIT_MS
-
     def expect_more(self, now_ms: int) -> None:
         """The rate is rising, so a burst may still be absorbed."""
-        if self.may_be_burst(now_ms):
+        if now_ms - self.since_ms < ADMISSION_WAIT_MS:
             self._rate = 0.0
 
     def forget_rate(self) -> None:

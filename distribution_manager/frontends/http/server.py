@@ -31,7 +31,7 @@ class HttpServer:
     """A protocol factory, for ``loop.create_server``. Needs a running loop.
 
     ``not_ready``: why clients should use another server, or "". It is the answer to READY_PATH.
-    ``is_backlogged``: whether the loop's rounds are full of work that a request may overtake.
+    ``is_paced``: whether the loop's rounds are full of work that a request may overtake.
     """
 
     application: Application
@@ -40,7 +40,7 @@ class HttpServer:
     behind_tls_proxy: bool = False
     not_ready: Callable[[], str] = lambda: ""
     screen: Screen = lambda connection, shape, data: False
-    is_backlogged: Callable[[], bool] = lambda: False
+    is_paced: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -89,14 +89,14 @@ class HttpServer:
         """The request begins in the loop's next round. So a client that pipelines requests delays no other."""
         if not self._begins_soon:
             self._begins_soon = True
-            self.loop.call_soon(self._next_round)
+            self.loop.call_soon(self._begin_scheduled)
         self._waiting.append((connection, request))
 
     def after_read(self) -> None:
-        if self.is_backlogged():
+        if self.is_paced():
             self._begin_all()
 
-    def _next_round(self) -> None:
+    def _begin_scheduled(self) -> None:
         self._begins_soon = False
         self._begin_all()
 

@@ -80,7 +80,7 @@ class EarlyRefusals:
 
     def _answer_all(self) -> None:
         self._driver.enter()  # the refusals end by the core's time
-        self._driver.core.cpu_scheduler.count_refused(self._cost)
+        self._driver.core.cpu_scheduler.credit_refusals(self._cost)
         unanswered, self._unanswered, self._cost = self._unanswered, {}, 0
         for kind, (bottleneck, refused) in unanswered.items():
             by_certainty: dict[bool, list[_Refused]] = {}

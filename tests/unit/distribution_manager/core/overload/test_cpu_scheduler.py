@@ -4,14 +4,14 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from distribution_manager.core.limits import ADMISSION_WAIT_MS
 from distribution_manager.core.overload.cpu_scheduler import (
     CALL_COST,
     CONNECTION_COST,
     DEEP_BACKLOG_CALLS,
     ROUND_COST,
-    SHARE_MIN,
     SLOW_REMEMBERED_MS,
+    STORM_MS,
+    STORM_SHARE,
     CpuScheduler,
     Ticket,
 )
@@ -27,28 +27,31 @@ class Manager:
 
     def round(self, now_ms, calls, connections=0, cost=CALL_COST, iterations=1):
         self.env.now.monotonic_ms = now_ms
-        self.scheduler.count_connections(connections, connections >= iterations * ACCEPTS_PER_ROUND_MAX)
+        if connections:
+            self.scheduler.count_connections(connections, connections >= iterations * ACCEPTS_PER_ROUND_MAX, now_ms)
         for _ in range(calls):
             self.scheduler.enqueue(Ticket(self.turns.append, 0), ("", "q", SENDS), cost, now_ms, lambda: True)
         return self.scheduler.next_round(now_ms)
 
 
-@pytest.mark.parametrize(
-    ("connections", "now_ms", "yields"),
-    [(3, 10, False), (ACCEPTS_PER_ROUND_MAX, 10, True), (ACCEPTS_PER_ROUND_MAX, ADMISSION_WAIT_MS, False)],
-)
-def test_calls_yield_only_to_connections_that_wait_and_only_during_a_burst(connections, now_ms, yields):
-    manager = Manager()
-    manager.round(0, 2 * DEEP_BACKLOG_CALLS)
-    manager.turns.clear()
-    manager.round(now_ms, 0, connections)
-    assert manager.turns == [None] * (1 if yields else int(SHARE_MIN * ROUND_COST / CALL_COST))
+def test_calls_yield_only_to_connections_that_wait_and_a_lasting_storm_slows_none():
+    manager, full = Manager(), ROUND_COST // CALL_COST
+
+    def begun(now_ms, connections):
+        manager.turns.clear()
+        manager.round(now_ms, full - manager.scheduler.queue.calls, connections)
+        return manager.turns.count(None)
+
+    assert begun(0, ACCEPTS_PER_ROUND_MAX - 1) == full
+    storm = [begun(now_ms, ACCEPTS_PER_ROUND_MAX) for now_ms in range(0, 4 * STORM_MS, STORM_MS // 100)]
+    assert storm == 100 * [STORM_SHARE * full] + 300 * [full]
+    assert begun(5 * STORM_MS, ACCEPTS_PER_ROUND_MAX) == STORM_SHARE * full
 
 
-@pytest.mark.parametrize(("cost", "is_paced"), [(CALL_COST, False), (ROUND_COST // 2, True)])
-def test_a_turn_that_calls_have_made_slow_paces_the_next_rounds(cost, is_paced):
+@pytest.mark.parametrize(("connections", "is_paced"), [(0, False), (1, True)])
+def test_a_slow_turn_paces_the_next_rounds_if_clients_open_more_connections(connections, is_paced):
     manager = Manager()
-    assert manager.scheduler.begins_now(cost)
+    manager.round(0, 0, connections)
     manager.scheduler.count_slow_turn(0)
     manager.round(0, 200)
     assert manager.scheduler.enqueue(Ticket(MagicMock(), 0), ("", "quiet", SENDS), CALL_COST, 0, bool) == is_paced

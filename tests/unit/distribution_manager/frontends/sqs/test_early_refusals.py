@@ -1,6 +1,7 @@
 """Calls that are refused before they are parsed, and quiet calls behind a backlog: from the connection's bytes on."""
 
 import asyncio
+import inspect
 import json
 import re
 from unittest.mock import Mock
@@ -12,6 +13,7 @@ from distribution_manager.core.overload.fair_queue import SENDS
 from distribution_manager.frontends.http import head_shapes
 from distribution_manager.frontends.http.application import ConnectionBounds
 from distribution_manager.frontends.http.server import HttpServer
+from distribution_manager.queues import retry_headers
 from tests.unit.distribution_manager.frontends.sqs.test_admission import sqs, stored  # noqa: F401 - a fixture
 
 
@@ -22,7 +24,7 @@ class Client:
         self.sqs, self.answers = endpoint, asyncio.Queue()
         application, scheduler = endpoint.application, endpoint.manager.core.cpu_scheduler
         self.server = HttpServer(
-            application, ConnectionBounds(), screen=application.screen, is_backlogged=lambda: scheduler.is_paced
+            application, ConnectionBounds(), screen=application.screen, is_paced=lambda: scheduler.is_paced
         )
         self.connect()
 
@@ -123,3 +125,9 @@ async def test_behind_a_backlog_a_quiet_call_is_sent_on_as_it_is_read(client):
     assert client.sqs.submitted[-1].client == "192.0.2.1"
     assert await client.status() == 200
     await asyncio.gather(*flood)
+
+
+def test_the_screen_knows_all_headers_that_tell_a_retry():
+    """With one missing, it could take a retry for a first attempt, and call its refusal certain."""
+    read = re.findall(r'headers(?:\.get\(|\[)"(.+?)"|"([\w-]+)" in headers', inspect.getsource(retry_headers))
+    assert set(map("".join, read)) == {*retry_headers.ID_HEADERS, *retry_headers.ATTEMPT_HEADERS}
