@@ -47,7 +47,7 @@ BACKLOG_AFTER_MS = 100
 DEEP_BACKLOG_CALLS = 512
 """With so many, rounds are short before the first quiet call comes: bunches of them would take long to dissolve."""
 QUIET_REMEMBERED_MS = 10_000
-SLOW_TURN_MS, SLOW_REMEMBERED_MS = 16, 250
+SLOW_TURN_MS, SLOW_REMEMBERED_MS = 12, 250
 ROUND_MS_MAX = 100
 """A longer round is a stall."""
 SMOOTHING = 0.1
@@ -148,7 +148,8 @@ class CpuScheduler:
         budget = self._short_budget(took_ms) if is_paced else ROUND_COST
         credit = min(REFUSAL_CREDIT * self._refused_cost, CREDIT_ROUNDS_MAX * ROUND_COST)
         self.left, self._refused_cost = budget + credit, 0
-        if self._yields:
+        is_falling_behind = now_ms < self._slow_until_ms and not self._has_backlog(now_ms)
+        if self._yields or is_falling_behind:
             self.left, self._yields = min(self.left, STORM_SHARE * ROUND_COST), False
         self._reserve = RESERVE_SHARE * ROUND_COST
         if self._sheds_more:
