@@ -65,7 +65,7 @@ ITERATIONS_PER_ROUND = 4
 """Of the event loop, at least, while the scheduler paces its rounds. A new connection needs several, and should not
 wait for the backlog's calls in each of them."""
 QUIET_ANSWERS_MAX = 4
-"""While rounds are paced, a frame's answers are given out at once if they are so few. Those are mostly quiet calls."""
+"""Behind a backlog, a frame's answers are given out at once if they are so few. Those are mostly quiet calls."""
 
 log = logging.getLogger(__name__)
 
@@ -289,7 +289,7 @@ class ManagerDriver:
         self._loop.call_soon(self._end_round, self._calls)
 
     def _hurry_answers(self, first: int) -> None:
-        if self.core.cpu_scheduler.is_paced and 0 < len(self._answers) - first <= QUIET_ANSWERS_MAX:
+        if self.core.cpu_scheduler.hurries and 0 < len(self._answers) - first <= QUIET_ANSWERS_MAX:
             self._give_answers(first)
 
     def _give_answers(self, first: int = 0) -> None:

@@ -371,7 +371,7 @@ class Manager:
             behind_tls_proxy=config.behind_tls_proxy,
             not_ready=self.health.in_doubt,
             screen=endpoint.screen,
-            is_paced=lambda: scheduler.is_paced,
+            hurries=lambda: scheduler.hurries,
         )
         self.metrics.add_gauge("shadowq_client_connections", "Open connections", lambda: len(self.clients.connections))
         self.driver.core.shedding.waiting_calls.connections_max = bounds.connections_max

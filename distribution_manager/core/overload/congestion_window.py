@@ -40,11 +40,12 @@ GROW_GAIN, SHRINK_GAIN = 0.5, 0.25
 LARGE_BYTES = 64 * KIB
 """Such operations grow a window no faster than they shrink it. One too many is a long queue."""
 HUGE_BYTES = 256 * KIB
-HUGE_PER_HOP_MIN = 3
+HOP_BYTES_MIN = 1_280 * KIB
+"""A cut for quiet operations or a quota leaves so much in flight on each hop, but two to three operations."""
 QUIET_DELAY_MS = 40
 """A quiet operation is late if it exceeds its least latency by this, and by that latency."""
 LATE_AGAIN_MS = 1_000
-QUIET_CUT, QUIET_CUT_MS = 0.6, 10_000
+QUIET_CUT, QUIET_CUT_MS = 0.5, 10_000
 """If a later round trip has a late one too, it is no stall. A window of huge operations then keeps this share."""
 QUIET_DRIFT_MS = 0.1
 """With each quiet operation, the least latency may rise by so much."""
@@ -150,7 +151,7 @@ class CongestionWindow:
             self.size, self._ramps_up = max(SIZE_BYTES_MIN, self.size + SHRINK_GAIN * gain * cost), False
         elif is_limiting and self.flight + cost >= self.size / 2:
             size_max = self._held_size if now_ms < self._held_until_ms else SIZE_BYTES_MAX
-            size_max = min(size_max, max(self.size, self._quota.size_max, HUGE_PER_HOP_MIN * self._hops * cost))
+            size_max = min(size_max, max(self.size, self._quota.size_max, self._least_limit))
             if self._ramps_up and latency_ms < target_ms and self.size < size_max:
                 self._ramp_gain = min(RAMP_GAIN, self._ramp_gain * (1 + RAMP_SPEEDUP * cost / self.size))
                 gain = max(gain, self._ramp_gain)
@@ -167,7 +168,7 @@ class CongestionWindow:
         if latency_ms - least_ms <= max(QUIET_DELAY_MS, least_ms) or self._usual_cost < HUGE_BYTES:
             return
         if 0 <= sent_ms - self._quiet_late_ms < LATE_AGAIN_MS and now_ms >= self._held_until_ms + LATE_AGAIN_MS:
-            self._held_size = max(HUGE_PER_HOP_MIN * self._hops * self._usual_cost, QUIET_CUT * self.size)
+            self._held_size = max(self._least_limit, QUIET_CUT * self.size)
             self.size, self._cut_ms, self._held_until_ms = (
                 min(self.size, self._held_size),
                 now_ms,
@@ -179,6 +180,10 @@ class CongestionWindow:
     @property
     def _hops(self) -> int:
         return 2 if self.to_owner_ms else 1
+
+    @property
+    def _least_limit(self) -> float:
+        return self._hops * min(max(HOP_BYTES_MIN, 2 * self._usual_cost), 3 * self._usual_cost)
 
     def _probe_if_queued(self, cost: int, now_ms: int, is_limiting: bool) -> None:
         self._next_probe_ms = now_ms + PROBE_INTERVAL_MS - (self._unix_ms() + DELAY_MS) % PROBE_INTERVAL_MS + DELAY_MS

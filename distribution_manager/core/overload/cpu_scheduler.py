@@ -16,7 +16,7 @@ import msgspec
 
 from distribution_manager.core.overload.fair_queue import FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
-from shadowq.protocol.limits import KIB
+from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.saturation import Bottleneck
 
 CALL_COST = 8 * KIB
@@ -46,6 +46,8 @@ RESERVE_SHARE = 1 / 16
 BACKLOG_AFTER_MS = 100
 DEEP_BACKLOG_CALLS = 512
 """With so many, rounds are short before the first quiet call comes: bunches of them would take long to dissolve."""
+HEAVY_BACKLOG_BYTES = 64 * MIB
+"""Large calls make long rounds even if they wait for a path, and none waits here. Small ones then count as quiet."""
 QUIET_REMEMBERED_MS = 10_000
 SLOW_TURN_MS, SLOW_REMEMBERED_MS = 12, 250
 ROUND_MS_MAX = 100
@@ -64,7 +66,7 @@ class Ticket(msgspec.Struct, eq=False):
 class CpuScheduler:
     """``left``: of this round's cost. While the round ``is_open``, a call may subtract its cost and begin.
 
-    ``is_paced``: whether the last round was a short one.
+    ``hurries``: whether quiet calls should skip the batching of the event loop, which a backlog keeps busy.
     """
 
     def __init__(self, shedding: LoadShedding) -> None:
@@ -74,13 +76,13 @@ class CpuScheduler:
         self._share, self._reserve = SHARE_MIN, 0.0
         self._quiet_until_ms = self._slow_until_ms = 0
         self._refused_cost = 0
-        self.is_paced = self._sheds_more = self._yields = False
+        self.hurries = self._is_heavy = self._sheds_more = self._yields = False
         self._connected_ms = self._storm_began_ms = self._storm_seen_ms = -inf
         self._busy_ms: int | None = None
         """When the last round began, if it has left calls waiting."""
 
     def is_open(self) -> bool:
-        return self.left > 0 and not self.queue.flows and not self._shedding.refused_early
+        return self.left > 0 and not self.queue.flows and not self._shedding.refused_early and not self._is_heavy
 
     def begins_now(self, cost: int) -> bool:
         """The usual case. Otherwise, call ``enqueue``."""
@@ -112,11 +114,11 @@ class CpuScheduler:
         return False
 
     def _overtakes(self, flow: FlowId, cost: int, now_ms: int) -> bool:
-        if flow in self.queue.flows or not self.queue.flows:
+        if flow in self.queue.flows:
             return False
         if self._has_backlog(now_ms):
             self._quiet_until_ms = now_ms + QUIET_REMEMBERED_MS
-        elif not self.is_paced:
+        elif not (self._is_heavy or (self.hurries and self.queue.flows)):
             return False
         if cost > self._reserve:
             return False
@@ -158,7 +160,8 @@ class CpuScheduler:
             waiter = self.queue.pop(now_ms)
             self.left -= waiter.cost
             self._release(waiter).on_turn(None)
-        self.is_paced = is_paced
+        self._is_heavy = self._shedding.waiting_bytes.total >= HEAVY_BACKLOG_BYTES
+        self.hurries = is_paced or self._is_heavy
         self._busy_ms = now_ms if self.queue.flows else None
         return now_ms + SHORT_ROUND_MS * is_paced
 

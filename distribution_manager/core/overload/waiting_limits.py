@@ -22,23 +22,23 @@ class WaitingBytes:
     """Of messages that are not committed yet. Without a quorum, they wait until their deadline."""
 
     def __init__(self) -> None:
-        self._total = 0
+        self.total = 0
         self._by_holder: dict[Hashable, int] = {}
 
     def admit(self, holder: Hashable, size_bytes: int) -> bool:
         """Whether there is room. If so, call ``release`` later. ``holder``: a key, and a shard or a queue."""
         if size_bytes < COUNTED_BYTES_MIN:
             return True
-        held_bytes, free_bytes = self._by_holder.get(holder, 0), WAITING_BYTES_MAX - self._total
+        held_bytes, free_bytes = self._by_holder.get(holder, 0), WAITING_BYTES_MAX - self.total
         if held_bytes + size_bytes > WAITING_PER_SHARD_BYTES_MAX or max(held_bytes, size_bytes) > free_bytes:
             return False
         self._by_holder[holder] = held_bytes + size_bytes
-        self._total += size_bytes
+        self.total += size_bytes
         return True
 
     def release(self, holder: Hashable, size_bytes: int) -> None:
         if size_bytes >= COUNTED_BYTES_MIN:
-            self._total -= size_bytes
+            self.total -= size_bytes
             if left := self._by_holder.pop(holder) - size_bytes:
                 self._by_holder[holder] = left
 

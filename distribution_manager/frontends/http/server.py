@@ -31,7 +31,7 @@ class HttpServer:
     """A protocol factory, for ``loop.create_server``. Needs a running loop.
 
     ``not_ready``: why clients should use another server, or "". It is the answer to READY_PATH.
-    ``is_paced``: whether the loop's rounds are full of work that a request may overtake.
+    ``hurries``: whether the loop's rounds are full of work that a request may overtake.
     """
 
     application: Application
@@ -40,7 +40,7 @@ class HttpServer:
     behind_tls_proxy: bool = False
     not_ready: Callable[[], str] = lambda: ""
     screen: Screen = lambda connection, shape, data: False
-    is_paced: Callable[[], bool] = lambda: False
+    hurries: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self.loop = asyncio.get_running_loop()
@@ -93,7 +93,7 @@ class HttpServer:
         self._waiting.append((connection, request))
 
     def after_read(self) -> None:
-        if self.is_paced():
+        if self.hurries():
             self._begin_all()
 
     def _begin_scheduled(self) -> None:

@@ -163,6 +163,8 @@ class Call(msgspec.Struct, eq=False):
 
     def cancel(self) -> None:
         """The client has hung up. A bundle goes on for its other clients."""
+        if self.record.unix_s:  # it was waiting for a delayed refusal
+            return
         if self.work_alone is not None:
             self.work_alone.cancel()
             return

@@ -28,6 +28,7 @@ from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord,
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.admin.checkup import OVERLOADED
+from shadowq.protocol.limits import KIB
 from shadowq.protocol.saturation import Bottleneck
 
 if TYPE_CHECKING:
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 Observe = Callable[[str, str, Sequence[float], str], None]
 """Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
 
+HUGE_REQUEST_BYTES, HUGE_REFUSAL_DELAY_S = 512 * KIB, 0.5
+"""Just to read such a request delays others. So a client that retries at once gets its refusal later."""
 _PLAIN_TEXT = "text/plain; charset=utf-8"
 
 _log = logging.getLogger(__name__)
@@ -125,7 +128,11 @@ class Responses:
             )
         call.log()
         self.count_refused(record.operation, call.queue_name or call.named_queue, [record.seconds])
-        call.respond(request, response)
+        if call.body_bytes < HUGE_REQUEST_BYTES:
+            call.respond(request, response)
+        else:
+            request.body = b""
+            asyncio.get_running_loop().call_later(HUGE_REFUSAL_DELAY_S, call.respond, request, response)
 
     def count_refused(self, operation: str, named_queue: str, seconds: list[float]) -> None:
         queue = named_queue if named_queue in self.driver.core.directory.queue_ids else ""

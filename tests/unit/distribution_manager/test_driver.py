@@ -48,14 +48,14 @@ async def test_all_inputs_of_one_turn_share_a_flush_and_its_frames(
 
 
 @pytest.mark.parametrize(
-    ("is_paced", "answers", "at_once"), [(True, 1, True), (False, 1, False), (True, QUIET_ANSWERS_MAX + 1, False)]
+    ("hurries", "answers", "at_once"), [(True, 1, True), (False, 1, False), (True, QUIET_ANSWERS_MAX + 1, False)]
 )
-async def test_behind_a_backlog_a_few_answers_are_given_as_they_arrive(driver, is_paced, answers, at_once):
+async def test_behind_a_backlog_a_few_answers_are_given_as_they_arrive(driver, hurries, answers, at_once):
     waiting, request = [], Mock(origin=NO_ORIGIN, arrived_ms=0)
     driver.core.submit = lambda shard, command, answered, **_: waiting.append(answered)
     driver.core.node_messages = lambda *_: [answered(request, Verdict.DONE, None, None) for answered in waiting]
     calls = [driver.submit("q/0", None) for _ in range(answers)]
-    driver.core.cpu_scheduler.is_paced = is_paced
+    driver.core.cpu_scheduler.hurries = hurries
     driver._node_messages("n1", [])
     assert {call.waits for call in calls} == {not at_once}
     await asyncio.gather(*calls)

@@ -17,7 +17,7 @@ def full_window(cost):
 
 @pytest.mark.parametrize(
     ("cost", "latency_ms", "apart_ms", "share"),
-    [(MIB, 90, 50, 0.6), (MIB, 80, 50, 1), (100 * KIB, 90, 50, 1), (MIB, 90, 1, 1), (MIB, 90, 2_000, 1)],
+    [(MIB, 90, 50, 0.5), (MIB, 80, 50, 1), (100 * KIB, 90, 50, 1), (MIB, 90, 1, 1), (MIB, 90, 2_000, 1)],
     ids=["cut once", "not late", "not huge", "one stall", "rare stalls"],
 )
 def test_huge_operations_give_way_to_quiet_ones_that_are_often_late(cost, latency_ms, apart_ms, share):
@@ -28,12 +28,12 @@ def test_huge_operations_give_way_to_quiet_ones_that_are_often_late(cost, latenc
     assert window.size == share * before
 
 
-def test_three_operations_stay_in_flight_and_the_cut_ends():
+def test_two_operations_stay_in_flight_and_the_cut_ends():
     window = full_window(MIB)
-    window.size = 4 * MIB
+    window.size = 3 * MIB
     for sent_ms in range(100, 1_000, 100):
         window.quiet_acknowledged(sent_ms, sent_ms + 90)
     window.acknowledged(MIB, 1_000, 1_040, is_limiting=True)
-    assert window.size == pytest.approx(3 * MIB, rel=0.01)
+    assert window.size == pytest.approx(2 * MIB, rel=0.01)
     window.acknowledged(MIB, QUIET_CUT_MS + 1_000, QUIET_CUT_MS + 1_040, is_limiting=True)
-    assert window.size > 3.03 * MIB
+    assert window.size > 2.02 * MIB

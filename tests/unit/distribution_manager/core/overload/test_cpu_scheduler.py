@@ -8,6 +8,7 @@ from distribution_manager.core.overload.cpu_scheduler import (
     CALL_COST,
     CONNECTION_COST,
     DEEP_BACKLOG_CALLS,
+    HEAVY_BACKLOG_BYTES,
     ROUND_COST,
     SLOW_REMEMBERED_MS,
     STORM_MS,
@@ -23,7 +24,8 @@ from distribution_manager.frontends.http.listener import ACCEPTS_PER_ROUND_MAX
 class Manager:
     def __init__(self):
         self.env, self.turns = MagicMock(), []
-        self.scheduler = CpuScheduler(LoadShedding(self.env))
+        self.shedding = LoadShedding(self.env)
+        self.scheduler = CpuScheduler(self.shedding)
 
     def round(self, now_ms, calls, connections=0, cost=CALL_COST, iterations=1):
         self.env.now.monotonic_ms = now_ms
@@ -56,7 +58,7 @@ def test_a_slow_turn_paces_the_next_rounds_if_clients_open_more_connections(conn
     manager.round(0, 200)
     assert manager.scheduler.enqueue(Ticket(MagicMock(), 0), ("", "quiet", SENDS), CALL_COST, 0, bool) == is_paced
     manager.round(SLOW_REMEMBERED_MS, 0)
-    assert not manager.scheduler.is_paced
+    assert not manager.scheduler.hurries
 
 
 @pytest.mark.parametrize(("calls", "is_paced"), [(DEEP_BACKLOG_CALLS - 1, False), (DEEP_BACKLOG_CALLS, True)])
@@ -73,6 +75,17 @@ def test_the_time_for_a_bursts_connections_counts_as_capacity(drains_s, is_refus
         manager.round(now_ms, 20, 20, 2 * CONNECTION_COST)
         now_ms += 20 + 2 * (manager.turns.count(None) - served)
     assert any(manager.turns) == is_refused
+
+
+def test_small_calls_hurry_while_large_ones_wait_for_their_path():
+    manager = Manager()
+    manager.shedding.waiting_bytes.admit("loud", HEAVY_BACKLOG_BYTES)
+    manager.round(0, 0)
+    assert not manager.scheduler.begins_now(CALL_COST)
+    assert manager.scheduler.enqueue(Ticket(MagicMock(), 0), ("", "quiet", SENDS), CALL_COST, 0, bool)
+    manager.shedding.waiting_bytes.release("loud", HEAVY_BACKLOG_BYTES)
+    manager.round(1, 0)
+    assert manager.scheduler.begins_now(CALL_COST)
 
 
 def test_a_burst_drains_while_each_call_has_a_new_connection():

@@ -21,6 +21,7 @@ from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.sqs import json_codec
+from distribution_manager.frontends.sqs.responses import HUGE_REQUEST_BYTES
 from distribution_manager.queues.errors import OverloadedError
 from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import CONFIG, Endpoint, statuses
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
@@ -160,6 +161,19 @@ async def test_a_retry_from_elsewhere_gets_its_lookup_unless_the_cpu_is_scarce(s
     shedding.refuse_early(("a", "q", SENDS), getattr(shedding, resource))
     retry = {"amz-sdk-invocation-id": "seen elsewhere", "amz-sdk-request": "attempt=2; max=3"}
     assert await statuses(sqs.call("SendMessage", {"MessageBody": "x"}, **retry)) == [status]
+
+
+async def test_a_huge_request_gets_its_refusal_later_and_is_logged_once(sqs):
+    flood = [sqs.send() for _ in range(2 * ROUND)]
+    patient, gone = (sqs.send("x" * HUGE_REQUEST_BYTES) for _ in range(2))
+    scheduler = sqs.manager.core.cpu_scheduler
+    for waiter in list(scheduler.queue.flows["a", "q", SENDS].waiters)[-2:]:
+        scheduler.withdraw(waiter.item)
+        waiter.item.on_turn(sqs.manager.core.shedding.cpu)
+    assert patient.waits
+    gone.cancel()
+    assert (await statuses(patient, *flood))[0] == 403
+    assert [one.status for one in sqs.log.overloads] == [403, 403]
 
 
 async def test_top_sees_every_refusal(sqs):

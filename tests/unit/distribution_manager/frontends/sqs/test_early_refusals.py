@@ -24,7 +24,7 @@ class Client:
         self.sqs, self.answers = endpoint, asyncio.Queue()
         application, scheduler = endpoint.application, endpoint.manager.core.cpu_scheduler
         self.server = HttpServer(
-            application, ConnectionBounds(), screen=application.screen, is_paced=lambda: scheduler.is_paced
+            application, ConnectionBounds(), screen=application.screen, hurries=lambda: scheduler.hurries
         )
         self.connect()
 
