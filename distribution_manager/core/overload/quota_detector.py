@@ -12,6 +12,7 @@ from collections import deque
 from math import inf
 
 SAMPLE_MS, SAMPLES_MIN, SAMPLES_MAX = 600, 3, 20
+REMEMBERED_MS = 60_000
 QUICK_SHARE, QUICK_MS, STALL_MS = 0.2, 10, 40
 """A sample *stalls* if this share of it is near its least latency, and another operation far above that."""
 STEADY_SHARE, MOST = 0.8, 0.66
@@ -33,7 +34,10 @@ class QuotaDetector:
     def acknowledged(self, cost: int, latency_ms: int, now_ms: int) -> None:
         """To be called while the window has a backlog."""
         if (passed_ms := now_ms - self._began_ms) >= SAMPLE_MS:
-            if self._bytes and passed_ms < 2 * SAMPLE_MS:
+            if passed_ms >= REMEMBERED_MS:
+                self._samples.clear()
+                self.size_max = inf
+            elif self._bytes and passed_ms < 2 * SAMPLE_MS:
                 self._sample(self._bytes / passed_ms, sorted(self._latencies))
             self._began_ms, self._bytes, self._latencies = now_ms, 0, []
         self._bytes += cost
