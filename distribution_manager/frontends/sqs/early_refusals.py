@@ -23,7 +23,7 @@ from distribution_manager.frontends.http.client_connection import HttpConnection
 from distribution_manager.frontends.http.head_shapes import SHAPES_MAX, HeadShape
 from distribution_manager.frontends.sqs.admission import TARGET_PRIORITIES, peeked_name
 from distribution_manager.frontends.sqs.json_codec import TARGETS
-from distribution_manager.frontends.sqs.responses import Responses, json_refusal
+from distribution_manager.frontends.sqs.responses import Responses, json_refusal, refusal_delay_s
 from distribution_manager.queues.retry_headers import ATTEMPT_HEADERS, ID_HEADERS, invocation_of
 from distribution_manager.queues.service import QueueService
 from distribution_manager.request_log import TEXT_CHARACTERS_MAX
@@ -59,7 +59,7 @@ class EarlyRefusals:
         self._cost = 0
 
     def takes(self, connection: HttpConnection, shape: HeadShape, data: bytes) -> bool:
-        """An ``http.client_connection.Screen``. It answers within GATHERED_S."""
+        """An ``http.client_connection.Screen``. It answers within GATHERED_S, or ``refusal_delay_s``."""
         if self._env.now.monotonic_ms >= self._shedding.refuses_until_ms or (found := shape.skim(data)) is None:
             return False
         id_header, shared, own = _places(shape)
@@ -70,13 +70,20 @@ class EarlyRefusals:
         needs_lookup = kind.attempt != FIRST_ATTEMPT and bottleneck is not self._shedding.cpu
         if needs_lookup or kind.credential not in authorization:
             return False
+        self._cost += CALL_COST + len(data)
+        refused = connection, invocation_id, forwarded_for
+        if delay_s := refusal_delay_s(len(data)):
+            asyncio.get_running_loop().call_later(delay_s - GATHERED_S, self._gather, kind, bottleneck, refused)
+        else:
+            self._gather(kind, bottleneck, refused)
+        return True
+
+    def _gather(self, kind: _Kind, bottleneck: Bottleneck, refused: _Refused) -> None:
         if kind not in self._unanswered:
             if not self._unanswered:
                 asyncio.get_running_loop().call_later(GATHERED_S, self._answer_all)
             self._unanswered[kind] = bottleneck, []
-        self._unanswered[kind][1].append((connection, invocation_id, forwarded_for))
-        self._cost += CALL_COST + len(data)
-        return True
+        self._unanswered[kind][1].append(refused)
 
     def _answer_all(self) -> None:
         self._driver.enter()  # the refusals end by the core's time

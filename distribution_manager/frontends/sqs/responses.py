@@ -28,7 +28,7 @@ from distribution_manager.request_log import HUNG_UP, RequestLog, RequestRecord,
 from distribution_manager.usage.counts import Counts
 from distribution_manager.usage.meter import Meter
 from shadowq.admin.checkup import OVERLOADED
-from shadowq.protocol.limits import KIB
+from shadowq.protocol.limits import KIB, MIB
 from shadowq.protocol.saturation import Bottleneck
 
 if TYPE_CHECKING:
@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 Observe = Callable[[str, str, Sequence[float], str], None]
 """Counts requests for metrics. It gets: operation or "", error code or "", the seconds of each, queue or ""."""
 
-HUGE_REQUEST_BYTES, HUGE_REFUSAL_DELAY_S = 512 * KIB, 0.5
-"""Just to read such a request delays others. So a client that retries at once gets its refusal later."""
+LARGE_REQUEST_BYTES = 64 * KIB
+REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX = MIB, 0.5
 _PLAIN_TEXT = "text/plain; charset=utf-8"
 
 _log = logging.getLogger(__name__)
@@ -128,11 +128,11 @@ class Responses:
             )
         call.log()
         self.count_refused(record.operation, call.queue_name or call.named_queue, [record.seconds])
-        if call.body_bytes < HUGE_REQUEST_BYTES:
-            call.respond(request, response)
-        else:
+        if delay_s := refusal_delay_s(call.body_bytes):
             request.body = b""
-            asyncio.get_running_loop().call_later(HUGE_REFUSAL_DELAY_S, call.respond, request, response)
+            asyncio.get_running_loop().call_later(delay_s, call.respond, request, response)
+        else:
+            call.respond(request, response)
 
     def count_refused(self, operation: str, named_queue: str, seconds: list[float]) -> None:
         queue = named_queue if named_queue in self.driver.core.directory.queue_ids else ""
@@ -166,6 +166,11 @@ class Responses:
         self.observe(call.record.operation, code, seconds, call.queue_name)
         if self.meter is not None:
             self.meter.count(call.queue_name, call.principal, used, sum(seconds))
+
+
+def refusal_delay_s(request_bytes: int) -> float:
+    """Just to read a large request delays others. With this delay, a client that retries at once uploads little."""
+    return min(request_bytes / REFUSED_BYTES_PER_S, REFUSAL_DELAY_S_MAX) if request_bytes >= LARGE_REQUEST_BYTES else 0
 
 
 def _success(call: Call, result: models.ApiResult | None) -> HttpResponse:

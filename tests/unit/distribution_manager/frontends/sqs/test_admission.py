@@ -21,7 +21,7 @@ from distribution_manager.core.overload.load_shedding import REFUSED_EARLY_MS
 from distribution_manager.driver import ManagerDriver
 from distribution_manager.frontends.calls.callers import Caller, Gate
 from distribution_manager.frontends.sqs import json_codec
-from distribution_manager.frontends.sqs.responses import HUGE_REQUEST_BYTES
+from distribution_manager.frontends.sqs.responses import LARGE_REQUEST_BYTES
 from distribution_manager.queues.errors import OverloadedError
 from tests.unit.distribution_manager.frontends.sqs.test_request_bundling import CONFIG, Endpoint, statuses
 from tests.unit.distribution_manager.memory_manager import start_memory_manager
@@ -165,7 +165,7 @@ async def test_a_retry_from_elsewhere_gets_its_lookup_unless_the_cpu_is_scarce(s
 
 async def test_a_huge_request_gets_its_refusal_later_and_is_logged_once(sqs):
     flood = [sqs.send() for _ in range(2 * ROUND)]
-    patient, gone = (sqs.send("x" * HUGE_REQUEST_BYTES) for _ in range(2))
+    patient, gone = (sqs.send("x" * LARGE_REQUEST_BYTES) for _ in range(2))
     scheduler = sqs.manager.core.cpu_scheduler
     for waiter in list(scheduler.queue.flows["a", "q", SENDS].waiters)[-2:]:
         scheduler.withdraw(waiter.item)

@@ -33,8 +33,8 @@ class Client:
         self.connection = self.server()
         self.connection.connection_made(self.transport)
 
-    def write(self, queue="q", *, key="a", call="one", attempt=1, operation="SendMessage", agent="sdk"):
-        body = json.dumps({"MessageBody": "x" * 5_000, "QueueUrl": queue})
+    def write(self, queue="q", *, key="a", call="one", attempt=1, operation="SendMessage", agent="sdk", size=5_000):
+        body = json.dumps({"MessageBody": "x" * size, "QueueUrl": queue})
         self.connection.data_received(
             f"POST / HTTP/1.1\r\nHost: x\r\nX-Amz-Target: AmazonSQS.{operation}\r\nkey: {key}\r\n"
             f"Authorization: AWS4-HMAC-SHA256 Credential={key}/day\r\nX-Forwarded-For: 192.0.2.2\r\n"
@@ -79,6 +79,17 @@ async def test_a_refusal_without_a_signature_check_is_like_one_with_it(client):
     assert seen[0] == seen[1]
     assert client.sqs.manager.core.env.refusals.total() == 2
     assert await stored(client.sqs) == 0
+
+
+async def test_a_large_request_gets_its_refusal_after_a_later_small_one(client):
+    other = Client(client.sqs)
+    assert await other.call("quiet", call="second") == 200
+    client.refuse()
+    client.write(size=250_000)
+    assert await other.call(call="small") == 403
+    assert client.answers.empty()
+    assert await client.status() == 403
+    assert client.sqs.authenticate.call_count == 1
 
 
 @pytest.mark.parametrize("other", [{"queue": "quiet"}, {"key": "b"}, {"operation": "ReceiveMessage"}])
