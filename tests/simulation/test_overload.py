@@ -164,6 +164,16 @@ def test_a_disk_that_is_slow_to_sync_is_not_taken_for_a_full_one():
     assert statuses(quiet, sends) == {"ok"}
 
 
+def test_sends_that_wait_while_the_disks_become_ten_times_slower_are_refused_before_they_expire():
+    world = LoadedWorld(Capacities(disk=3e6))
+    sends = world.produce("b", [1], 250_000, 24, 8)
+    world.run_until(5)
+    world.capacities = Capacities(disk=3e5)
+    world.run_until(19)
+    assert "failed" not in statuses(sends)
+    assert world.stored() == sum(call.status == "ok" for call in sends)
+
+
 def test_a_stuck_shard_does_not_hold_up_the_others_of_its_path():
     world = LoadedWorld(LINK)
     world.managers["ma"].leader(world.shards[1]).take = lambda request: None

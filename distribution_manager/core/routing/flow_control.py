@@ -10,18 +10,20 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from itertools import takewhile
 
 from distribution_manager.core.cluster.manager_messages import Origin, Verdict
 from distribution_manager.core.environment import Environment
+from distribution_manager.core.limits import ADMISSION_WAIT_MS, ADMISSION_WAIT_MS_MAX
 from distribution_manager.core.overload.bottleneck import bottleneck_of
 from distribution_manager.core.overload.congestion_window import BURST_MS, CongestionWindow
-from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, FairQueue, FlowId, Waiter
+from distribution_manager.core.overload.fair_queue import RECEIVES, SENDS, STANDSTILL_MS, FairQueue, FlowId, Waiter
 from distribution_manager.core.overload.load_shedding import LoadShedding
 from distribution_manager.core.overload.operation_costs import OPERATION_BYTES, ReceiveSizes, priority_of
 from distribution_manager.core.queue_config.shard_layout import is_asynchronous
 from distribution_manager.core.routing.request import Request
 from shadowq.protocol.commands import Receive, Refusal, Refused, Send, ShardKey
-from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB
+from shadowq.protocol.limits import HEARTBEAT_INTERVAL_MS, KIB, OPERATION_HOLD_MS
 from shadowq.protocol.saturation import Bottleneck
 
 RESERVE_BYTES = 16 * KIB
@@ -33,6 +35,7 @@ STUCK_LATENCIES = 4
 """An operation leaves the window if its path is silent, or others overtake it, for so long plus so many latencies."""
 STUCK_BYTES_MAX = 64 * KIB
 """A shard with more of those gets nothing until one has ended."""
+SPARE_MS = OPERATION_HOLD_MS - ADMISSION_WAIT_MS_MAX
 SILENT_MS = HEARTBEAT_INTERVAL_MS + 50
 NAME_KEPT_MS, RESOURCE_KEPT_MS = 5_000, 1_000
 PATH_KEPT_MS = 600_000
@@ -52,9 +55,20 @@ class Path:
         self.reserve_used = 0
         self.used_ms = self.passed_ms = env.now.monotonic_ms
         """When the last acknowledgement came, and when its operation was sent."""
+        self.still_ms = self.used_ms
+        """When it last stood still, idle or in an outage."""
         self.has_alarm = False
         self.bottleneck = shedding.cpu
         self._named_ms = 0
+
+    @property
+    def latency_ms(self) -> int:
+        return max(0, self.used_ms - max(self.passed_ms, self.still_ms))
+
+    def would_expire(self, request: Request, now_ms: int) -> bool:
+        """Whether it has waited so long for a moving path that a refusal is better than an unknown outcome."""
+        waited_ms = now_ms - max(request.arrived_ms, self.still_ms)
+        return waited_ms >= ADMISSION_WAIT_MS and request.expires_ms - now_ms < SPARE_MS + self.latency_ms
 
     def name(self, found: Bottleneck, now_ms: int) -> None:
         """Links or nodes that are equally busy would take turns, and so restart alerts and counts.
@@ -117,7 +131,7 @@ class FlowControl:
             self._dispatch(request)
             return
         if shard in self._stuck:
-            self._postpone(request)
+            self._hold_back(request)
             return
         path = request.path = self._known.get(shard) or self._path_of(request)
         request.cost, window = cost, path.window
@@ -127,6 +141,14 @@ class FlowControl:
             self._dispatch(request)
         else:
             self._enqueue(path, request)
+
+    def _hold_back(self, request: PacedRequest) -> None:
+        """All shards of a very slow path look stuck."""
+        path, now_ms = self._path_of(request), self._env.now.monotonic_ms
+        if path.latency_ms >= STUCK_MS and _is_refusable(request) and path.would_expire(request, now_ms):
+            self.refuse(request, path.bottleneck)
+        else:
+            self._postpone(request)
 
     def _path_of(self, request: Request) -> Path:
         directory, shard = self._env.directory, request.shard
@@ -152,14 +174,13 @@ class FlowControl:
         return request.key, "" if queue is None else queue.name, priority_of(request.command)
 
     def _enqueue(self, path: Path, request: PacedRequest) -> None:
-        flow, now_ms, command = self._flow_of(request), self._env.now.monotonic_ms, request.command
+        flow, now_ms = self._flow_of(request), self._env.now.monotonic_ms
         if flow not in path.queue.flows and path.reserve_used + request.cost <= RESERVE_BYTES:
             path.reserve_used += request.cost
             request.of_reserve, request.sent_ms = request.cost, now_ms
             self._dispatch(request)
             return
-        is_begun = request.repeated or (type(command) is Receive and bool(command.again))
-        refusable = flow[2] in (SENDS, RECEIVES) and not is_begun
+        refusable = _is_refusable(request)
         waiter = Waiter(request, flow, request.cost, now_ms, refusable, 1 + len(request.origin.bundled))
         if self._shedding.must_refuse(path.queue, waiter):
             self.refuse(request, path.bottleneck)
@@ -207,7 +228,7 @@ class FlowControl:
             path.queue.remove(request.waiter)
             self._dequeued(request)
             return
-        if acknowledged and request.of_reserve:
+        if acknowledged and request.of_reserve and not self._is_flooded(path, request):
             path.window.quiet_acknowledged(request.sent_ms, self._env.now.monotonic_ms)
         self._uncount(path, request)
         if acknowledged:
@@ -218,6 +239,11 @@ class FlowControl:
                 path.queue.expect_more(now_ms)
         if self._stuck:
             self._stuck.discard(request.shard)
+
+    def _is_flooded(self, path: Path, request: Request) -> bool:
+        """The deletes of a flooded queue use the reserve, too."""
+        key, queue, _ = self._flow_of(request)
+        return (key, queue, SENDS) in path.queue.flows or (key, queue, RECEIVES) in path.queue.flows
 
     def _uncount(self, path: Path, request: PacedRequest) -> None:
         path.window.flight -= request.of_window
@@ -276,17 +302,26 @@ class FlowControl:
         heard = {node for node, link in env.links.nodes.items() if now_ms - link.heard_ms < SILENT_MS}
         silent, self._heard = self._heard - heard, heard
         for key, path in list(self._paths.items()):
+            if now_ms - path.used_ms >= STANDSTILL_MS:
+                path.still_ms = now_ms
             if silent & path.nodes and heard & path.nodes:
                 path.window.forget_base()
             if (link := env.links.managers.get(path.owner)) is not None:
                 path.window.to_owner_ms = link.round_trip.least_ms
             if path.queue.flows:
                 path.name(bottleneck_of(env, path.owner, path.nodes), now_ms)
-                for request in [self._dequeued(waiter.item) for waiter in path.queue.shed(now_ms)]:
-                    self.refuse(request, path.bottleneck)
+                self._shed(path, now_ms)
             elif not path.window.flight and now_ms - path.used_ms > PATH_KEPT_MS:
                 del self._paths[key]
                 self._known.clear()
+
+    def _shed(self, path: Path, now_ms: int) -> None:
+        shed = [self._dequeued(waiter.item) for waiter in path.queue.shed(now_ms)]
+        for flow in path.queue.flows.values():
+            refusable = (waiter.item for waiter in flow.waiters if waiter.refusable)
+            shed += takewhile(lambda request: path.would_expire(request, now_ms), refusable)
+        for request in shed:
+            self.refuse(request, path.bottleneck)
 
     def _write_off_stuck(self, requests: Iterable[PacedRequest], now_ms: int) -> None:
         stuck = Counter[ShardKey]()
@@ -304,3 +339,8 @@ class FlowControl:
 
     def queues(self) -> list[tuple[Bottleneck, FairQueue[PacedRequest]]]:
         return [(path.bottleneck, path.queue) for path in self._paths.values()]
+
+
+def _is_refusable(request: Request) -> bool:
+    command = request.command
+    return not request.repeated and (isinstance(command, Send) or (type(command) is Receive and not command.again))
